@@ -9,9 +9,11 @@ from inspect import Parameter
 from typing import Any
 
 from taskq.app.open_spec import HasPlaceholders
+from taskq.client.current_run import current_workflow
 from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.functions.encryption import Encrypted
 from taskq.typed.placeholder import Placeholder
+from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types
 from taskq.typed.untyped import UNTYPED
@@ -92,7 +94,9 @@ class Arguments:
                 raise TypeError(f"{self._title}: argument {flaw}")
             return data
 
-        return call.each(write, args, kwargs)
+        if current_workflow.get(None) is None:
+            return call.each(write, args, kwargs)
+        return Reading(checks_time=False)(call.each, write, args, kwargs)  # alike in every run
 
     def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
         """A call that `pack` has taken, with the defaults of the arguments that it leaves out."""

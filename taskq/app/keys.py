@@ -22,10 +22,10 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq.app.arguments import Arguments
-from taskq.app.key_text import in_order, sets_as_lists, text_of
 from taskq.functions.codec import json_data
 from taskq.limits import UNIQUE_SIZE_MAX
 from taskq.primitives.exact import exact
+from taskq.typed.order import in_order, sets_as_lists, text_of
 from taskq.typed.shape import kind_of
 
 # A key; True for all arguments; names of arguments; or a function of the arguments.

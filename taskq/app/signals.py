@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from uuid import UUID, uuid4
@@ -32,6 +33,7 @@ from taskq.messages.steps import (
     SendSignal,
     is_name,
 )
+from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import H, named
@@ -191,8 +193,9 @@ class Signal(Generic[Value]):
     def _sending(
         self, to: Target, value: Any, key: str | None, queue: str | None, app: App | None
     ) -> SignalSpec:
+        reading = Reading(checks_time=current_workflow.get(None) is None)  # alike in every run
         try:
-            packed = self._form.write(value, is_exact=False)
+            packed = reading(partial(self._form.write, value, is_exact=False))
         except Mismatch as error:
             raise TypeError(f"signal {self.name}: the value{problem_of(error)}") from None
         if key is not None:

@@ -14,13 +14,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
 from taskq.app.arguments import Arguments
-from taskq.app.key_text import sets_as_lists, text_of
 from taskq.client.features.terms import as_label
 from taskq.client.warning import warn_caller
 from taskq.functions.codec import json_data
 from taskq.limits import TAGS_PER_TASK_MAX, TERM_SIZE_MAX
 from taskq.terms import write_tags
 from taskq.text.tag import short_tag
+from taskq.typed.order import sets_as_lists, text_of
 
 Tag = str | int | Callable[..., Any]
 Tags = Tag | Sequence[Tag]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set, ValuesView
@@ -9,6 +10,7 @@ from typing import Any
 
 from taskq.primitives.exact import exact
 from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
+from taskq.typed.reading import current
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of
 from taskq.typed.untyped import Untyped
 
@@ -219,6 +221,9 @@ class Either(Shape):
     def read(self, data: Any) -> Any:
         is_dict = isinstance(data, dict)
         likely = [member for member in self._members if is_dict and member.keys == data.keys()]
+        if len(likely) > 1 and (reading := current.get()) and not reading.checks_time:
+            with contextlib.suppress(Mismatch):  # they may differ only in the times that they take
+                return reading.checking_time(self.read, data)
         mismatches = []
         for member in dict.fromkeys(likely + self._members):
             try:

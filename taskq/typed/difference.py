@@ -24,7 +24,7 @@ PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
 _COLLECTIONS = (list, tuple, deque, Set)
 _ABSENT = object()
 # What pydantic writes in place of a secret.
-_MASK = "**********"
+MASK = "**********"
 
 
 class Change(Enum):
@@ -68,7 +68,7 @@ def judge(found: list[Difference], *, is_stable: bool = True) -> None:
         if one.change is Change.LEFT_OUT:
             continue
         is_secret = hasattr(one.came, "get_secret_value") and one.change is not Change.FORM
-        if is_secret or ("***" if one.change is Change.VALUE else _MASK) in repr(one.came):
+        if is_secret or ("***" if one.change is Change.VALUE else MASK) in repr(one.came):
             remedy = "pass a key by which the task can look it up"
             raise Changed("holds a secret, which would arrive masked", remedy, one.place)
         if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:

@@ -17,6 +17,7 @@ from zlib import crc32
 from taskq.typed.annotations import ByClass
 from taskq.typed.containers import COLLECTIONS
 from taskq.typed.difference import Change, Difference, differences, field_names
+from taskq.typed.reading import Reading
 from taskq.typed.shape import Changed, Mismatch, Shape
 
 MARK = "taskq:plain"
@@ -35,8 +36,11 @@ def is_marked(data: Any) -> bool:
 
 def unmarked(shape: Shape, data: Any) -> Any:
     """The data of a result, if the annotation reads it correctly. Raises Changed."""
-    if not is_marked(data):
-        return data
+    # A date that was in the past when it was written has never been accepted.
+    return Reading(checks_time=True)(_unmarked, shape, data) if is_marked(data) else data
+
+
+def _unmarked(shape: Shape, data: Any) -> Any:
     if shape.converts and not _is_corrected(shape, data[1], data[2]):
         problem, place = "does not fit the return annotation", ""
         try:
@@ -94,7 +98,9 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
         stamps = {one.place for one in differences(came, shape.read(data))}
         found = [one for one in differences(value, came) if one.place not in stamps]
     except Exception:  # noqa: BLE001 - a class may raise anything
-        return [MARK, data, flags] if isinstance(data, dict | list) else data
+        # Any reader refuses a single value by itself, except a date that is merely in the past.
+        is_late = Reading(checks_time=False)(_keeps, shape, data)
+        return [MARK, data, flags] if is_late or isinstance(data, dict | list) else data
     if is_exact and not flags and type(came) is not type(value):
         flags = _class_flags(value)
     if is_exact or any(map(_is_wrong, found)):

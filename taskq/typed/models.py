@@ -9,27 +9,47 @@ import contextlib
 import importlib
 import inspect
 import json
-import sys
-from collections.abc import Callable, Iterator
-from typing import Any
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
+from typing import Any, NamedTuple
 
-from taskq.typed.difference import differences, is_equal, judge
+from taskq.typed.difference import differences, field_names, is_equal, judge
+from taskq.typed.order import sets_sorted
+from taskq.typed.reading import Reading, current, filled, lacking
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, unreadable
+from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
+
+_WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
+_COMPLETE = "__pydantic_complete__"
+# Held while classes are marked as incomplete.
+_building = threading.Lock()
 
 
 def model_shape(kind: type) -> Callable[[type, Any], Shape] | None:
     """If a class belongs to one of the two libraries: what makes its shape, given the class without
     and with its type arguments."""
-    if "msgspec" in sys.modules and hasattr(kind, "__struct_fields__"):
-        return _Struct
-    marks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
-    if "pydantic" in sys.modules and any(hasattr(kind, mark) for mark in marks):
+    library = library_of(kind)
+    if library == "pydantic":
         return _TableRow if getattr(kind, "model_config", {}).get("table") else _Pydantic
-    return None
+    return _Struct if library else None
+
+
+class _Traits(NamedTuple):
+    """What a class has, also in the classes that it holds."""
+
+    # The names and aliases of fields with a `default_factory`.
+    generated: set[str]
+    has_sets: bool
+    # Whether a date must lie in the future.
+    is_timed: bool = False
 
 
 class _Model(ClassShape):
+    # The options of `unchecked` that write all fields, under each key that may be read.
+    _WHOLE_FORMS: tuple[dict[str, Any], ...] = ({},)
+
     def write(self, value: Any) -> Any:
         if not self.owns(value):
             self._refuse_subclass(value)
@@ -46,6 +66,37 @@ class _Model(ClassShape):
             raise unreadable(self.title, error) from error
 
     def read(self, data: Any) -> Any:
+        value, reading = self._read(data), current.get()
+        if reading is None:
+            return value
+        reading.is_timed |= self._traits.is_timed
+        if self._traits.generated and all(self._lacking(data, value)):
+            return self._with_defaults(reading, data, value)
+        return value
+
+    def _lacking(self, data: Any, value: Any) -> Iterator[dict[str, Any]]:
+        """For each form, the generated defaults that a value has and its data has not."""
+        with contextlib.suppress(TypeError, ValueError):  # a class may be for reading only
+            for form in self._WHOLE_FORMS:
+                yield lacking(data, self.unchecked(value, **form), self._traits.generated)
+
+    def _with_defaults(self, reading: Reading, data: Any, fresh: Any) -> Any:
+        """The value with the defaults that the reading has. It learns those that it lacks."""
+        key, value, whole = reading.key_of(data), fresh, data
+        if key in reading.defaults:
+            value = self._read(whole := filled(data, reading.defaults[key]))
+            _keep_unset(fresh, value)
+        for more in filter(None, self._lacking(whole, value)):
+            with contextlib.suppress(Mismatch):
+                if self._sorted(self._read(filled(whole, more))) == self._sorted(value):
+                    reading.defaults[key] = filled(reading.defaults.get(key, {}), more)
+                    break
+        return value
+
+    def _sorted(self, value: Any) -> Any:
+        return sets_sorted(self.unchecked(value), value)
+
+    def _read(self, data: Any) -> Any:
         # By way of JSON: a strict model takes a date as text only from there.
         try:
             text = json.dumps(data)
@@ -59,7 +110,7 @@ class _Model(ClassShape):
         for form in self._forms(value):
             data = self.unchecked(value, **form)
             try:
-                came = self.read(data)
+                came = self._read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
                 continue
@@ -76,15 +127,21 @@ class _Model(ClassShape):
             found, form, data, came = min(reversed(inexact), key=lambda one: len(one[0]))
         again = self.unchecked(came, **form) if found else data
         if again != data:  # a second trip shows a validator that changes what became plain data
-            found = [*found, *differences(came, self.read(again))]
+            found = [*found, *differences(came, self._read(again))]
         judge(found, is_stable=again == data)
-        return data
+        # A set in a field without an annotation is among the differences.
+        return sets_sorted(data, value) if found or self._traits.has_sets else data
 
     def _forms(self, value: Any) -> list[dict[str, Any]]:
         """The options of `unchecked` to try."""
         return [{}]
 
     def _load(self, text: str) -> Any:
+        raise NotImplementedError
+
+    @cached_property
+    def _traits(self) -> _Traits:
+        """Found after the first read: until then the class may name undefined ones."""
         raise NotImplementedError
 
 
@@ -106,8 +163,26 @@ class _Struct(_Model):
         except (TypeError, NameError) as error:
             raise Mismatch(f"is of {self.title}, which msgspec cannot read: {error}") from None
 
+    @cached_property
+    def _traits(self) -> _Traits:
+        info = self._msgspec.inspect
+        nodes, seen = [info.type_info(self._annotation)], set()
+        for node in nodes:
+            if id(node) not in seen:  # a class may hold itself
+                seen.add(id(node))
+                nodes += [
+                    one for one in _parts(node) if isinstance(one, tuple | info.Type | info.Field)
+                ]
+        fields = [one for one in nodes if isinstance(one, info.Field)]
+        return _Traits(
+            {one.encode_name for one in fields if one.default_factory is not info.NODEFAULT},
+            any(isinstance(one, info.SetType | info.FrozenSetType) for one in nodes),
+        )
+
 
 class _Pydantic(_Model):
+    _WHOLE_FORMS = ({"by_alias": True}, {"by_alias": False})
+
     def __init__(self, kind: type, annotation: Any) -> None:
         super().__init__(kind)
         fields = getattr(kind, "model_fields", {})
@@ -138,9 +213,44 @@ class _Pydantic(_Model):
             forms.append({"by_alias": True, "exclude": defaults})
         return forms
 
+    @cached_property
+    def _traits(self) -> _Traits:
+        nodes, generated = list(_nodes(self._adapter.core_schema)), set()
+        for fields in (node["fields"] for node in nodes if node.get("type") in _WITH_FIELDS):
+            if isinstance(fields, list):  # of a dataclass
+                fields = {one["name"]: one for one in fields}
+            for name, field in fields.items():
+                if field["schema"].get("default_factory") not in (None, list, dict, set):
+                    generated |= {name, field.get("serialization_alias", name)}
+        has_sets = any(node.get("type") in ("set", "frozenset") for node in nodes)
+        return _Traits(generated, has_sets, any(node.get("now_op") == "future" for node in nodes))
+
+    @cached_property
+    def _timeless(self) -> Any:
+        """A validator for which no date must lie in the future."""
+        schema = self._adapter.core_schema
+        # For a class that is complete, pydantic would ignore the schema and use the class's own.
+        classes = [node.get("cls") for node in _nodes(schema) if "schema" in node]
+        complete = {one for one in classes if isinstance(one, type) and vars(one).get(_COMPLETE)}
+        try:
+            for one in complete:
+                setattr(one, _COMPLETE, False)
+            return importlib.import_module("pydantic_core").SchemaValidator(_timeless(schema))
+        finally:
+            for one in complete:
+                setattr(one, _COMPLETE, True)
+
     def _load(self, text: str) -> Any:
         try:
-            return self._adapter.validate_json(text, **self._options)
+            try:
+                return self._adapter.validate_json(text, **self._options)
+            except self._pydantic.ValidationError:
+                reading = current.get()
+                if reading is None or reading.checks_time or not self._traits.is_timed:
+                    raise
+                with _building:
+                    validator = self._timeless
+                return validator.validate_json(text, **self._options)
         except self._pydantic.ValidationError as error:
             first = error.errors()[0]
             place = "".join(f"[{one}]" if type(one) is int else f".{one}" for one in first["loc"])
@@ -173,6 +283,41 @@ class _TableRow(_Pydantic):
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
         return row
+
+
+def _nodes(schema: Any) -> Iterator[dict[str, Any]]:
+    """All dicts in a schema of pydantic."""
+    if type(schema) is dict:
+        yield schema
+        schema = [one for key, one in schema.items() if key != "default" or "schema" not in schema]
+    for one in schema if type(schema) in (list, tuple) else ():
+        yield from _nodes(one)
+
+
+def _timeless(schema: Any) -> Any:
+    """A copy of a schema of pydantic without the constraints that dates lie in the future."""
+    if type(schema) is dict:
+        pairs = schema.items()
+        return {key: _timeless(one) for key, one in pairs if (key, one) != ("now_op", "future")}
+    return type(schema)(map(_timeless, schema)) if type(schema) in (list, tuple) else schema
+
+
+def _parts(value: Any) -> Iterable[Any]:
+    """The members or fields of a value."""
+    if isinstance(value, Mapping):
+        return value.values()
+    if isinstance(value, list | tuple | deque):
+        return value
+    return [getattr(value, name, None) for name in field_names(value) or ()]
+
+
+def _keep_unset(fresh: Any, value: Any) -> None:
+    """A default that was filled in does not count as set, for example for `exclude_unset`."""
+    if type(fresh) is type(value):
+        if (given := getattr(fresh, "__pydantic_fields_set__", None)) is not None:
+            object.__setattr__(value, "__pydantic_fields_set__", given)
+        for pair in zip(_parts(fresh), _parts(value), strict=False):
+            _keep_unset(*pair)
 
 
 def _is_patch(value: Any) -> bool:

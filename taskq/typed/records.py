@@ -5,8 +5,10 @@ Fields that a reader does not know are no error: the writer may be a newer versi
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import inspect
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from types import MemberDescriptorType
 from typing import Any
@@ -14,6 +16,7 @@ from typing import Any
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
+from taskq.typed.reading import Reading, current, is_generated
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
@@ -92,6 +95,8 @@ class Dataclass(RecordShape):
         self._has_init_vars = bool(others)
         self._lost = [one.name for one in others if one.default is one.empty]
         self._is_passive = _is_passive(kind, self.names)
+        # The default of each field, or what stands for its factory or for none.
+        self._defaults = {one.name: one.default for one in fields}
 
     def write(self, value: Any) -> Any:
         if self._lost:
@@ -120,6 +125,38 @@ class Dataclass(RecordShape):
         if not isinstance(data, dict):
             raise self.other(data)
         fields = self._read_fields(data)
+        if len(fields) == len(self._fields) or (reading := current.get()) is None:
+            return self._build(fields)
+        key = reading.key_of(data)
+        known = reading.defaults.get(key, {})
+        made = self._build(self._read_fields(known) | fields)
+        if more := self._generated(made, known | data):
+            reading.defaults[key] = known | more
+        return made
+
+    def _generated(self, made: Any, data: dict[str, Any]) -> dict[str, Any]:
+        """The data of those defaults of an object that were made for it, and can be read again."""
+        found = {}
+        for name, shape in self._fields.items():
+            if name in data or (value := getattr(made, name, None)) is self._defaults[name]:
+                continue
+            with contextlib.suppress(Mismatch, TypeError, ValueError):  # such as a lock
+                json.dumps(written := shape.write(value), default=bytes.hex)
+                if is_generated(written):
+                    found[name] = written
+        if not found:
+            return found
+        try:
+            again = self._build(Reading(checks_time=False)(self._read_fields, data | found))
+        except Mismatch:
+            return {}
+        return {
+            name: written
+            for name, written in found.items()
+            if not any(differences(getattr(made, name), getattr(again, name)))
+        }
+
+    def _build(self, fields: dict[str, Any]) -> Any:
         taken = {key: fields.pop(name) for name, key in self._parameters.items() if name in fields}
         made = self._make(taken)
         for name, value in fields.items():

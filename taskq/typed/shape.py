@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
+import sys
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any
@@ -114,6 +115,15 @@ def unreadable(title: str, error: Exception) -> Changed:
     """The error for a value whose class raises an exception when it is made again."""
     problem = f"cannot be rebuilt: {title} raises {type(error).__name__}"
     return Changed(problem, "a validator or __post_init__ must also accept a finished value")
+
+
+def library_of(kind: type) -> str:
+    """The library that writes and checks the objects of a class; "" for none."""
+    if "msgspec" in sys.modules and hasattr(kind, "__struct_fields__"):
+        return "msgspec"
+    marks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
+    is_marked = "pydantic" in sys.modules and any(hasattr(kind, mark) for mark in marks)
+    return "pydantic" if is_marked else ""
 
 
 def kind_of(value: Any) -> str:

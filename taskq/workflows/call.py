@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -11,8 +11,10 @@ from taskq.functions.function import Call, Ended, is_raw, raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Rules
 from taskq.registry import MESSAGE_OF
+from taskq.typed.reading import Reading
 from taskq.workflows.blocking import drive
 from taskq.workflows.conductor import Conductor
+from taskq.workflows.defaults import ARGUMENTS, store_defaults, stored_defaults
 from taskq.workflows.errors import Suspended
 from taskq.workflows.history import History
 from taskq.workflows.host import RESUMED_HEADER
@@ -22,7 +24,7 @@ from taskq.workflows.run import Run
 class WorkflowCall(Call):
     """Hooks see a suspension as the exception Suspended. Whatever they make of it, it counts."""
 
-    __slots__ = ("_key", "_last", "_own")
+    __slots__ = ("_given", "_key", "_last", "_own", "_reading")
 
     def __init__(
         self,
@@ -40,12 +42,48 @@ class WorkflowCall(Call):
         if RESUMED_HEADER in headers:
             self._key = self.run._id, headers[RESUMED_HEADER]
             self.run.headers = {key: one for key, one in headers.items() if key != RESUMED_HEADER}
+        # A task that has begun its steps has accepted its arguments.
+        self._reading = Reading(checks_time=self._key is None)
+        self._given: tuple[list[Any], dict[str, Any]] = [], {}
+
+    def arguments(self) -> tuple[list[Any], dict[str, Any]]:
+        """See `Call`."""
+        args, kwargs = self._reading(super().arguments)
+        if self._reading.defaults:
+            self._given = args.copy(), kwargs.copy()  # hooks may replace some
+        return args, kwargs
+
+    def _call(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Calls the function, once the run has read its steps."""
+        if self._reading.is_timed:
+            run.exchange.wait_in_place()  # so it has begun even if its first step is retried
+        if self._reading.defaults:
+            args, kwargs = self.run.args, self.run.kwargs = self._settled(run, args, kwargs)
+        return self._own(*args, **kwargs)
+
+    def _settled(
+        self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """The arguments with the defaults of the first run."""
+        name, defaults = stored_defaults(run, ARGUMENTS, self._codec)
+        if defaults:
+            fresh = _values(*self._given)
+            self._reading = Reading(checks_time=False, defaults=dict(defaults))
+            self.arguments()
+            first = dict(zip(map(id, fresh), _values(*self._given), strict=True))
+            args = [first.get(id(one), one) for one in args]
+            kwargs = {key: first.get(id(one), one) for key, one in kwargs.items()}
+        if self._reading.defaults != defaults:
+            store_defaults(run, name, self._codec, self._reading.defaults)
+        return args, kwargs
 
     def _drive(self, /, *args: Any, **kwargs: Any) -> Any:
-        return drive(self._begin(), partial(self._own, *args, **kwargs))
+        run = self._begin()
+        return drive(run, partial(self._call, run, args, kwargs))
 
     async def _drive_async(self, /, *args: Any, **kwargs: Any) -> Any:
-        return await Conductor(self._begin()).drive(partial(self._own, *args, **kwargs))
+        run = self._begin()
+        return await Conductor(run).drive(partial(self._call, run, args, kwargs))
 
     def _begin(self) -> Run:
         host = self.run._host
@@ -82,3 +120,7 @@ class WorkflowCall(Call):
         if self._key is not None:
             run.host.histories.keep(self._key, run.history)
         return Ended(ok=True, report=(MESSAGE_OF[type(run.report)].code, run.report))
+
+
+def _values(args: list[Any], kwargs: dict[str, Any]) -> list[Any]:
+    return [*args, *kwargs.values()]

@@ -1,14 +1,72 @@
-"""Values that come from outside a workflow: its signals."""
+"""Makes every run of a workflow read the same value from the same data.
+
+Data from another program, or from an earlier version of a class, may lack a field whose default is
+generated, such as a random id. The first run that reads it stores these defaults in a note. Data
+that has all its fields needs none.
+"""
 
 from __future__ import annotations
 
-from typing import Any
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from taskq.messages.steps import Step
-from taskq.workflows.run import Run
+from taskq import sealed
+from taskq.functions.codec import Codec
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Step
+from taskq.typed.reading import Reading
+from taskq.warning import warn_once
+from taskq.workflows.history import NOTE
 from taskq.workflows.values import Form
+
+if TYPE_CHECKING:
+    from taskq.workflows.run import Run
+
+R = TypeVar("R")
+
+# Stands in the place of a step's name for the workflow's arguments.
+ARGUMENTS = "(arguments)"
+
+_log = logging.getLogger("taskq.worker")
 
 
 def signal_value(run: Run, wait: str, signal: Step, form: Form) -> Any:
     """The value of the signal that has ended the wait of this name."""
-    return run.steps.value(signal, form)
+    return settled(run, wait, form, partial(run.steps.value, signal, form))
+
+
+def settled(run: Run, owner: str, form: Form, read: Callable[[], R]) -> R:
+    """What `read` returns for the step `owner`, with the defaults of its first read. The value has
+    been accepted, so its dates need not lie in the future any more."""
+    if form.codec is None or not form.shape.converts:
+        return read()
+    name, defaults = stored_defaults(run, owner, form.codec)
+    reading = Reading(checks_time=False, defaults=dict(defaults))
+    value = reading(read)
+    if reading.defaults != defaults:
+        store_defaults(run, name, form.codec, reading.defaults)
+    return value
+
+
+def stored_defaults(run: Run, owner: str, codec: Codec) -> tuple[str, dict[str, Any]]:
+    """The name for the step's next note, and the defaults in its latest one. A step gets a further
+    note if a deploy has added a field."""
+    name, count, defaults = f"{owner}{SEPARATOR}(defaults)", 1, {}
+    while (note := run.history.steps.get(name)) is not None:
+        count += 1
+        name, defaults = f"{owner}{SEPARATOR}(defaults {count})", run.steps.value(note, Form(codec))
+    return name, defaults
+
+
+def store_defaults(run: Run, name: str, codec: Codec, defaults: dict[str, Any]) -> None:
+    """Stores a note before any further step runs."""
+    packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
+    if 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
+        run.exchange.store(run.codec.result(name, NOTE, packed))
+    else:
+        text = (
+            f"The workflow {run.context.name} cannot store the generated defaults of a value, so "
+            "they will differ in each run. Send the value with all its fields."
+        )
+        warn_once(_log, text)

@@ -1,4 +1,4 @@
-"""The text of a value in a unique key. Equal values have the same text in every process.
+"""Gives equal values the same data, and the same text in a unique key, in every process.
 
 Plain data does not say where its order means nothing: a set is a list in it. So `in_order` reads
 the data side by side with the value that it stands for.
@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from taskq.typed.models import model_shape
+from taskq.typed.shape import library_of
 
 _SETS = (set, frozenset)
 _ROWS = (list, tuple, deque)
@@ -39,6 +39,11 @@ def in_order(data: Any, given: Any, received: Any) -> Any:
     return _walk(_walk(data, [given], _by_repr), [received], _by_repr)
 
 
+def sets_sorted(data: Any, value: Any) -> Any:
+    """The data of a value with its sets sorted."""
+    return _walk(data, [value], _by_repr)
+
+
 def sets_as_lists(value: Any) -> Any:
     """A value without an annotation, with a sorted list in place of each set."""
     if isinstance(value, dict):
@@ -54,7 +59,7 @@ def _walk(data: Any, values: Sequence[Any], rank: Callable[[Any], tuple[int, str
     if not isinstance(data, list | tuple | dict):
         return data
     values = [_root(value) for value in values if not isinstance(value, _SCALARS)]
-    if any(model_shape(type(value)) for value in values):
+    if any(library_of(type(value)) for value in values):
         rank = _by_number
     if isinstance(data, dict):
         tables = [_members_by_key(value, data) for value in values]
@@ -129,7 +134,7 @@ def _fields(value: Any) -> dict[str, Any]:
         return {written: getattr(value, name, None) for written, name in names}
     if dataclasses.is_dataclass(kind):
         found = {one.name: getattr(value, one.name, None) for one in dataclasses.fields(kind)}
-    elif model_shape(kind) and hasattr(kind, "model_fields"):
+    elif library_of(kind) and hasattr(kind, "model_fields"):
         found = dict(value)
     else:
         return {}
