@@ -86,7 +86,7 @@ from taskq.worker.worker import Worker
 from taskq.workflows.children import first, first_async, gather, gather_async
 from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
 from taskq.workflows.restarting import restart
-from taskq.workflows.steps import now, sleep, sleep_async, step, step_async, uuid
+from taskq.workflows.steps import now, patched, shield, sleep, sleep_async, step, step_async, uuid
 
 _restore_hook()
 
@@ -197,8 +197,10 @@ __all__ = [
     "gather_async",
     "group",
     "now",
+    "patched",
     "raw",
     "restart",
+    "shield",
     "sleep",
     "sleep_async",
     "step",

@@ -144,3 +144,10 @@ DURATION_BUCKETS_MS: Final = (
 # Tokens that a restore skips: more claims than any cluster makes between a backup and its loss. It
 # is small enough for eight million restores, because tokens have 63 bits.
 SKIPPED_TOKEN_COUNT: Final = 1 << 40
+
+
+def backoff_delay_ms(first_ms: int, max_ms: int, retry: int, lot: int) -> int:
+    """The delay before a retry, counted from 1. It doubles with each, and the number `lot` moves it
+    by up to a fifth, so that tasks which have failed together do not return together."""
+    delay = min(first_ms << min(retry - 1, 40), max_ms)
+    return min(delay * (800 + lot % 401) // 1000, max_ms)

@@ -84,6 +84,7 @@ class Worker:
             send,
             now=lambda: datetime.fromtimestamp(chance.randrange(2**31), UTC),
             new_id=partial(chance.randbytes, 16),
+            clock=float,
         )
         host.histories = self._histories
         return Run(task, 0.0, None).context(None, None, host)

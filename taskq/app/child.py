@@ -15,7 +15,7 @@ from taskq.client.submission import TaskSpec
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.results import TaskState
 from taskq.workflows.blocking import blocking_run, exchange
-from taskq.workflows.children import ChildOfRun, id_of, start
+from taskq.workflows.children import ChildOfRun, id_of, start, step_of
 from taskq.workflows.conductor import conductor_of
 from taskq.workflows.history import CHILD
 from taskq.workflows.run import Run
@@ -103,11 +103,12 @@ class AsyncChildHandle(_OfChild, AsyncHandle[Any]):
 class ChildSubmit:
     """One submit. `handle` is set if the child is stored; else `send` makes it."""
 
-    __slots__ = ("_child", "_kind", "handle")
+    __slots__ = ("_child", "_is_shielded", "_kind", "handle")
 
     def __init__(self, run: Run, submission: Submission[..., Any], kind: type[_OfChild]) -> None:
-        name = submission._name if submission._step is None else submission._step
+        name = step_of(run, submission._name) if submission._step is None else submission._step
         stored = run.steps.use(name, CHILD)
+        self._is_shielded = run.cancel.spares(name)
         self._kind, self._child = kind, ChildOfRun(run, name, submission._arguments.form)
         self.handle: Any = None
         if stored is not None:
@@ -116,13 +117,13 @@ class ChildSubmit:
         if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
             text = f"{submission._name} is a task of another cluster; submit it inside a step"
             raise run.final(RuntimeError(text))
-        run.cancel.check(name)
+        run.cancel.check(name, is_shielded=self._is_shielded)
 
     def send(self, submission: Submission[..., Any], spec: TaskSpec[Any]) -> Any:
         """Makes the child, and returns its handle."""
         if self.handle is None:  # a hook may call twice
             run, name = self._child.run, self._child.name
-            (task_id,) = start(run, {name: spec})
+            (task_id,) = start(run, {name: spec}, is_shielded=self._is_shielded)
             if name in run.history.dropped:  # the dead child may go on: the next run has its id
                 run.start_again()
             self.handle = self._kind(submission, task_id, self._child)

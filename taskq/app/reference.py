@@ -65,7 +65,17 @@ CHAPTERS = {
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
     "Output": ["OutputStream", "Piece", "Again", "Gap", "Progress", "TaskLog", "LogLine"],
     "Workflows": [
-        *("step", "step_async", "now", "uuid", "sleep", "sleep_async", "Signal"),
+        *(
+            "step",
+            "step_async",
+            "now",
+            "uuid",
+            "sleep",
+            "sleep_async",
+            "shield",
+            "patched",
+            "Signal",
+        ),
         *("gather", "gather_async", "first", "first_async", "restart"),
         *("StepFailed", "CancelRequested", "Suspended"),
     ],

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import logging
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
@@ -36,10 +37,13 @@ from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop
 from taskq.functions.rules import Rules
+from taskq.warning import warn_once
 from taskq.workflows.conductor import conductor_of
 
 if TYPE_CHECKING:
     from taskq.app.application import App
+
+_log = logging.getLogger("taskq.worker")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -297,6 +301,12 @@ class Task(Submission[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here."""
+        if (run := current_workflow.get(None)) is not None:
+            text = (
+                f"The workflow {run.context.name} calls the task {self._name} directly, so that "
+                "runs again at every wake. Submit it, or call it by taskq.step."
+            )
+            warn_once(_log, text)
         return self.function(*args, **kwargs)
 
     def __repr__(self) -> str:

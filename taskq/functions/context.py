@@ -27,7 +27,7 @@ from taskq.client.calls.moment import Duration, field_ms
 from taskq.client.current_run import current_run, current_workflow
 from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
-from taskq.functions.interruption import CANCELLED_REASON
+from taskq.functions.interruption import CANCELLED_REASON, Interruption
 from taskq.functions.output import Output
 from taskq.functions.rules import NoRetry
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
@@ -36,6 +36,7 @@ from taskq.warning import warn_once
 
 if TYPE_CHECKING:
     from taskq.functions.encryption import Key
+    from taskq.workflows.attempts import Attempts
     from taskq.workflows.host import Host
     from taskq.workflows.run import Run
 
@@ -58,6 +59,7 @@ class RunningStep(NamedTuple):
     name: str
     generation: int
     run: Run
+    attempts: Attempts
 
     @property
     def key(self) -> str:
@@ -86,6 +88,7 @@ class TaskContext:
         "_has_starved",
         "_host",
         "_id",
+        "_interruption",
         "_key",
         "_log_level",
         "_output",
@@ -130,6 +133,8 @@ class TaskContext:
         self._log_level = 0
         # In a workflow, the steps whose functions run now.
         self._steps: dict[str, RunningStep] | None = None
+        # What raises an exception in a plain function; None if nothing can.
+        self._interruption: Interruption | None = None
         # Encrypts all that the run writes; None if the task is not encrypted.
         self._key: Key | None = None
         # Why the run should stop; empty as long as it need not.
@@ -167,9 +172,12 @@ class TaskContext:
 
         Nodes before version 0.4.0 do not tell the retries, so with them only such errors count.
         """
-        if self.retries_left is None and self._host is not None:
+        step = current_step.get(None)
+        is_own_step = step is not None and step.run.context is self
+        left = step.attempts.retries_left if step and is_own_step else self.retries_left
+        if left is None and self._host is not None:
             warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
-        return self.retries_left == 0
+        return left == 0
 
     @property
     def step_key(self) -> str:

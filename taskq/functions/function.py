@@ -261,6 +261,7 @@ def run(
     `interruption` may raise RunStopped in the function, and is closed when that has ended.
     """
     call = kind(function, payload, headers, rules)
+    call.run._interruption = interruption
     with running(current_run.get(None), rules.workflow is not None) as told, own_scope():
         try:
             try:

@@ -15,6 +15,7 @@ from taskq.errors import TaskqError
 from taskq.functions.context import Extend, TaskContext, enter
 from taskq.functions.function import Ended
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX
+from taskq.messages.steps import Wait
 from taskq.results import ClaimedTask, TaskState
 from taskq.worker.executors.executor import Run
 from taskq.worker.executors.shared_loop import SharedLoop
@@ -39,6 +40,8 @@ class Runner:
         self._shared = SharedLoop()
         # By token, the id of the task that runs now.
         self._running: dict[int, bytes] = {}
+        # Waits for several children or a pause. Time stands still, so they are sent last.
+        self._merged: list[tuple[ClaimedTask, Wait]] = []
         self._output = Sender(loop_thread().loop, self._client.core.send, self._running.get)
         self._host = Host(self._send, now=lambda: broker.now, outlet=self._output)
         self._workload = Workload(app, repr(app))
@@ -62,10 +65,20 @@ class Runner:
                     self._broker.advance(0)
                     queues = self._queues_with_work()
                     if not (tasks := session.claim(queues)):
-                        return count
+                        if not self._merged:
+                            return count
+                        self._wake_merged()
+                        continue
                 count += self._run(tasks[0])
         finally:
             session.deregister()
+
+    def _wake_merged(self) -> None:
+        """Nothing else is ready, so no further child will end. Each of these runs once more."""
+        self._host.merges_wakes = False
+        while self._merged:
+            task, wait = self._merged.pop(0)
+            self._report(task, wait._replace(ended=1))
 
     def _queues_with_work(self) -> list[str]:
         """`options(queue=...)` may put a task into a queue that the app does not name."""
@@ -95,7 +108,17 @@ class Runner:
         if ended.error.startswith(KeyboardInterrupt.__name__):
             raise KeyboardInterrupt
         (ended,) = outcomes_of(ended, 1) if found.rules.batch else [ended]
-        self._report(task, report_of(task, ended, 0.0))
+        report = report_of(task, ended, 0.0)
+        if (
+            isinstance(report, Wait)
+            and report.ended
+            and report.pause_ms
+            and self._host.merges_wakes
+        ):
+            self._merged.append((task, report))
+        else:
+            self._report(task, report)
+            self._host.merges_wakes |= not isinstance(report, Wait)
         return 1
 
     async def _end(self, token: int) -> None:

@@ -59,7 +59,7 @@ def drive(run: Run, function: Callable[[], Any]) -> Any:
 
         return Conductor(run).drive(lambda: value)
     run.conclude(error)
-    _send_all(run)
+    send_all(run)
     return outcome(run, value, error)
 
 
@@ -77,12 +77,13 @@ def outcome(run: Run, value: Any, error: BaseException | None) -> Any:
 
 def exchange(run: Run) -> None:
     """Sends what the run requests. Raises Suspended if it has halted."""
-    _send_all(run)
+    send_all(run)
     if run.is_halted:
         raise Suspended
 
 
-def _send_all(run: Run) -> None:
+def send_all(run: Run) -> None:
+    """The same, also for a run that has halted."""
     try:
         while (command := run.exchange.request()) is not None:
             run.exchange.answered(command, _ask(run, command))
@@ -108,12 +109,13 @@ def wait(run: Run, need: Need) -> Any:
     """What a wait returns or raises. Suspends the run if it has no result yet."""
     if run.is_halted:
         raise Suspended
-    while not need.number(run):
+    need.begin(run)
+    while not (number := need.number(run)):
         if run.exchange.is_behind:
             run.exchange.wants_read = True
-        elif run.cancel.turn(need):
+        elif need.is_cancelled(run):
             break
         else:
             run.suspend([need])
         exchange(run)
-    return need.end(run)
+    return need.end(run, number)

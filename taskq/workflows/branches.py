@@ -1,4 +1,4 @@
-"""The asyncio tasks of a workflow's run, and what each of them waits for.
+"""The asyncio tasks of a workflow's run.
 
 asyncio cannot tell which tasks a coroutine has made. So the loop gets a task factory, which wraps
 the coroutines of tasks that are made in the code of a workflow. Other tasks stay as they are.
@@ -7,53 +7,85 @@ the coroutines of tasks that are made in the code of a workflow. Other tasks sta
 from __future__ import annotations
 
 import asyncio
-import gc
-from collections.abc import Callable, Container, Coroutine, Generator
-from types import AsyncGeneratorType, FrameType
-from typing import Any
+from collections.abc import Coroutine, Generator, Iterator
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
+from taskq.workflows.awaiting import chain_of, is_handling
 
-# Code that waits here is woken by another task: modules of asyncio, and functions of its `tasks`.
-_BETWEEN_TASKS = frozenset({"asyncio.locks", "asyncio.queues", "asyncio.taskgroups"})
-_FOR_TASKS = frozenset({"_wait", "wait_for", "_cancel_and_wait"})
-# The same for anyio, whose task groups and locks await plain futures.
-_ANYIO = "anyio._backends._asyncio"
-_OF_ANYIO = frozenset(
-    {"TaskGroup.__aexit__", "TaskGroup.start", "Lock.acquire", "Semaphore.acquire"}
-)
-# What `async for`, `anext` and `async with` await in an asynchronous generator's place.
-_OF_GENERATORS = frozenset({"async_generator_asend", "async_generator_athrow", "anext_awaitable"})
+if TYPE_CHECKING:
+    from taskq.workflows.conductor import Conductor
+
+current_branch: ContextVar[Branch] = ContextVar("taskq_current_branch")
 
 _watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
 class Branch(Coroutine[Any, Any, Any]):
-    """A coroutine that calls `moved` whenever it has run, and knows the future that it awaits."""
+    """A coroutine that tells its conductor whenever it has run, and knows what it awaits."""
 
-    def __init__(self, coroutine: Any, moved: Callable[[], None]) -> None:
-        self._coroutine = coroutine
-        self._moved = moved
-        self._awaited: Any = None
+    def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
+        self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
+        self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
+        self.awaited: Any = None
         self.has_begun = False
+        # The branch that has got the exception of a `gather` while this member went on.
+        self.left_by: Branch | None = None
+        # What it gets when its wait ends, in place of that wait's outcome.
+        self._due: BaseException | None = None
+        # Its coroutines that handle an exception. `sys.exception()` misses them after a `throw`.
+        self._handlers: list[Any] = []
 
     def send(self, value: Any) -> Any:
-        return self._resume(self._coroutine.send, value)
+        self._handlers = []
+        return self.throw(self._due) if self._due else self._resume(self.coroutine.send, value)
 
-    def throw(self, *error: Any) -> Any:
-        return self._resume(self._coroutine.throw, *error)
+    def throw(self, error: Any, *_: Any) -> Any:
+        if self._due and not self._conductor.is_stopping:
+            error = self._due
+        self._due = None
+        if (gate := self._conductor.hold(self, error)) is not None:
+            self.awaited, self._due = gate, error
+            return next(gate.__await__())
+        self._handlers = [one for one in chain_of(self.coroutine) if is_handling(one)]
+        return self._resume(self.coroutine.throw, error)
 
-    def _resume(self, how: Callable[..., Any], *arguments: Any) -> Any:
-        self._awaited, self.has_begun = None, True
+    def interrupt(self, error: BaseException) -> None:
+        """Ends its wait with an exception."""
+        self._due = error
+        self.awaited.cancel()
+
+    def _resume(self, how: Any, argument: Any) -> Any:
+        self.awaited, self.has_begun = None, True
+        token = current_branch.set(self)
         try:
-            self._awaited = how(*arguments)
-            return self._awaited
+            self.awaited = how(argument)
+            return self.awaited
+        except Exception as error:
+            self._conductor.failed(error)
+            raise
         finally:
-            self._moved()
+            current_branch.reset(token)
+            self._conductor.moved()
+
+    def is_handling(self) -> bool:
+        """Whether it is about to get an exception, or stands in a handler of one."""
+        if self._due is not None:
+            return True
+        waiting = self._handlers if self.awaited is None else chain_of(self.coroutine)
+        return any(map(is_handling, waiting))
+
+    def line(self) -> Iterator[Branch]:
+        """The branch, its maker, and so on."""
+        branch: Branch | None = self
+        while branch is not None:
+            yield branch
+            branch = branch.maker
 
     def close(self) -> None:
-        self._coroutine.close()
+        self.coroutine.close()
 
     def __next__(self) -> Any:
         return self.send(None)
@@ -63,60 +95,7 @@ class Branch(Coroutine[Any, Any, Any]):
 
     def __getattr__(self, name: str) -> Any:
         """For tracebacks and debuggers: `cr_frame`, `__qualname__` and the like."""
-        return getattr(self._coroutine, name)
-
-    def is_idle(self, known: Container[Any]) -> bool:
-        """Whether it waits for one of these futures and tasks, or for another task's doing."""
-        awaited = self._awaited
-        if awaited is None or awaited.done():
-            return False
-        return _is_among(awaited, known) or _is_woken_by_task(self._coroutine)
-
-    def place(self) -> str:
-        """The innermost functions of its wait, for a message."""
-        return " > ".join([frame.f_code.co_qualname for frame in _frames_of(self._coroutine)[-3:]])
-
-
-def _is_among(future: Any, known: Container[Any]) -> bool:
-    if future in known:
-        return True
-    if (members := getattr(future, "_children", None)) is not None:  # of `asyncio.gather`
-        left = [one for one in members if not one.done()]
-        return bool(left) and all(_is_among(one, known) for one in left)
-    callbacks = getattr(future, "_callbacks", None) or ()
-    return any(getattr(one, "__qualname__", "").startswith("shield.") for one, _ in callbacks)
-
-
-def _frames_of(coroutine: Any) -> list[FrameType]:
-    frames = []
-    while True:
-        if getattr(coroutine, "cr_frame", None) is not None:
-            frames.append(coroutine.cr_frame)
-            coroutine = coroutine.cr_await
-        elif isinstance(coroutine, AsyncGeneratorType) and coroutine.ag_frame is not None:
-            frames.append(coroutine.ag_frame)
-            coroutine = coroutine.ag_await
-        elif type(coroutine).__name__ in _OF_GENERATORS:
-            coroutine = gc.get_referents(coroutine)[0]  # no attribute names it
-        else:
-            return frames
-
-
-def _is_woken_by_task(coroutine: Any) -> bool:
-    frames = _frames_of(coroutine)
-    module = frames[-1].f_globals.get("__name__") if frames else None
-    if module == "asyncio.tasks":
-        return frames[-1].f_code.co_name in _FOR_TASKS
-    is_of_anyio = module == _ANYIO and frames[-1].f_code.co_qualname in _OF_ANYIO
-    if module not in _BETWEEN_TASKS and not is_of_anyio:
-        return False
-    # A lock or queue of a module is shared with other runs, which may be the ones that wake it.
-    own = frames[-1].f_locals.get("self")
-    return own is None or not any(one is own for frame in frames[:-1] for one in _globals(frame))
-
-
-def _globals(frame: Any) -> list[Any]:
-    return list(frame.f_globals.values())  # a copy: another thread may add one
+        return getattr(self.coroutine, name)
 
 
 def watch(loop: asyncio.AbstractEventLoop) -> None:

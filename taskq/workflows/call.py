@@ -115,6 +115,8 @@ class WorkflowCall(Call):
 
     def _reported(self) -> Ended | None:
         run = self._last
+        if run is not None:
+            self.failures += [(self.run, error) for error in run.steps.failures]
         if run is None or run.report is None:
             return None
         if self._key is not None:

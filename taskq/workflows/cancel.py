@@ -1,83 +1,230 @@
-"""The request to cancel a workflow, and the place at which a run raises it."""
+"""The request to cancel a workflow, and where a run raises it.
+
+The request has a number among the task's results. It is raised at the first place that no earlier
+result ends: a wait, or the beginning of a step or child. Two rules move it.
+
+- It passes over places that are *shielded*, so that it never skips an undo.
+- If an asyncio task of the run ends with it, and no other code gets that exception, it is *lost*,
+  and raised again.
+
+Each place is stored before anything follows from it, and later runs raise it there.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
-from typing import TYPE_CHECKING
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from enum import IntEnum
+from types import TracebackType
+from typing import TYPE_CHECKING, Final
 
 from taskq.messages.steps import SEPARATOR, StepResult
-from taskq.workflows.errors import CancelRequested
-from taskq.workflows.history import CANCEL_POINT
+from taskq.workflows.branches import current_branch
+from taskq.workflows.errors import CancelRequested, causes
+from taskq.workflows.history import CANCEL_AGAIN, CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER
 
 if TYPE_CHECKING:
     from taskq.workflows.run import Run
-    from taskq.workflows.waits import Need
+
+# The places that are no step.
+RESTART: Final = "(restart)"
+OUTSIDE: Final = "(outside a step)"
+
+# A lost cancel has its turn after all results, and before new steps begin.
+_AGAIN: Final = LAST - 1
+# How often a run looks for children that its cancel has not stopped yet, if none of them ends.
+_STOPPING_MS: Final = 1_000
+
+
+class Shield(IntEnum):
+    """What a cancel passes over."""
+
+    NOTHING = 0
+    WORK = 1  # steps and children, while an exception is being handled
+    ALL = 2  # also sleeps and waits for signals, inside `taskq.shield()`
+
+
+_NOTHING, _WORK = Shield.NOTHING, Shield.WORK
 
 
 class Cancel:
-    """Decides between a cancel and the result of a wait."""
+    """Decides for each place of a run whether the cancel is raised there."""
 
     def __init__(self, run: Run) -> None:
-        self._run = run
-        # The number of the request, until it has been raised; else 0.
+        self._run, self._history = run, run.history
+        # The number of the request; 0 without one.
         self.number = 0
-        self.has_branches = False
-        self._raised: CancelRequested | None = None
+        # Whether a stored place may yet be reached by another asyncio task than the caller's.
+        self.awaits_point = False
+        # That of a plain function. Each asyncio task has its own.
+        self._shield = _NOTHING
+        # What the run's caller is handling, which shields nothing.
+        self._outer = sys.exception()
+        # The shielded steps and children.
+        self._undos: set[str] = set()
+        self._raised: list[CancelRequested] = []
+        # The exception that has ended an asyncio task, with its traceback at that moment.
+        self._dropped: tuple[BaseException, TracebackType | None] | None = None
 
-    def learn(self, number: int) -> bool:
-        """The cluster has told the number of the request. Returns whether that is news."""
-        is_news = self._raised is None and number != self.number
-        if is_news:
-            self.number = number
-        return is_news
+    # --- shields ----------------------------------------------------------------------------------
 
-    def turn(self, need: Need) -> int:
-        """The number of the result that ends a wait; 0 if there is none yet."""
-        number = need.number(self._run)
-        return self.number if self.number and self._cancels(need, number) else number
+    def shield(self) -> Shield:
+        """The shield of the caller."""
+        branch = None if self._run.conductor is None else current_branch.get(None)
+        shield = self._shield if branch is None else branch.shield
+        if shield:
+            return Shield(shield)
+        error = sys.exception()
+        is_handling = error is not None and error is not self._outer
+        return _WORK if is_handling or (branch and branch.is_handling()) else _NOTHING
 
-    def check_wait(self, need: Need) -> None:
-        """Raises CancelRequested if that ends the wait."""
-        if self.number and self._cancels(need, need.number(self._run)):
-            raise self._raise(need.name, need.place)
+    @contextmanager
+    def shielded(self) -> Iterator[None]:
+        """Shields the caller, and the asyncio tasks that it makes meanwhile."""
+        branch = None if self._run.conductor is None else current_branch.get(None)
+        before = self._shield, 0 if branch is None else branch.shield
+        try:
+            if branch is None:
+                self._shield = Shield.ALL
+            else:
+                branch.shield = Shield.ALL
+            yield
+        finally:
+            self._shield = before[0]
+            if branch is not None:
+                branch.shield = before[1]
 
-    def _cancels(self, need: Need, number: int) -> bool:
-        point = self._run.history.cancel_point
-        if point == need.place:
-            return True
-        if need.is_stored or (point is not None and self.has_branches):
+    def spares(self, name: str) -> bool:
+        """Whether the step or child `name`, which the caller begins or replays, is shielded."""
+        if is_shielded := bool(self.shield()):
+            self._undos.add(name)
+        return is_shielded
+
+    @property
+    def follows_lost_run(self) -> bool:
+        """Whether new steps may have had their effects already, in a run that has lost its worker.
+        They run before the cancel is raised, so that the code knows what to undo. If they lose
+        another worker, the cancel goes first."""
+        page, exchange = self._run.exchange.page, self._run.exchange
+        if page is None or page.lost_runs != 1 or page.retries_left != page.max_retries:
             return False
-        return not number or number > self.number
+        own = (
+            one for one in self._history.steps.values() if one.kind not in (CHILD, TIMER, SIGNAL)
+        )
+        return not (exchange.numbers or any(0 < self.number < one.number for one in own))
 
-    def check(self, name: str, *, is_in_turn: bool = False) -> None:
-        """Before a new step: raises CancelRequested if that is due."""
-        point = self._run.history.cancel_point
-        if self.number and (is_in_turn or not self.has_branches or point in (None, name)):
-            raise self._raise(name, name)
+    # --- places -----------------------------------------------------------------------------------
+
+    @property
+    def turn(self) -> int:
+        """The number at which the cancel is raised next; 0 if it is not due."""
+        count, points = len(self._raised), self._history.cancel_points
+        if not count:
+            return self.number
+        if count < len(points) and self.awaits_point:
+            return points[count].number
+        return _AGAIN if self.is_lost else 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether no code has got the exception with which an asyncio task has ended. Raising it
+        once more, as `await` does, makes its traceback longer."""
+        return self._dropped is not None and self._dropped[0].__traceback__ is self._dropped[1]
+
+    def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
+        """Whether the cancel is raised at a place whose own result has this number, or with 0 has
+        none yet."""
+        turn = self.turn
+        if not turn:
+            return False
+        if (point := self._point()) == place:
+            return True
+        if is_shielded or (point is not None and self.awaits_point):
+            return False
+        return not number or number > turn
+
+    def check(self, name: str, *, is_shielded: bool = False) -> None:
+        """Before a step or child begins out of turn: raises CancelRequested if that is due. A lost
+        cancel goes to the main task only, because another task could lose it once more."""
+        if self.number:
+            conductor = self._run.conductor
+            is_other = bool(self._raised) and conductor is not None and not conductor.is_main
+            if self.ends(name, 0, is_shielded=is_shielded or is_other):
+                raise self.raised(name, name)
 
     def check_restart(self) -> None:
-        """Before a restart, which keeps a request that has not been raised."""
+        """A restart keeps a request that has not been raised, but would forget a lost one."""
+        if self._raised:
+            self.check(RESTART)
+
+    def ends_outside(self) -> bool:
+        """Whether the cancel is raised where the code waits outside a step. That is never a wait
+        which an earlier run has passed."""
+        steps, points, count = self._run.steps, self._history.cancel_points, len(self._raised)
+        if not self.turn or self._point() is None:
+            return bool(self.turn) and not steps.is_replaying
+        is_ahead = any(one.made < points[count].number for one in steps.unreached())
+        return self._point() == OUTSIDE and not is_ahead
 
     def forget_point(self) -> bool:
-        """No branch has come to that place, so the code has changed."""
-        if not (self.number and self.has_branches):
+        """No asyncio task has come to the stored place, so the code has changed. Returns whether
+        another place may take it."""
+        is_missed = self.awaits_point and self._point() is not None
+        if is_missed:
+            self.awaits_point = False
+        return is_missed
+
+    def _point(self) -> str | None:
+        """Where an earlier run has raised the cancel that is next."""
+        count, points = len(self._raised), self._history.cancel_points
+        return points[count].place if count < len(points) else None
+
+    # --- raising ----------------------------------------------------------------------------------
+
+    def raised(self, name: str, place: str) -> CancelRequested:
+        """The exception for a place of the step `name`. Raises Suspended if children must stop
+        first."""
+        run, count = self._run, len(self._raised)
+        if self._point() is None:
+            if not count:
+                self._await_children()
+            run.steps.keep_interruptions()
+            point = f"{name}{SEPARATOR}(cancel{f' {count + 1}' if count else ''})"
+            kind = CANCEL_AGAIN if count else CANCEL_POINT
+            run.exchange.store(StepResult(point, kind, json.dumps(place).encode()))
+        self._dropped = None
+        self._raised.append(CancelRequested(f"task {run.context.id} was cancelled"))
+        return self._raised[-1]
+
+    def _await_children(self) -> None:
+        """An undo must not overtake a child that still runs. If the run does not know whether one
+        does, the task wakes at once."""
+        run, exchange = self._run, self._run.exchange
+        stopping = 0 if exchange.page is None else exchange.page.stopping
+        if stopping or (exchange.is_behind and run.steps.has_children):
+            note = "its cancelled children to stop"
+            raise run.halt(exchange.wait(stopping, note=note, pause_ms=_STOPPING_MS))
+
+    def is_in(self, error: BaseException) -> bool:
+        """Whether an exception is the latest CancelRequested, or follows from it."""
+        return bool(self._raised) and any(one is self._raised[-1] for one in causes(error))
+
+    def drop(self, error: BaseException | None) -> None:
+        """An asyncio task has ended with the cancel. None: another one is about to get it."""
+        self._dropped = None if error is None else (error, error.__traceback__)
+
+    def ends_task(self, errors: Sequence[BaseException], failed: Collection[str]) -> bool:
+        """Whether the task ends as cancelled, now that its function has ended with these errors
+        of the steps `failed`. If an undo has failed, it dies, so that it can be redriven."""
+        if any(one is raised for one in errors for raised in reversed(self._raised)):
+            return True
+        if not self.turn:
             return False
-        self.has_branches = False
-        self._run.exchange.version += 1
-        return True
-
-    def _raise(self, name: str, place: str) -> CancelRequested:
-        run = self._run
-        if run.history.cancel_point is None:
-            point = f"{name}{SEPARATOR}(cancel)"
-            run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
-        self.number = 0
-        run.exchange.version += 1
-        self._raised = CancelRequested(f"task {run.context.id} was cancelled")
-        return self._raised
-
-    def ends_task(self, errors: Sequence[BaseException]) -> bool:
-        """Whether the task ends as cancelled, now that its function has ended with these."""
-        is_missed = not errors and self.number and self._run.history.cancel_point is not None
-        return bool(is_missed) or any(one is self._raised for one in errors)
+        if not errors:  # new code may lack the place at which an earlier run began to undo
+            return self.is_lost or self._point() is not None
+        undos = self._undos
+        if any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in failed):
+            return False
+        return self.is_lost or bool(undos)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import inspect
 import json
+import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from hashlib import sha256
+from hashlib import blake2b, sha256
 from typing import Any, Literal, TypeVar, overload
 from uuid import UUID
 from zlib import crc32
@@ -17,21 +19,37 @@ from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.functions.encryption import resealed
+from taskq.limits import HEADER_COUNT_MAX
 from taskq.messages.flow import NewTask
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Child, Step, StepOutcome, StepResult
+from taskq.messages.steps import (
+    SEPARATOR,
+    SHIELDED_HEADER,
+    STEP_COUNT_MAX,
+    VALUE_SIZE_MAX,
+    Child,
+    Step,
+    StepOutcome,
+    StepResult,
+)
 from taskq.telemetry.points import sending
+from taskq.warning import warn_once
 from taskq.workflows.blocking import blocking_run, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
-from taskq.workflows.history import CHILD, FIRST, GATHER, OK
+from taskq.workflows.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
 from taskq.workflows.waits import Children, Choice
+
+# Bytes of the digest of a child's arguments.
+_DIGEST_SIZE = 8
+
+_log = logging.getLogger("taskq.worker")
 
 R = TypeVar("R")
 H = TypeVar("H", bound=BaseHandle[Any])
 
 
-def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
+def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = False) -> list[bytes]:
     """Makes children under these names, which the run has taken. Returns their ids. They are
     submitted with the run's next command."""
     try:
@@ -42,6 +60,13 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]]) -> list[bytes]:
         pairs = zip(specs.values(), commands, strict=True)
         commands = [
             one if spec.task_id else one._replace(id=run.host.new_id()) for spec, one in pairs
+        ]
+    if is_shielded:
+        commands = [
+            one._replace(headers={**one.headers, SHIELDED_HEADER: "1"})
+            if len(one.headers) < HEADER_COUNT_MAX
+            else one
+            for one in commands
         ]
     with sending(commands, run.context.name, of_children=True) as sent:
         for name, command in zip(specs, sent.commands, strict=True):
@@ -60,6 +85,27 @@ def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
     return resealed(
         run.definition.form_of(spec).encryption, spec, nonce, "" if key is None else key.id
     )
+
+
+def step_of(run: Run, task: str) -> str:
+    """The step of a child that is named after its task. If that has moved to another module since
+    the child was made, it is the old name."""
+    steps, function = run.history.steps, task.rpartition(".")[2]
+    if task in steps or function == task or (new := run.definition.find_task(task)) is None:
+        return task
+    for stored in run.steps.unreached() if run.steps.is_replaying else ():
+        name = stored.name
+        if name != stored.child_name or not name.endswith(f".{function}"):
+            continue
+        old = run.definition.find_task(name)
+        is_moved = old is None or inspect.unwrap(old) is inspect.unwrap(new)
+        text = f"The workflow {run.context.name} submits {task} where it has submitted {name}. "
+        if is_moved:
+            warn_once(_log, f"{text}The task has moved, so that child is not made again.")
+            return name
+        advice = f"If they do the same work, write .options(step={name!r})."
+        warn_once(_log, f"{text}Both tasks exist, so a new child is made. {advice}")
+    return task
 
 
 def id_of(stored: Step) -> bytes:
@@ -114,8 +160,8 @@ def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") 
     """Runs a child for each `Task.spec`, waits for all, and returns their results in that order.
 
     Then it raises the first error of the list: TaskFailed, TaskCancelled or TaskExpired. With
-    `errors="return"`, errors stand in the list instead. Every run must pass the same number of
-    specs, for the same tasks. Raises CancelRequested.
+    `errors="return"`, errors stand in the list instead. Every run must pass the same specs, in
+    any order. Raises CancelRequested.
     """
     run = blocking_run("gather")
     gathering = _Gathering(run, name, specs, errors)
@@ -155,21 +201,36 @@ class _Gathering:
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
         stored = run.steps.use(name, GATHER)
+        is_shielded = run.cancel.spares(name)
         checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
         summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
-        if stored is not None and (before := json.loads(stored.value or b"")) != summary:
-            count = before["children"]
-            problem = "other tasks" if count == len(self.specs) else f"{len(self.specs)}"
-            raise run.steps.changed(name, f"has gathered {count} children, but now has {problem}")
-        names = [f"{name}{SEPARATOR}{index}" for index in range(len(self.specs))]
-        pairs = zip(names, self.specs, strict=True)
-        missing = {one: spec for one, spec in pairs if run.steps.use(one, CHILD, True) is None}
+        digests = [_digest_of(run, spec) for spec in self.specs] if len(self.specs) > 1 else []
+        places: Sequence[int] = range(len(self.specs))
+        if stored is not None:
+            if (count := json.loads(stored.value or b"")["children"]) != len(self.specs):
+                raise run.steps.changed(
+                    name, f"has gathered {count} children, but now has {len(self.specs)}"
+                )
+            places = _places(run, name, digests) or places
+        names = [f"{name}{SEPARATOR}{place}" for place in places]
+        missing = {}
+        for one, spec in zip(names, self.specs, strict=True):
+            if (child := run.steps.use(one, CHILD, True)) is None:
+                missing[one] = spec
+            elif child.child_name != spec.name:
+                tasks = f"other tasks: {spec.name} in place of {child.child_name}"
+                raise run.steps.changed(
+                    name, f"has gathered {len(names)} children, but now has {tasks}"
+                )
         if missing:
-            run.cancel.check(name)
+            run.cancel.check(name, is_shielded=is_shielded)
         if stored is None:
             run.exchange.pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+            if len(set(digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
+                note = run.codec.result(note_of(name, "arguments"), NOTE, b"".join(digests))
+                run.exchange.pending.add_result(note)
         if missing:
-            start(run, missing)
+            start(run, missing, is_shielded=is_shielded)
         self.need = Children(name, name, names)
 
     def results(self, steps: Sequence[Step]) -> list[Any]:
@@ -184,6 +245,35 @@ class _Gathering:
                 continue
             results.append(result_of(run, step, run.definition.form_of(spec)))
         return results
+
+
+def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
+    """That of an encrypted child depends on the key, so it tells nothing of the arguments."""
+    payload = _repeatable(run, "", spec).payload
+    return blake2b(spec.name.encode() + b"\0" + payload, digest_size=_DIGEST_SIZE).digest()
+
+
+def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
+    """For each spec of a stored `gather`, the place of its child; None if that is its own place.
+    The order of specs may differ between runs, for example if they come from a set. Specs take the
+    children with the same arguments, equal ones in order, and the rest take those that are left."""
+    note = run.history.steps.get(note_of(name, "arguments"))
+    packed = b"" if note is None else run.steps.value(note, Form(None))
+    if packed == b"".join(digests) or (note is None and len(set(digests)) < 2):
+        return None
+    free: dict[bytes, list[int]] = {}
+    for place in reversed(range(len(digests))):
+        free.setdefault(packed[place * _DIGEST_SIZE : (place + 1) * _DIGEST_SIZE], []).append(place)
+    found = [free[digest].pop() if free.get(digest) else None for digest in digests]
+    left = sorted((place for places in free.values() for place in places), reverse=True)
+    if any(f"{name}{SEPARATOR}{place}" in run.history.steps for place in left):
+        why = "were made by an earlier version" if note is None else "had other arguments"
+        text = (
+            f"The children of {name!r} in the workflow {run.context.name} {why}, so their results "
+            "are matched to the specs by position. That is wrong if the order of specs varies."
+        )
+        warn_once(_log, text, (run.context.name, why))
+    return [left.pop() if place is None else place for place in found]
 
 
 # --- first ----------------------------------------------------------------------------------------
@@ -248,13 +338,10 @@ class ChildOfRun:
         """See `Handle.result`."""
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
-        if (
-            stored
-            and stored.number
-            and timeout is None
-            and not (run.cancel.number or run.is_halted)
-        ):
+        is_plain = not (run.cancel.number or run.is_halted or self.name in run.steps.awaited)
+        if stored and stored.number and timeout is None and is_plain:
             self._wait_count += 1  # as in most of a replay, there is nothing to decide
+            run.steps.reach(stored.number)
             return result_of(run, stored, self.form)
         race, end = self.needs(timeout)
         if race is not None:

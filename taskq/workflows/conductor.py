@@ -11,21 +11,35 @@ import contextlib
 import heapq
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextvars import Context
 from types import CoroutineType
-from typing import Any
+from typing import Any, NoReturn
 
 from taskq.client.current_run import current_workflow
 from taskq.functions.rules import NoRetry
+from taskq.messages.steps import Step
+from taskq.workflows.awaiting import (
+    Waits,
+    due_early,
+    is_in_group,
+    kind_of_wait,
+    members_of,
+    place_of,
+)
 from taskq.workflows.blocking import outcome, workflow_run
-from taskq.workflows.branches import Branch, watch
+from taskq.workflows.branches import Branch, current_branch, watch
+from taskq.workflows.cancel import OUTSIDE
 from taskq.workflows.errors import Suspended
+from taskq.workflows.history import LAST
 from taskq.workflows.run import Run
-from taskq.workflows.waits import Need, Rest
+from taskq.workflows.waits import Need, Rest, Turn
 
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
 # have settled when none has moved for so many rounds.
 QUIET_ROUNDS = 4
+# Within so many rounds, a time-out has cancelled its step through all tasks between them.
+INTERRUPTION_ROUNDS = 20
 # While one branch works and another waits, the run looks for new results: first after the shorter
 # time, then half as often each time.
 POLL_SECS_MIN = 0.02
@@ -55,7 +69,7 @@ class Conductor:
     def __init__(self, run: Run) -> None:
         self.run = run
         run.conductor, run.thread_id = self, 0
-        self._branches: dict[asyncio.Task[Any], Branch] = {}
+        self._branches: dict[asyncio.Future[Any], Branch] = {}
         self._waiting: dict[Waiter, tuple[int, Need]] = {}
         # The waiters that have a turn, as of this version of the run.
         self._turns: list[tuple[int, int, Waiter]] = []
@@ -63,6 +77,12 @@ class Conductor:
         self._order = itertools.count()
         # Branches that wait for the cluster's answers.
         self._exchanging: list[Waiter] = []
+        # By name, the steps that have begun and not returned, with their branches.
+        self._calls: dict[str, Branch] = {}
+        # What a branch waits for before it gets the exception of a `gather`, and for which steps.
+        self._gates: dict[Waiter, set[str]] = {}
+        # Whether a replay waits for the code to interrupt a step, as it did in an earlier run.
+        self._awaits_interruption = False
         self._starting_count = 0
         self._working_count = 0
         self._quiet_count = 0
@@ -72,6 +92,8 @@ class Conductor:
         self._poll: asyncio.TimerHandle | None = None
         self._poll_secs = POLL_SECS_MIN
         self._held_up_secs = 0.0
+        # The last branch that has ended with the cancel.
+        self._has_cancel: asyncio.Task[Any] | None = None
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Awaits the function of a workflow. Returns or raises what `outcome` does."""
@@ -83,7 +105,7 @@ class Conductor:
         value, error = None, None
         token = current_workflow.set(run)
         try:
-            self._branches[main] = Branch(self._call(function), self._moved)
+            self._branches[main] = Branch(self._call(function), self, None)
             value = await self._branches[main]
         except BaseException as raised:  # noqa: BLE001 - raised again, unless the run has halted
             error = raised
@@ -117,8 +139,8 @@ class Conductor:
 
     def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
         """Makes a task of the run."""
-        self.run.cancel.has_branches = True
-        branch = Branch(coroutine, self._moved)
+        self.run.cancel.awaits_point = True
+        branch = Branch(coroutine, self, current_branch.get(None) or self._branches.get(self._main))
         self._starting_count += 1  # an eager task runs before it is known
         try:
             task = make(branch)
@@ -132,7 +154,19 @@ class Conductor:
         del self._branches[task]
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
+        elif task is self._has_cancel:
+            self.run.cancel.drop(task.exception())
         self._poke()
+
+    def failed(self, error: BaseException) -> None:
+        """The caller's branch is ending with an exception. A task group passes that on."""
+        if self.run.cancel.is_in(error) and not is_in_group(task := asyncio.current_task()):
+            self._has_cancel = task
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a CancelledError comes from taskq, and not from the workflow's own code."""
+        return self._unwound.is_set() or self.run.context.is_cancelled
 
     @property
     def is_main(self) -> bool:
@@ -147,8 +181,9 @@ class Conductor:
     async def wait(self, need: Need) -> Any:
         """What a wait returns or raises."""
         run = self.run
-        if self.is_alone and not run.is_halted and need.number(run):
-            return need.end(run)
+        need.begin(run)
+        if self.is_alone and not run.is_halted and (number := need.number(run)):
+            return need.end(run, number)
         await self.check()
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
@@ -167,8 +202,10 @@ class Conductor:
         since the last read, the task wakes at once."""
         run = self.run
         if not run.is_halted:
-            if need.number(run) or (run.cancel.turn(need) and not run.exchange.is_behind):
-                return need.end(run)
+            need.begin(run)
+            number = need.number(run)
+            if number or (need.is_cancelled(run) and not run.exchange.is_behind):
+                return need.end(run, number)
             run.suspend([need])
         raise Suspended
 
@@ -207,11 +244,97 @@ class Conductor:
             yield
         finally:
             self._working_count -= 1
+            if not self._waiting:
+                self._poll_secs = POLL_SECS_MIN
             self._poke()
+
+    # --- steps ------------------------------------------------------------------------------------
+
+    async def begin(self, name: str, *, is_shielded: bool) -> None:
+        """Returns when an attempt of a step may begin. Raises CancelRequested."""
+        run, exchange, cancel = self.run, self.run.exchange, self.run.cancel
+        may_have_begun = cancel.follows_lost_run
+        is_shielded = is_shielded or may_have_begun
+        is_due = False
+        with self.calling(name) if may_have_begun else contextlib.nullcontext():
+            while True:
+                if is_due or not self.is_alone:
+                    await self._take_turn(name, is_shielded=is_shielded)
+                run.leave_if_draining()
+                exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
+                exchange.wants_read = exchange.wants_read or exchange.is_outdated
+                await self.exchange()
+                if is_shielded or not cancel.turn:
+                    return
+                cancel.forget_point()  # all stored results have been handed out
+                if not (is_due := bool(cancel.turn)):
+                    return
+
+    async def _take_turn(self, name: str, *, is_shielded: bool) -> None:
+        """A step begins after all results, and not while its `gather` is being undone."""
+        await self.wait(Turn(name, LAST, is_shielded=is_shielded))
+        if not is_shielded and (handlers := _handlers_above(current_branch.get())):
+            await self.wait(Rest(lambda: not any(one.is_handling() for one in handlers)))
+
+    @contextlib.contextmanager
+    def calling(self, name: str) -> Iterator[None]:
+        """Meanwhile the step `name` has begun, in this run or an earlier one."""
+        self._calls[name] = current_branch.get()
+        try:
+            yield
+        finally:
+            del self._calls[name]
+            if self._gates:
+                self.loop.call_soon(self._open_gates)
+
+    def hold(self, branch: Branch, error: BaseException) -> Waiter | None:
+        """A branch is about to get an exception. If that comes from `asyncio.gather`, the other
+        members go on, and an undo would overtake their steps. Returns what to wait for first."""
+        members = {self._branches.get(one) for one in members_of(branch.awaited)} - {None}
+        if not members or self.is_stopping or self.run.is_halted:
+            return None
+        for member in filter(None, members):
+            member.left_by = branch
+        names = {name for name, one in self._calls.items() if not members.isdisjoint(one.line())}
+        if not names:
+            return None
+        if self.run.cancel.is_in(error):
+            self.run.cancel.drop(None)
+        self._gates[gate := self.loop.create_future()] = names
+        self._poke()
+        return gate
+
+    def _open_gates(self) -> None:
+        for gate, names in list(self._gates.items()):
+            if gate.done() or names.isdisjoint(self._calls):
+                del self._gates[gate]
+                if not gate.done():
+                    gate.set_result(None)
+                self._poke()
+
+    async def interrupt_again(self, name: str, interruption: Step) -> NoReturn:
+        """An earlier run has cancelled a step, and gone on without it. So does this one: at the
+        same point, or by the same time-out, whose timer need not wait for its time."""
+        with self.calling(name):
+            await self.wait(Turn(name, interruption.made))
+            line: set[Branch | None] = set(current_branch.get().line())
+            self._awaits_interruption = True
+            try:
+                with self.working():
+                    for _ in due_early(self.loop, lambda one: one.get(current_branch) in line):
+                        for _ in range(INTERRUPTION_ROUNDS):
+                            await asyncio.sleep(0)
+                    taken_ms = interruption.ended_wall_ms - interruption.made_wall_ms
+                    await asyncio.sleep(taken_ms / 1000 + POLL_SECS_MAX)
+            finally:
+                self._awaits_interruption = False
+        error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
+        raise self.run.final(error, (interruption.name,))
 
     # --- deciding ---------------------------------------------------------------------------------
 
-    def _moved(self) -> None:
+    def moved(self) -> None:
+        """A branch has run."""
         if current_workflow.get(None) is not None:  # not inside a step
             self._poke()
 
@@ -239,8 +362,10 @@ class Conductor:
             self._quiet_count += 1
             self._is_looking = True
             self.loop.call_soon(self._look)
-        elif self._waiting:
+        elif self._waiting and not self._awaits_interruption:
             self._decide()
+        elif not self._working_count:
+            self._wait_outside()
 
     def _decide(self) -> None:
         run = self.run
@@ -252,73 +377,135 @@ class Conductor:
 
     def _enter(self, waiter: Waiter) -> None:
         order, need = self._waiting[waiter]
-        if turn := self.run.cancel.turn(need):
+        if turn := need.number(self.run):
             heapq.heappush(self._turns, (turn, order, waiter))
 
-    def _hand_out(self) -> bool:
+    def _next_turn(self) -> int:
+        """The lowest number among the waits, whose waiter is then at the top of `_turns`."""
         run = self.run
         if self._version != run.exchange.version:
             self._version, self._turns = run.exchange.version, []
             for waiter in self._waiting:
                 self._enter(waiter)
         while self._turns:
-            turn, _, waiter = heapq.heappop(self._turns)
-            if waiter.done():
-                continue
-            need = self._waiting[waiter][1]
-            if run.cancel.turn(need) != turn:  # another branch has taken its signal
+            turn, _, waiter = self._turns[0]
+            if not waiter.done() and self._waiting[waiter][1].number(run) == turn:
+                return turn
+            heapq.heappop(self._turns)
+            if not waiter.done():  # another branch has taken its signal
                 self._enter(waiter)
-                continue
-            del self._waiting[waiter]
-            self._poll_secs = POLL_SECS_MIN
-            try:
-                waiter.set_result((need.end(run), None))
-            except Exception as error:  # noqa: BLE001 - raised in its branch
-                waiter.set_result((None, error))
-            except Suspended:
-                pass  # the branch is cancelled with the others
-            return True
-        return False
+        return 0
+
+    def _cancelled_waiter(self) -> Waiter | None:
+        """The branch that has waited longest gets a cancel. A lost one prefers the main task."""
+        waiters: Iterable[Waiter] = self._waiting
+        if self.run.cancel.is_lost and (main := self._branches.get(self._main)):
+            waiters = itertools.chain([main.awaited], waiters)
+        for waiter in waiters:
+            found = self._waiting.get(waiter)
+            if found and not waiter.done() and found[1].is_cancelled(self.run):
+                return waiter
+        return None
+
+    def _hand_out(self) -> bool:
+        run, turn, waiter = self.run, self._next_turn(), None
+        if 0 < run.cancel.turn < (turn or LAST):
+            waiter = self._cancelled_waiter()
+        if waiter is None and not turn:
+            return False
+        waiter = waiter or heapq.heappop(self._turns)[2]
+        need = self._waiting.pop(waiter)[1]
+        self._poll_secs = POLL_SECS_MIN
+        try:
+            waiter.set_result((need.end(run, turn), None))
+        except Exception as error:  # noqa: BLE001 - raised in its branch
+            waiter.set_result((None, error))
+        except Suspended:
+            pass  # the branch is cancelled with the others
+        return True
 
     def _block(self) -> bool:
         """No wait can end now. Returns whether there is more to do."""
-        run = self.run
-        needs = [need for _, need in self._waiting.values()]
-        if not self._working_count and self._busy_branch() is None:
-            if rest := next((need for need in needs if isinstance(need, Rest)), None):
-                rest.is_over = True
-                run.exchange.version += 1
-            elif not run.cancel.forget_point():
-                run.suspend(needs)
+        run, needs = self.run, [need for _, need in self._waiting.values()]
+        rests = [need for need in needs if isinstance(need, Rest)]
+        kinds = set() if self._working_count else set(self._kinds_of_waits().values())
+        is_idle = bool(kinds) and Waits.OTHER not in kinds
+        if over := [one for one in rests if one.is_over()] or (rests[:1] if is_idle else []):
+            for rest in over:
+                rest.release()
+            run.exchange.version += 1
+            return True
+        # Another run may hold a lock for a moment, which is not worth a suspension.
+        if is_idle and (Waits.LOCK not in kinds or self._poll_secs > POLL_SECS_MIN):
+            if not run.cancel.forget_point():
+                run.suspend(needs, has_locks=Waits.LOCK in kinds)
             return True
         for need in needs:
             need.arm(run)
         if not self._working_count:
             run.exchange.wait_in_place()
-        if self._poll is None:
-            self._poll = self.loop.call_later(self._poll_secs, self._read, self._poll_secs)
+            self._cancel_outside()
+        self._look_later()
         run.exchange.wants_flush = bool(run.exchange.pending)
         return run.exchange.wants_flush
 
-    def _busy_branch(self) -> Branch | None:
-        known = {*self._waiting, *self._branches}
-        return next((one for one in self._branches.values() if not one.is_idle(known)), None)
+    def _wait_outside(self) -> None:
+        """No branch works or waits in taskq. If that lasts, the run must hear a cancel."""
+        exchange = self.run.exchange
+        self._look_later()
+        if self._poll_secs == POLL_SECS_MAX:
+            self._cancel_outside()
+            exchange.wait_in_place()
+            if exchange.pending:
+                exchange.wants_flush = True
+                self._poke()
+
+    def _cancel_outside(self) -> None:
+        """Raises a cancel that no wait takes in a branch that has long waited outside of taskq."""
+        cancel = self.run.cancel
+        if self._poll_secs < POLL_SECS_MAX or not cancel.ends_outside():
+            return
+        for branch, kind in self._kinds_of_waits().items():
+            is_waiting = branch.awaited is not None and not branch.awaited.done()
+            if (
+                kind is not Waits.KNOWN
+                and is_waiting
+                and not (branch.shield or branch.is_handling())
+            ):
+                with contextlib.suppress(Suspended):
+                    branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))
+                self._poll_secs = POLL_SECS_MIN
+                self._poke()
+                return
+
+    def _kinds_of_waits(self) -> dict[Branch, Waits]:
+        known = {*self._waiting, *self._branches, *self._gates}
+        branches = self._branches.values()
+        return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
+
+    def _look_later(self) -> None:
+        if self._poll is None:
+            secs = self._poll_secs
+            self._poll = self.loop.call_later(secs, self._read, secs, context=Context())
 
     def _read(self, secs: float) -> None:
         self._poll, self._poll_secs = None, min(2 * self._poll_secs, POLL_SECS_MAX)
-        self.run.exchange.wants_read = bool(self._waiting) and not self.run.is_halted
-        is_watched = self.run.exchange.wants_read and self._held_up_secs < HELD_UP_SECS
-        if is_watched and not self._working_count and (busy := self._busy_branch()):
-            self._held_up_secs += secs
-            if self._held_up_secs >= HELD_UP_SECS:
-                self._report_held_up(busy)
+        run, is_working = self.run, bool(self._working_count)
+        is_outside = not is_working and self._poll_secs == POLL_SECS_MAX
+        run.exchange.wants_read = bool(self._waiting or is_outside) and not run.is_halted
+        if not (run.is_halted or is_working) and self._held_up_secs < HELD_UP_SECS:
+            kinds = self._kinds_of_waits()
+            if busy := next((one for one in kinds if kinds[one] is Waits.OTHER), None):
+                self._held_up_secs += secs
+                if self._held_up_secs >= HELD_UP_SECS:
+                    self._report_held_up(busy)
         self._poke()
 
     def _report_held_up(self, busy: Branch) -> None:
         context = self.run.context
         text = (
             f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
-            f"step, in {busy.place()}. Move that into a step, or use taskq.sleep_async."
+            f"step, in {place_of(busy.coroutine)}. Move that into a step, or use taskq.sleep_async."
         )
         if context.is_stuck:  # as in a test: nothing else happens until this run has ended
             self.run.fail(NoRetry(f"The workflow {text}"))
@@ -359,3 +546,8 @@ class Conductor:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
         self._poke()
+
+
+def _handlers_above(branch: Branch) -> list[Branch]:
+    """The branches that have got the exception of a `gather` which this one belongs to."""
+    return [one.left_by for one in branch.line() if one.left_by and one.left_by.is_handling()]

@@ -49,11 +49,7 @@ class DirectRun(Run):
         self._last = 0
         self._serving: asyncio.Task[None] | None = None
 
-    def wants_retry(self, error: BaseException) -> bool:
-        """See `Run`."""
-        return False
-
-    def suspend(self, needs: Sequence[Need]) -> None:
+    def suspend(self, needs: Sequence[Need], *, has_locks: bool = False) -> None:
         """See `Run`."""
         for need in needs:
             need.arm(self)

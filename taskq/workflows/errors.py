@@ -26,7 +26,7 @@ class Suspended(BaseException):
 
 
 class CancelRequested(TaskqError):
-    """Raised once in a workflow that was cancelled, at its next wait or new step.
+    """Raised in a workflow that was cancelled, at its next wait or new step that is not shielded.
 
     The workflow may catch it and make further steps, for example to undo earlier ones. It ends as
     cancelled if the exception leaves the function.
@@ -83,3 +83,15 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
             yield from leaves(member)
     else:
         yield error
+
+
+def causes(error: BaseException) -> list[BaseException]:
+    """The leaves of an exception, and those of all exceptions that it was raised from or during."""
+    found: dict[int, BaseException] = {}
+    todo = [error]
+    while todo:
+        if id(one := todo.pop()) not in found:
+            found[id(one)] = one
+            todo += filter(None, (one.__context__, one.__cause__))
+            todo += reversed(one.exceptions) if isinstance(one, BaseExceptionGroup) else ()
+    return [one for one in found.values() if not isinstance(one, BaseExceptionGroup)]

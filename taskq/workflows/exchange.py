@@ -36,6 +36,10 @@ _SIZE_MAX = MIB
 _STEP_SIZE = 600
 # So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
 _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
+# For so long, a run trusts what it has last heard of a cancel.
+_FRESH_SECS = 1.0
+# The notes of waits that store nothing until they end.
+_WITHOUT_STEP = 'the signal "', 'the child "', "the first of "
 
 
 class Exchange:
@@ -65,8 +69,20 @@ class Exchange:
         self._counts = (0, 0)  # `ended` and `told` at the last read
         self._may_have_refusals = False  # of children, since that read
         self._has_begun = has_begun
+        self._has_stored = False
         self._is_concluded = False
         self._is_closed = False
+        self._heard_at = self._run.host.clock()
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether a cancel may have come while the code has waited outside of steps."""
+        return self._has_begun and self._run.host.clock() - self._heard_at > _FRESH_SECS
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether the run has made a step."""
+        return bool(self.pending) or self._has_stored
 
     @property
     def is_last_release(self) -> bool:
@@ -141,7 +157,9 @@ class Exchange:
         """Whether the last batch goes with the command that ends the run."""
         wait = self._run.report
         return (
-            self._is_concluded and isinstance(wait, Wait) and not (wait.cancelled or wait.children)
+            self._is_concluded
+            and isinstance(wait, Wait)
+            and not (wait.cancelled or wait.children or wait.results)
         )
 
     def answered(self, command: PutSteps | LoadSteps, reply: Any) -> None:
@@ -165,7 +183,7 @@ class Exchange:
             self._run.fail_if_refused()
 
     def _stored(self, command: PutSteps, reply: StepsStored) -> None:
-        self._has_begun = True
+        self._has_begun = self._has_stored = True
         for result, number in zip(command.results, reply.numbers, strict=True):
             self.numbers[result.name] = number
         self.is_behind = (reply.ended, reply.told) != self._counts
@@ -176,6 +194,8 @@ class Exchange:
 
     def _add_page(self, page: StepPage) -> None:
         if page.waited_wall_ms and self.page is None and not self._pages:
+            if page.waited_for.startswith(_WITHOUT_STEP):
+                self._run.steps.awaited = page.waited_for
             waited(self._run.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
         self._pages.append(page)
         if page.after is not None:
@@ -192,7 +212,7 @@ class Exchange:
 
     def _learn(self, reply: StepsStored | StepPage) -> None:
         self.retries_left = self._run.context.retries_left = reply.retries_left
-        self.version += self._run.cancel.learn(reply.cancel)
+        self._run.cancel.number, self._heard_at = reply.cancel, self._run.host.clock()
 
     def cut_off(self, error: BaseException) -> None:
         """The run does not know what is stored, and must not go on."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
+import sys
 from bisect import bisect_right
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage
 
@@ -15,6 +17,7 @@ TIMER: Final = StepKind.TIMER.value
 SIGNAL: Final = StepKind.SIGNAL.value
 CANCEL: Final = StepKind.CANCEL.value
 CANCEL_POINT: Final = StepKind.CANCEL_POINT.value
+BACKOFF: Final = StepKind.BACKOFF.value
 OK: Final = StepOutcome.OK.value
 STEP: Final = "step"
 # Its function has returned something else than its plain annotation says.
@@ -24,11 +27,20 @@ GATHER: Final = "gather"
 # The value of these two names their winner, such as {"signal": "approved/click-5"}.
 WAIT: Final = "wait"
 FIRST: Final = "first"
+# A further place at which a cancel was raised, after an asyncio task had lost it.
+CANCEL_AGAIN: Final = "cancel_again"
+# Says that the workflow's own code has cancelled a step, and gone on.
+INTERRUPTION: Final = "interruption"
 # The error type of the step that `mark_of` names.
 MARK_ERROR: Final = "TypeError"
 # What a run notes about a step for later runs, under the name `step/(subject)`. It is not shown.
 NOTE: Final = "note"
 
+# Later than the number of any result: the turn of a step that has not run yet.
+LAST: Final = sys.maxsize
+
+_PART = re.compile(rf"{SEPARATOR}(retry \d+\.\d+|invalid \d+)$")
+_OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
 # Memory of a step beside its value, in bytes.
 _STEP_SIZE = 500
 
@@ -36,6 +48,29 @@ _STEP_SIZE = 500
 def mark_of(signal: Step) -> str:
     """The name of the step which records that a signal could not be read."""
     return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
+
+
+def note_of(name: str, subject: str) -> str:
+    """The name of what is noted about a step."""
+    return f"{name}{SEPARATOR}({subject})"
+
+
+def retry_timer(name: str, generation: int, retry: int) -> str:
+    """The name of the timer before a retry of a step. A redrive begins a generation, and so gives
+    the step its retries back."""
+    return f"{name}{SEPARATOR}retry {generation}.{retry}"
+
+
+def is_of_code(step: Step) -> bool:
+    """Whether a call in the workflow's code stands for a step."""
+    return step.kind in _OF_CODE and not _PART.search(step.name)
+
+
+class Point(NamedTuple):
+    """A place at which `CancelRequested` was raised, and the number under which that is stored."""
+
+    number: int
+    place: str
 
 
 class History:
@@ -60,8 +95,10 @@ class History:
         self.dropped: set[str] = set()
         # For each wait, the kind and name of its winner.
         self.winners: dict[str, tuple[str, str]] = {}
-        # Where `CancelRequested` was raised.
-        self.cancel_point: str | None = None
+        # In order.
+        self.cancel_points: list[Point] = []
+        # By the names of their steps.
+        self.interruptions: dict[str, Step] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
@@ -105,8 +142,12 @@ class History:
 
     def _add(self, step: Step) -> None:
         self.steps[step.name] = step
-        if step.kind == CANCEL_POINT:
-            self.cancel_point = json.loads(step.value or b'""')
+        if step.kind in (CANCEL_POINT, CANCEL_AGAIN):
+            point = Point(step.made, json.loads(step.value or b'""'))
+            if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
+                self.cancel_points.append(point)
+        elif step.kind == INTERRUPTION:
+            self.interruptions[step.name.rpartition(SEPARATOR)[0]] = step
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()
             self.winners[step.name] = kind, source

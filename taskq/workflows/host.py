@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -39,6 +40,7 @@ class Host:
         new_uuid: Callable[[], UUID] = uuid4,
         replays: bool = False,
         outlet: Outlet | None = None,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.send = send
         self.now = now
@@ -46,6 +48,9 @@ class Host:
         self.new_uuid = new_uuid
         self.replays = replays
         self.outlet = outlet
+        self.clock = clock
+        # Whether a run may let the ends of several children share one wake.
+        self.merges_wakes = True
         self.histories = Histories()
 
 

@@ -11,10 +11,20 @@ from taskq.functions.context import RunningStep
 from taskq.functions.encryption import DecryptionError
 from taskq.functions.rules import NoRetry
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
-from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, is_name
+from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, StepResult, is_name
 from taskq.typed.shape import Changed, Mismatch
 from taskq.workflows.errors import Suspended
-from taskq.workflows.history import MARK_ERROR, STEP, UNTYPED_STEP, mark_of
+from taskq.workflows.history import (
+    CHILD,
+    INTERRUPTION,
+    LAST,
+    MARK_ERROR,
+    STEP,
+    UNTYPED_STEP,
+    is_of_code,
+    mark_of,
+    note_of,
+)
 from taskq.workflows.values import Form, problem_of
 
 if TYPE_CHECKING:
@@ -36,6 +46,19 @@ class Steps:
         # The steps whose functions run now.
         self.running: dict[str, RunningStep] = {}
         run.context._steps = self.running
+        # The number of the latest result that the workflow's code has got.
+        self.position = 0
+        # The note of the wait that suspended the task, if it has no step and is not reached yet.
+        self.awaited = ""
+        # The stored steps that may not be reached yet, the latest last; None until it is needed.
+        self._ahead: list[Step] | None = None
+        # The answers of `patched`.
+        self.patches: dict[str, bool] = {}
+        # The errors of attempts whose retries have timers.
+        self.failures: list[BaseException] = []
+        # Of steps that the code has cancelled. They count only if it goes on.
+        self._interruptions: list[StepResult] = []
+        self._has_new_children = False
         # The signals that waits of this run have taken.
         self.taken: set[str] = set()
         # By name, how many of the oldest signals are known to be taken.
@@ -52,8 +75,12 @@ class Steps:
         if run.is_halted:
             raise Suspended
         stored = self._history.steps.get(name) if isinstance(name, str) else None
-        if stored is None and not is_checked:
-            self._check_name(name)
+        if stored is None:
+            if not is_checked:
+                self.check_name(name)
+            if self._interruptions:
+                self.keep_interruptions()
+            self._has_new_children |= kind == CHILD
         if name in self.used:
             raise run.final(
                 ValueError(
@@ -75,7 +102,8 @@ class Steps:
             raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
         return stored
 
-    def _check_name(self, name: object) -> None:
+    def check_name(self, name: object) -> None:
+        """Raises TypeError or ValueError unless a step may have this name."""
         if not isinstance(name, str):
             problem = f"must be a string, not {type(name).__name__}"
             raise self._run.final(TypeError(f"name: the name of a step {problem}"))
@@ -86,6 +114,52 @@ class Steps:
     def changed(self, name: str, problem: str) -> Suspended:
         """Kills the task, because its code does not fit a stored step."""
         return self._run.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
+
+    @property
+    def has_children(self) -> bool:
+        """Whether a child may be open."""
+        steps = self._history.steps.values()
+        return self._has_new_children or any(one.kind == CHILD and not one.number for one in steps)
+
+    # --- how far the run has come -----------------------------------------------------------------
+
+    def reach(self, number: int) -> None:
+        """The code gets the result with this number."""
+        if self.position < number < LAST:
+            self.position = number
+
+    def unreached(self) -> list[Step]:
+        """The stored steps that the run has not used, in the order in which they were made."""
+        steps = self._history.steps.values()
+        found = [one for one in steps if one.name not in self.used and is_of_code(one)]
+        return sorted(found, key=lambda one: one.made)
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether an earlier run has passed the place at which the code is. Steps that were made
+        before the code's latest result do not count: a deploy may have removed them."""
+        if self._ahead is None:
+            self._ahead = self.unreached()
+        ahead = self._ahead
+        while ahead and ahead[-1].name in self.used:
+            ahead.pop()
+        if self.awaited and self.position in self._run.exchange.numbers.values():
+            self.awaited = ""  # a deploy has removed that wait
+        return bool(self.awaited or (ahead and ahead[-1].made > self.position))
+
+    # --- interruptions ----------------------------------------------------------------------------
+
+    def interrupt(self, name: str, duration_ms: int) -> None:
+        """The workflow's own code has cancelled a step. If the function then fails, the next run
+        may make the step again."""
+        note = StepResult(note_of(name, "interrupted"), INTERRUPTION, duration_ms=duration_ms)
+        self._interruptions.append(note)
+
+    def keep_interruptions(self) -> None:
+        """The code has gone on without these steps, and so must every later run."""
+        for note in self._interruptions:
+            self._run.exchange.store(note)
+        self._interruptions.clear()
 
     # --- values -----------------------------------------------------------------------------------
 

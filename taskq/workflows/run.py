@@ -18,17 +18,17 @@ from taskq.client.submission import TaskSpec
 from taskq.commands import Nack
 from taskq.errors import ErrorCode
 from taskq.functions.codec import Codec
-from taskq.functions.context import TaskContext
+from taskq.functions.context import TaskContext, current_step
 from taskq.functions.failure import describe, first_line
-from taskq.functions.rules import NoRetry, Retry, Rules
-from taskq.limits import NOTE_SIZE_MAX
+from taskq.functions.rules import NoRetry, Rules
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
 from taskq.workflows.cancel import Cancel
-from taskq.workflows.errors import Suspended, leaves
+from taskq.workflows.errors import Suspended, causes, leaves
 from taskq.workflows.exchange import Exchange
 from taskq.workflows.history import History
 from taskq.workflows.host import Host
 from taskq.workflows.replay import Steps
+from taskq.workflows.suspension import wait_for
 from taskq.workflows.values import Form, StepCodec
 
 if TYPE_CHECKING:
@@ -122,14 +122,10 @@ class Run:
         """Whether an exception, or one in a group, was marked by `final`."""
         return any(id(leaf) in self._final for leaf in leaves(error))
 
-    def wants_retry(self, error: BaseException) -> bool:
-        """Whether the task's options allow a retry after this exception of a step."""
-        return not self.is_final(error) and self.definition.rules.retries(error)
-
     def will_retry(self, error: BaseException) -> bool:
-        """Whether it gets one."""
-        is_free = isinstance(error, Retry) and not error.counts
-        return self.wants_retry(error) and (is_free or self.exchange.retries_left != 0)
+        """Inside a step: whether it runs again if its function raises this exception."""
+        step = current_step.get(None)
+        return step is not None and step.attempts.will_retry(error)
 
     # --- halting ----------------------------------------------------------------------------------
 
@@ -138,15 +134,13 @@ class Run:
         """Whether the workflow's code may not go on."""
         return self.phase is not _GOING
 
-    def suspend(self, needs: Sequence[Need]) -> None:
-        """Halts the run until one of these waits may have ended."""
+    def suspend(self, needs: Sequence[Need], *, has_locks: bool = False) -> None:
+        """Halts the run until one of these waits may have ended. `has_locks`: a branch waits for a
+        lock or the like."""
+        self.steps.keep_interruptions()
         for need in needs:
             need.arm(self)
-        least = min(filter(None, (need.open_children(self) for need in needs)), default=0)
-        notes = list(dict.fromkeys(need.note(self) for need in needs[:100]))
-        note = " and ".join(notes if len(notes) < 3 else [notes[0], f"{len(needs) - 1} more"])
-        until = needs[0].timer if len(needs) == 1 else ""
-        self.halt(self.exchange.wait(least, note=note[:NOTE_SIZE_MAX], until=until))
+        self.halt(wait_for(self, needs, has_locks=has_locks))
 
     def start_again(self) -> None:
         """Halts the run; the task is ready at once."""
@@ -189,12 +183,13 @@ class Run:
         errors = [] if error is None else list(leaves(error))
         if isinstance(error, BaseExceptionGroup):  # its own text names no step
             error.add_note(f"(the first is {first_line(describe(errors[0]))})")
+        behind = [] if error is None else causes(error)
+        held = [self._final[id(one)][1] for one in behind if id(one) in self._final]
         if not all(isinstance(one, Exception) for one in errors):
             self.exchange.close()  # the run was stopped, and must end soon
-        elif self.cancel.ends_task(errors):
+        elif self.cancel.ends_task(errors, [name for names in held for name in names]):
             self.report = self.exchange.wait(cancelled=True)
         else:
-            held = [self._final[id(one)][1] for one in errors if id(one) in self._final]
             last = [one for one in held if one and self._raised_at[one[0]] == len(self.steps.used)]
             for name in dict.fromkeys(name for names in last for name in names):
                 self.exchange.pending.add_drop(name)

@@ -1,176 +1,327 @@
-"""What a workflow calls to do something once: `step`, `now`, `uuid`, and `sleep`."""
+"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`; and `patched` and
+`shield`, which say how its steps meet a deploy and a cancel."""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import os
+import threading
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager, suppress
+from contextvars import copy_context
 from datetime import datetime
 from functools import partial
-from types import TracebackType
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.client.current_run import current_workflow
-from taskq.functions.context import RunningStep, current_step
-from taskq.functions.hooks.around import in_thread, is_coroutine
+from taskq.client.keywords import documents, takes
+from taskq.functions.context import current_step
+from taskq.functions.hooks.around import Outcome, capture, is_coroutine
 from taskq.functions.hooks.django import close_connections
-from taskq.functions.soft_limit import SoftTimeout
-from taskq.messages.steps import VALUE_SIZE_MAX, Step, StepResult
-from taskq.telemetry.points import stepping
-from taskq.typed.shape import Mismatch
-from taskq.workflows.blocking import blocking_run, exchange, wait, workflow_run
-from taskq.workflows.conductor import conductor_of
-from taskq.workflows.errors import step_failed, stored_text
-from taskq.workflows.history import OK, STEP, UNTYPED_STEP
-from taskq.workflows.run import Phase, Run
-from taskq.workflows.values import (
-    UNSET,
-    Form,
-    form_of_result,
-    form_of_type,
-    is_misannotated,
-    problem_of,
-)
+from taskq.functions.interruption import Interruption, ThreadInterruption
+from taskq.functions.soft_limit import SoftTimeout, await_within, call_within
+from taskq.messages.steps import Step, StepResult
+from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
+from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run
+from taskq.workflows.conductor import POLL_SECS_MAX, Conductor, conductor_of
+from taskq.workflows.errors import step_failed
+from taskq.workflows.history import NOTE, OK, STEP, note_of
+from taskq.workflows.run import Run
+from taskq.workflows.values import UNSET, Form, form_of_result, form_of_type
 from taskq.workflows.waits import Sleep, Turn
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Function = Callable[..., Any]
 
 
-@overload
-def step(name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
-@overload
-def step(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: type[R], **kwargs: Any
-) -> R: ...
-@overload
-def step(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: object, **kwargs: Any
-) -> Any: ...
+class StepFunction(Protocol):
+    """The type of `step`."""
+
+    @overload
+    def __call__(
+        self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    def __call__(
+        self, name: str, function: Function, /, *args: Any, returns: type[R], **kwargs: Any
+    ) -> R: ...
+    @overload
+    def __call__(
+        self, name: str, function: Function, /, *args: Any, returns: object, **kwargs: Any
+    ) -> Any: ...
+
+    @takes(StepKeywords)
+    def options(self, **options: Any) -> StepFunction: ...
 
 
-def step(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: Any = UNSET, **kwargs: Any
+class AsyncStepFunction(Protocol):
+    """The type of `step_async`."""
+
+    @overload
+    async def __call__(
+        self, name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def __call__(
+        self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    @overload
+    async def __call__(
+        self, name: str, function: Function, /, *args: Any, returns: type[R], **kwargs: Any
+    ) -> R: ...
+    @overload
+    async def __call__(
+        self, name: str, function: Function, /, *args: Any, returns: object, **kwargs: Any
+    ) -> Any: ...
+
+    @takes(StepKeywords)
+    def options(self, **options: Any) -> AsyncStepFunction: ...
+
+
+def _with_options(public: Any, call: Function, own: StepOptions = OF_WORKFLOW) -> Any:
+    """Gives `step` or `step_async` the method `options`. `call` is what they call."""
+
+    @documents(StepKeywords)
+    def options(**given: Any) -> Any:
+        changed = own.changed(**given)
+
+        def step(
+            name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any
+        ) -> Any:
+            return call(name, function, args, kwargs, returns, changed)
+
+        return _with_options(step, call, changed)
+
+    public.options = options
+    return public
+
+
+def _as_step(public: Function) -> StepFunction:
+    return cast("StepFunction", _with_options(public, _step))
+
+
+def _as_async_step(public: Function) -> AsyncStepFunction:
+    return cast("AsyncStepFunction", _with_options(public, _step_async))
+
+
+# --- in a plain function --------------------------------------------------------------------------
+
+
+def _step(
+    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
+    run = blocking_run("step")
+    stored, form = run.steps.use(name, STEP), _form(run, function, returns)
+    is_shielded = run.cancel.spares(name)
+    if stored is None:
+        attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
+        while stored is None:
+            _begin(run, attempts)
+            with attempts:
+                if options.timeout:
+                    call = partial(function, *args, **kwargs)
+                    attempts.value = _within(options.timeout, call, run.context._interruption)
+                else:
+                    attempts.value = function(*args, **kwargs)
+            stored = _end(run, attempts)
+    return _result(run, stored, form)
+
+
+@_as_step
+def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any) -> Any:
     """Calls `function(*args, **kwargs)` and stores its result under `name`. In later runs of the
     workflow it returns the stored result instead.
 
     The result is a copy, made by the function's return annotation or by the type `returns`. If the
-    function raises an exception, the run fails and is retried. Without a retry left, `step` raises
+    function raises an exception, the step is retried. Without a retry left, `step` raises
     StepFailed.
+
+    `step.options(max_retries=, backoff=, backoff_max=, timeout=, retry_on=, give_up_on=)` returns
+    the same function for steps with [options of their own](workflows.md#failures).
 
     Raises ValueError if the run has used the name before, TypeError if the result cannot be stored,
     and CancelRequested.
     """
-    run = blocking_run("step")
-    stored = run.steps.use(name, STEP)
-    form = _form(run, function, returns)
-    if stored is not None:
-        return _result(run, stored, form)
-    _begin(run, name)
-    with _Attempt(run, name, form, returns) as attempt:
-        attempt.value = function(*args, **kwargs)
-    return _end(run, attempt, form)
+    return _step(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
-async def step_on_own_loop(name: str, function: Callable[[], Awaitable[Any]]) -> Any:
+async def step_on_own_loop(
+    name: str, function: Callable[[], Awaitable[Any]], options: StepOptions = OF_WORKFLOW
+) -> Any:
     """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
     That loop stands still while the cluster is asked."""
     run = blocking_run("step")
-    stored = run.steps.use(name, STEP)
-    form = _form(run, function, UNSET)
-    if stored is not None:
-        return _result(run, stored, form)
-    _begin(run, name)
-    with _Attempt(run, name, form, UNSET) as attempt:
-        attempt.value = await function()
-    return _end(run, attempt, form)
-
-
-def _begin(run: Run, name: str) -> None:
-    run.leave_if_draining()
-    run.exchange.wants_flush = run.exchange.has_urgent
-    exchange(run)
-    run.cancel.check(name)
-
-
-def _end(run: Run, attempt: _Attempt, form: Form) -> Any:
-    exchange(run)
-    attempt.store()
-    exchange(run)
-    stored = attempt.stored()
-    exchange(run)
+    stored, form = run.steps.use(name, STEP), _form(run, function, UNSET)
+    is_shielded = run.cancel.spares(name)
+    if stored is None:
+        attempts = Attempts(run, name, options, form, is_shielded)
+        while stored is None:
+            _begin(run, attempts)
+            with attempts:
+                attempts.value = await _awaited(function(), options.timeout)
+            stored = _end(run, attempts)
     return _result(run, stored, form)
 
 
-@overload
-async def step_async(
-    name: str, function: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
-) -> R: ...
-@overload
-async def step_async(
-    name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
-) -> R: ...
-@overload
-async def step_async(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: type[R], **kwargs: Any
-) -> R: ...
-@overload
-async def step_async(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: object, **kwargs: Any
-) -> Any: ...
+def _begin(run: Run, attempts: Attempts) -> None:
+    if attempts.backoff is not None:
+        wait(run, attempts.backoff)
+    run.leave_if_draining()
+    run.exchange.wants_flush = run.exchange.has_urgent
+    run.exchange.wants_read = run.exchange.is_outdated
+    exchange(run)
+    if run.cancel.number:
+        run.exchange.wants_read = run.exchange.is_behind
+        exchange(run)
+        is_spared = attempts.is_shielded or run.cancel.follows_lost_run
+        run.cancel.check(attempts.name, is_shielded=is_spared)
 
 
-async def step_async(
-    name: str, function: Callable[..., Any], /, *args: Any, returns: Any = UNSET, **kwargs: Any
+def _end(run: Run, attempts: Attempts) -> Step | None:
+    exchange(run)
+    attempts.store()
+    exchange(run)
+    stored = None if attempts.backoff else attempts.stored()
+    exchange(run)
+    return stored
+
+
+def _within(limit_ms: int, call: Callable[[], Any], interruption: Interruption | None) -> Any:
+    return call_within(limit_ms, call, interruption or ThreadInterruption())
+
+
+# --- in a coroutine -------------------------------------------------------------------------------
+
+
+async def _step_async(
+    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
-    """`step` for coroutines. A plain `function` runs in a thread."""
     conductor = conductor_of("step_async")
     run = conductor.run
     if run.is_halted:
         await conductor.check()
-    stored = run.steps.use(name, STEP)
-    form = _form(run, function, returns)
+    stored, form = run.steps.use(name, STEP), _form(run, function, returns)
+    is_shielded = run.cancel.spares(name)
+    if (interruption := run.history.interruptions.get(name)) is not None:
+        await conductor.interrupt_again(name, interruption)
     if stored is None:
-        if not conductor.is_alone:
-            await conductor.wait(Turn(name, Turn.LAST))
-        run.leave_if_draining()
-        run.exchange.wants_flush = run.exchange.wants_flush or run.exchange.has_urgent
-        await conductor.exchange()
-        run.cancel.check(name, is_in_turn=True)
-        with conductor.working():
-            with _Attempt(run, name, form, returns) as attempt:
-                attempt.value = await _call(function, args, kwargs)
-            if attempt.error is not None:
-                await conductor.answers()
-            attempt.store()
-        await conductor.exchange()
-        stored = attempt.stored()
-        await conductor.check()
+        attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
+        return _result(run, await _new_step(conductor, attempts, function, args, kwargs), form)
     if not conductor.is_alone:
-        await conductor.wait(Turn(name, stored.number))
+        with conductor.calling(name):
+            await conductor.wait(Turn(name, stored.number))
     return _result(run, stored, form)
 
 
-async def _call(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-    if is_coroutine(getattr(function, "function", function)):  # a task has one
-        value = function(*args, **kwargs)
-    else:
-        value = await in_thread(partial(_with_own_connections, function, args, kwargs))
+@_as_async_step
+async def step_async(
+    name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any
+) -> Any:
+    """`step` for coroutines. A plain `function` runs in a thread."""
+    return await _step_async(name, function, args, kwargs, returns, OF_WORKFLOW)
+
+
+async def _new_step(
+    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
+) -> Step:
+    run, name, began = conductor.run, attempts.name, time.monotonic()
+    try:
+        while True:
+            if attempts.backoff is not None:
+                await conductor.wait(attempts.backoff)
+            await conductor.begin(name, is_shielded=attempts.is_shielded)
+            with conductor.calling(name):
+                await _attempt(conductor, attempts, function, args, kwargs)
+                await conductor.exchange()
+                if attempts.backoff is None:
+                    stored = attempts.stored()
+                    await conductor.check()
+                    if not conductor.is_alone:
+                        await conductor.wait(Turn(name, stored.number))
+                    return stored
+    except asyncio.CancelledError:
+        if not conductor.is_stopping:
+            run.steps.interrupt(name, round((time.monotonic() - began) * 1000))
+        raise
+
+
+async def _attempt(
+    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
+) -> None:
+    limit_ms, cancelled = attempts.options.timeout, None
+    with conductor.working():
+        with attempts:
+            if is_coroutine(getattr(function, "function", function)):  # a task has one
+                value = function(*args, **kwargs)
+            else:
+                call = partial(function, *args, **kwargs)
+                call = partial(_within, limit_ms, call, None) if limit_ms else call
+                outcome, cancelled = await _in_thread(conductor, call)
+                if cancelled and (outcome.error or inspect.isawaitable(outcome.value)):
+                    raise cancelled
+                value = outcome.unwrap()
+            attempts.value = await _awaited(value, limit_ms)
+        if attempts.error is not None:
+            await conductor.answers()
+        attempts.store()
+    if cancelled:  # the work is done, and no retry of the run will repeat it
+        raise cancelled
+
+
+async def _awaited(value: Any, limit_ms: int | None) -> Any:
+    if limit_ms and inspect.isawaitable(value):
+        return await await_within(limit_ms, _awaited(value, None))
     while inspect.iscoroutine(value) or asyncio.isfuture(value):
         value = await value
     return value
 
 
-def _with_own_connections(function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-    try:
-        return function(*args, **kwargs)
-    finally:
-        close_connections()
+async def _in_thread(
+    conductor: Conductor, call: Callable[[], Any]
+) -> tuple[Outcome, asyncio.CancelledError | None]:
+    """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
+    meanwhile. A thread cannot be stopped, and what follows a cancel must not overtake it."""
+    loop, ended, outcomes = conductor.loop, asyncio.Event(), []
+
+    def work() -> None:
+        outcomes.append(capture(call))
+        capture(close_connections)
+        with suppress(RuntimeError):  # the loop was closed
+            loop.call_soon_threadsafe(ended.set)
+
+    # Not of a pool: its size would limit how many steps run at a time.
+    threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
+    cancelled = None
+    while not ended.is_set():
+        try:
+            await ended.wait()
+        except asyncio.CancelledError as error:
+            if conductor.is_stopping or isinstance(error, SoftTimeout):
+                raise
+            cancelled = error
+    return outcomes[0], cancelled
+
+
+async def cancel_requested() -> None:
+    """Inside the coroutine of a step: returns once a cancel is due that the step is not shielded
+    from. It asks the cluster every second."""
+    running = current_step.get(None)
+    assert running is not None, "it is called inside a step"
+    run = running.run
+    while running.attempts.is_shielded or not run.cancel.turn:
+        await asyncio.sleep(POLL_SECS_MAX)
+        run.exchange.wait_in_place()
+        run.exchange.wants_flush = run.exchange.wants_read = True
+        if run.conductor is None:
+            send_all(run)
+        else:
+            await run.conductor.answers()
+
+
+# --- in both --------------------------------------------------------------------------------------
 
 
 def _form(run: Run, function: object, returns: Any) -> Form:
@@ -182,116 +333,13 @@ def _form(run: Run, function: object, returns: Any) -> Form:
     return form_of_type(run.codec.plain, returns)
 
 
-def _result(run: Run, stored: Step, form: Form) -> Any:
+def _result(run: Run, stored: Step, form: Form, *, is_in_turn: bool = True) -> Any:
+    if is_in_turn:
+        run.steps.reach(stored.number)
     if stored.outcome != OK:
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
     return run.steps.value(stored, form if stored.kind == STEP else Form(form.codec))
-
-
-class _Attempt:
-    """One call of a step's function. As a context manager it keeps the function's exception."""
-
-    def __init__(self, run: Run, name: str, form: Form, returns: Any) -> None:
-        self._run, self._name, self._form = run, name, form
-        self._is_strict = returns is not UNSET
-        self.value: Any = None
-        self.error: BaseException | None = None
-
-    def __enter__(self) -> _Attempt:
-        run = self._run
-        running = RunningStep(self._name, run.history.generation, run)
-        run.steps.running[self._name] = running
-        if run.context._output is not None:
-            run.context._begin_again(self._name)
-        self._tokens = current_workflow.set(None), current_step.set(running)
-        self._observed = stepping(run.context, self._name).__enter__()
-        self._began, self._process = time.monotonic(), os.getpid()
-        return self
-
-    def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
-        self._duration_ms = round((time.monotonic() - self._began) * 1000)
-        del self._run.steps.running[self._name]
-        self._observed.__exit__(None, error, None)
-        current_workflow.reset(self._tokens[0])
-        current_step.reset(self._tokens[1])
-        if error is None or not self._is_own(error):
-            return False
-        self.error, run = error, self._run
-        if run.wants_retry(error):
-            # A result that is stored gives the task its retries back.
-            run.exchange.wants_flush = True
-            run.exchange.wants_read = run.exchange.wants_read or run.exchange.retries_left is None
-        return True
-
-    def _is_own(self, error: BaseException) -> bool:
-        """Whether the function has failed. Other exceptions stop the run, or a forked process."""
-        if isinstance(error, asyncio.CancelledError) and self._run.conductor is not None:
-            task = asyncio.current_task()
-            return task is not None and not task.cancelling()
-        if isinstance(error, SystemExit):
-            return os.getpid() == self._process and not self._run.is_direct
-        return isinstance(error, Exception)
-
-    def store(self) -> None:
-        """Makes the result pending, or fails the run so that the step is retried."""
-        run, error = self._run, self.error
-        if error is not None and run.will_retry(error):
-            if run.phase is not Phase.CONCLUDED:  # else the function has ended without this step
-                if (note := f"(in the step {self._name!r})") not in getattr(error, "__notes__", ()):
-                    error.add_note(note)
-                run.fail(error)
-            return
-        result = self._success() if error is None else self._failure(error)
-        self._result = result._replace(duration_ms=self._duration_ms)
-        run.exchange.store(self._result)
-        run.exchange.wants_flush = True
-
-    def _failure(self, error: BaseException) -> StepResult:
-        return StepResult(self._name, STEP, None, _type_name(error), stored_text(error))
-
-    def _success(self) -> StepResult:
-        if inspect.iscoroutine(self.value):
-            self.value.close()
-            text = f"step {self._name!r}: a coroutine needs step_async in an async workflow"
-            raise self._run.final(TypeError(text))
-        try:
-            kind, packed = self._write()
-        except (Mismatch, ValueError, TypeError) as error:
-            text = (
-                f"step {self._name!r}: its result{problem_of(error)}. Annotate what the function "
-                "returns, pass the type as returns=..., or return plain data such as an id"
-            )
-            raise self._run.final(TypeError(text)) from None
-        result = self._run.codec.result(self._name, kind, packed)
-        if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
-            text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
-            return StepResult(self._name, STEP, None, "ValueError", text)
-        return result
-
-    def _write(self) -> tuple[str, bytes]:
-        try:
-            return STEP, self._form.write(self.value)
-        except Mismatch as mismatch:
-            if self._form.shape.converts and (packed := self._form.write_misfit(self.value)):
-                return STEP, packed
-            if self._is_strict or not is_misannotated(self._form, mismatch):
-                raise
-        return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
-
-    def stored(self) -> Step:
-        """The step as a later run will read it."""
-        run = self._run
-        if run.host.replays:
-            run.start_again()
-        name, kind, value, error_type, error, *_ = self._result
-        number, outcome = run.exchange.numbers[name], "failed" if error_type else OK
-        return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
-
-
-def _type_name(error: BaseException) -> str:
-    """A coroutine gets a private subclass of SoftTimeout."""
-    return (SoftTimeout if isinstance(error, SoftTimeout) else type(error)).__name__[:200]
 
 
 def now(name: str) -> datetime:
@@ -311,9 +359,9 @@ def constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
     depend on it."""
     stored, form = run.steps.use(name, STEP), form_of_type(run.codec.plain, kind)
     if stored is not None:
-        found: R = _result(run, stored, form)
+        found: R = _result(run, stored, form, is_in_turn=False)
         return found
-    run.cancel.check(name)
+    run.cancel.check(name, is_shielded=True)  # version 0.3.0 may have stored this place
     value = make()
     run.exchange.store(run.codec.result(name, STEP, form.write(value)))
     return value
@@ -331,3 +379,26 @@ async def sleep_async(name: str, duration: Duration | datetime) -> None:
     conductor = conductor_of("sleep_async")
     await conductor.check()
     await conductor.wait(Sleep(conductor.run, name, duration))
+
+
+def patched(name: str) -> bool:
+    """Whether the workflow takes a way that a deploy has added to its code. It is False in a
+    workflow that had passed this place before, and True in all others. Each workflow keeps its
+    first answer for a name. Coroutines call it, too."""
+    run = workflow_run("patched")
+    answers = run.steps.patches
+    run.steps.check_name(name)
+    if name not in answers:
+        note = note_of(name, "patched")
+        if (stored := run.steps.use(note, NOTE, True)) is not None:
+            answers[name] = stored.value == b"true"
+        else:
+            answers[name] = not run.steps.is_replaying
+            run.exchange.store(StepResult(note, NOTE, b"true" if answers[name] else b"false"))
+    return answers[name]
+
+
+def shield() -> AbstractContextManager[None]:
+    """`with taskq.shield():` defers a [cancel](workflows.md#cancelling) until the block has ended.
+    Children that begin in it are not cancelled. Coroutines use it, too."""
+    return workflow_run("shield").cancel.shielded()

@@ -3,39 +3,61 @@
 from __future__ import annotations
 
 import json
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
+from taskq.workflows.cancel import Shield
 from taskq.workflows.defaults import signal_value
-from taskq.workflows.history import CHILD, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
+from taskq.workflows.history import CHILD, LAST, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
+
+# So many characters of a note are compared. A long one is stored in part.
+_NOTE_HEAD_SIZE = 200
 
 
 class Need:
     """A wait of the step `name`. `place` tells it from all other waits of the run."""
 
-    __slots__ = ("name", "place")
+    __slots__ = ("is_shielded", "name", "place")
 
     name: str
     place: str
-    # Whether an earlier run has stored how it ended, so that no cancel can end it.
-    is_stored = False
+    # Whether no cancel ends it, except where an earlier run has raised one.
+    is_shielded: bool
+    # The least shield that covers it.
+    shield = Shield.WORK
     # The name of the timer that ends it at the latest.
     timer = ""
+    # If it is the wait for the retry of a step, when that is due.
+    due_wall_ms = 0
+
+    def begin(self, run: Run) -> None:
+        """The workflow's code begins to wait."""
+        self.is_shielded = run.cancel.shield() >= self.shield
+        if run.steps.awaited and self.note(run)[:_NOTE_HEAD_SIZE] in run.steps.awaited:
+            run.steps.awaited = ""
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""
         raise NotImplementedError
 
-    def end(self, run: Run) -> Any:
-        """What it returns or raises, once it has a turn."""
-        run.cancel.check_wait(self)
+    def is_cancelled(self, run: Run) -> bool:
+        """Whether the cancel ends it."""
+        cancel = run.cancel
+        return bool(cancel.number) and cancel.ends(
+            self.place, self.number(run), is_shielded=self.is_shielded
+        )
+
+    def end(self, run: Run, number: int) -> Any:
+        """What it returns or raises, once it has this number or is cancelled."""
+        if self.is_cancelled(run):
+            raise run.cancel.raised(self.name, self.place)
+        run.steps.reach(number)
         return self.take(run)
 
     def take(self, run: Run) -> Any:
@@ -54,35 +76,54 @@ class Need:
 
 
 class Turn(Need):
-    """A branch waits until all results before this one have been handed out."""
+    """A branch waits until all results before this one have been handed out. With `LAST`, it waits
+    to begin a step."""
 
-    __slots__ = ("_number", "is_stored")
+    __slots__ = ("_number",)
 
-    # The turn of a step that has not run yet.
-    LAST = sys.maxsize
-
-    def __init__(self, name: str, number: int) -> None:
+    def __init__(self, name: str, number: int, *, is_shielded: bool = True) -> None:
         self.name = self.place = name
-        self._number = number
-        self.is_stored = number != Turn.LAST
+        self._number, self.is_shielded = number, is_shielded
+
+    def begin(self, run: Run) -> None:
+        pass
 
     def number(self, run: Run) -> int:
         return self._number
 
 
-class Rest(Need):
-    """A branch waits until no other one can move."""
+class Rest(Turn):
+    """A branch waits until no other one can move, or until a condition holds."""
 
     __slots__ = ("is_over",)
 
-    is_stored = True
+    def __init__(self, is_over: Callable[[], bool] = bool) -> None:
+        super().__init__("", 0)
+        self.is_over = is_over
 
-    def __init__(self) -> None:
-        self.name = self.place = ""
-        self.is_over = False
+    def release(self) -> None:
+        """It has its turn after all results."""
+        self._number = LAST
+
+
+class Backoff(Need):
+    """Waits for the timer before the retry of a step."""
+
+    __slots__ = ("due_wall_ms", "timer")
+
+    def __init__(self, name: str, is_shielded: bool, timer: str, due_wall_ms: int) -> None:
+        self.name = self.place = name
+        self.is_shielded, self.timer, self.due_wall_ms = is_shielded, timer, due_wall_ms
+
+    def begin(self, run: Run) -> None:
+        pass
 
     def number(self, run: Run) -> int:
-        return Turn.LAST if self.is_over else 0
+        stored = run.history.steps.get(self.timer)
+        return 0 if stored is None else stored.number
+
+    def note(self, run: Run) -> str:
+        return f"the retry of the step {_quoted(self.name)}"
 
 
 class _Timed(Need):
@@ -102,6 +143,8 @@ class Sleep(_Timed):
     """Waits for a timer."""
 
     __slots__ = ()
+
+    shield = Shield.ALL
 
     def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
         self.name = self.place = self.timer = name
@@ -150,7 +193,7 @@ class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
     Returns the kind of the winner, and the name of the child or the value of the signal."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored", "is_stored")
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "shield")
 
     def __init__(
         self,
@@ -167,12 +210,19 @@ class Choice(_Timed):
         if signal is not None:
             run.steps.signal_forms[signal[0]] = signal[1]
         self._stored = run.steps.use(name, kind, is_checked)
-        self.is_stored = self._stored is not None
+        self.shield = Shield.WORK if signal is None else Shield.ALL
         self.timer, self._unstarted = "", None
         if timeout is not None:
             self.timer = f"{name}{SEPARATOR}timeout"
             if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
+
+    def begin(self, run: Run) -> None:
+        stored, page = self._stored, run.exchange.page
+        if stored is None or (page is not None and stored.ended_wall_ms >= page.waited_wall_ms):
+            super().begin(run)
+        if stored is not None:  # an earlier run has decided how it ends
+            self.is_shielded = True
 
     def number(self, run: Run) -> int:
         if self._stored is None:
@@ -189,7 +239,7 @@ class Choice(_Timed):
         return min(filter(None, found), key=lambda one: one.number, default=None)
 
     def take(self, run: Run) -> tuple[str, Any]:
-        kind, name = run.history.winners[self.name] if self.is_stored else self._decide(run)
+        kind, name = run.history.winners[self.name] if self._stored else self._decide(run)
         if kind == TIMER:
             error = TimeoutError(f"{_quoted(self.name)} has timed out")
             raise run.final(error, (self.name, name))

@@ -10,12 +10,11 @@ from unittest.mock import patch
 from chaos.sim.broken import Decorated, Patch
 from taskq.machine.steps import children, chores, runs, waking
 from taskq.messages.steps import StepResult
-from taskq.workflows.cancel import Cancel
 from taskq.workflows.conductor import Conductor
 from taskq.workflows.exchange import Exchange
 from taskq.workflows.history import History
 from taskq.workflows.run import Run
-from taskq.workflows.waits import Choice
+from taskq.workflows.waits import Choice, Need
 
 # By name: what the broken promise must say, and the patch.
 BUILDS: dict[str, tuple[str, Patch]] = {}
@@ -110,5 +109,8 @@ def _timer_first(stack: ExitStack) -> None:
 @build("a result that beats an earlier cancel", "overtaken the cancel")
 def _result_first(stack: ExitStack) -> None:
     _around(
-        stack, Cancel, "_cancels", lambda real, own, need, number: not number and real(own, need, 0)
+        stack,
+        Need,
+        "is_cancelled",
+        lambda real, need, run: not need.number(run) and real(need, run),
     )

@@ -94,7 +94,8 @@ class Outcome(NamedTuple):
         return self.value
 
 
-def _capture(function: Function, *arguments: Any) -> Outcome:
+def capture(function: Function, *arguments: Any) -> Outcome:
+    """Makes a call, and returns how it has ended."""
     try:
         return Outcome(function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
@@ -163,7 +164,7 @@ def on_loop(
     try:
         loop.call_soon_threadsafe(begin)
         while isinstance(event := receive(), _Request):
-            event.end(_capture(event.call, call_next))
+            event.end(capture(event.call, call_next))
     except BaseException:
         if not loop.is_closed():
             loop.call_soon_threadsafe(lambda: running and running[0].cancel())
@@ -195,7 +196,7 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
     # Not of a pool: its size would limit how many coroutines run at a time.
     threading.Thread(
         target=copy_context().run,
-        args=(lambda: send(_capture(hook, bridge)),),
+        args=(lambda: send(capture(hook, bridge)),),
         name="taskq-hook",
         daemon=True,
     ).start()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from zlib import crc32
 
-from taskq.limits import ERROR_SIZE_MAX
+from taskq.limits import ERROR_SIZE_MAX, backoff_delay_ms
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.ending import (
@@ -22,15 +22,11 @@ from taskq.machine.rules.ending import (
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.task import BY_ELAPSED, DEAD, RETRYING, Task
 
-JITTER_PERMILLE = 200
-
 
 def retry_delay_ms(task: Task) -> int:
     """Delay before retry number `task.retries` (from 1), in milliseconds of cluster time."""
-    delay = task.backoff_ms << min(task.retries - 1, 40)
-    delay = min(delay, task.backoff_max_ms)
-    lot = crc32(task.id + task.attempt.to_bytes(8, "big")) % (2 * JITTER_PERMILLE + 1)
-    return min(delay * (1000 - JITTER_PERMILLE + lot) // 1000, task.backoff_max_ms)
+    lot = crc32(task.id + task.attempt.to_bytes(8, "big"))
+    return backoff_delay_ms(task.backoff_ms, task.backoff_max_ms, task.retries, lot)
 
 
 def record_failure(state: State, task: Task, outcome: str, error: str) -> None:

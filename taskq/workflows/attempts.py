@@ -1,0 +1,303 @@
+"""The attempts of a step: its options, one call of its function, and what follows a failure.
+
+A step that fails while nothing else goes on fails the run, and the cluster retries the task. That
+cannot serve a step beside other asyncio tasks, or one with options of its own. Such a step gets a
+timer for each retry, and its timers count its attempts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import os
+import time
+from collections.abc import Callable, Sequence
+from types import TracebackType
+from typing import Any, NamedTuple
+from zlib import crc32
+
+from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.current_run import current_workflow
+from taskq.client.keywords import keywords, option, unexpected
+from taskq.client.options import OPTIONS
+from taskq.functions.context import RunningStep, current_step
+from taskq.functions.failure import describe, first_line
+from taskq.functions.rules import Exceptions, Retry, exceptions
+from taskq.functions.soft_limit import SoftTimeout
+from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_delay_ms
+from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult, Timer
+from taskq.telemetry.points import stepping
+from taskq.text.duration import duration_text
+from taskq.typed.shape import Mismatch
+from taskq.workflows.errors import stored_text
+from taskq.workflows.history import OK, STEP, UNTYPED_STEP, retry_timer
+from taskq.workflows.run import Phase, Run
+from taskq.workflows.values import Form, is_misannotated, problem_of
+from taskq.workflows.waits import Backoff
+
+# From this feature level on, a task that waits for the retry of a step is shown as retrying.
+_BACKOFF_LEVEL = 4
+
+_log = logging.getLogger("taskq.worker")
+
+Errors = type[BaseException] | Sequence[type[BaseException]]
+
+
+@keywords
+class StepKeywords:
+    """The same function, for steps with options of their own. An option that is left out is that
+    of the workflow. Raises TypeError or ValueError, naming the option."""
+
+    max_retries: int | None = option("How many times the step is retried.", default=None)
+    backoff: Duration | None = option(OPTIONS["backoff"].meaning, default=None)
+    backoff_max: Duration | None = option(OPTIONS["backoff_max"].meaning, default=None)
+    timeout: Duration | None = option(
+        "After this time `SoftTimeout` is raised in the step's function.", default=None
+    )
+    retry_on: Errors | None = option("Only these exceptions are retried.", default=None)
+    give_up_on: Errors | None = option("These exceptions are never retried.", default=None)
+
+
+def _count(value: Any, name: str) -> int:
+    if not isinstance(value, int) or isinstance(value, bool):
+        raise TypeError(f"{name}: must be an integer, not {type(value).__name__}")
+    if value < 0:
+        raise ValueError(f"{name}: must not be negative, not {value}")
+    return value
+
+
+_CONVERSIONS: dict[str, Callable[[Any, str], Any]] = {
+    "max_retries": _count,
+    "backoff": OPTIONS["backoff"].convert,
+    "backoff_max": duration_ms,
+    "timeout": duration_ms,
+    "retry_on": lambda value, name: exceptions(name, value),
+    "give_up_on": lambda value, name: exceptions(name, value),
+}
+
+
+class StepOptions(NamedTuple):
+    """The options of a step, with times in milliseconds. None: that of the workflow."""
+
+    max_retries: int | None = None
+    backoff: int | None = None
+    backoff_max: int | None = None
+    timeout: int | None = None
+    retry_on: Exceptions | None = None
+    give_up_on: Exceptions | None = None
+
+    def changed(self, **given: Any) -> StepOptions:
+        """With these keywords of `StepKeywords`. Raises TypeError or ValueError."""
+        for name, value in given.items():
+            if name not in _CONVERSIONS:
+                raise unexpected("options", name)
+            given[name] = None if value is None else _CONVERSIONS[name](value, name)
+        return self._replace(**given)
+
+    @property
+    def has_own_retries(self) -> bool:
+        """Whether the retries of the task cannot stand for those of the step."""
+        return not (self.max_retries is self.backoff is self.backoff_max is None)
+
+
+OF_WORKFLOW = StepOptions()
+
+
+class Attempts:
+    """The attempts of a step that is not stored. As a context manager it stands around one call of
+    the step's function, and keeps its exception."""
+
+    def __init__(
+        self,
+        run: Run,
+        name: str,
+        options: StepOptions,
+        form: Form,
+        is_shielded: bool,
+        is_strict: bool = False,
+    ) -> None:
+        self._run, self.name, self.options = run, name, options
+        self._form, self._is_strict = form, is_strict
+        self.is_shielded = is_shielded
+        self.value: Any = None
+        self.error: BaseException | None = None
+        self._result: StepResult | None = None
+        # The failures that have a timer, and the wait for the last of these.
+        self._failure_count = 0
+        self.backoff: Backoff | None = None
+        history = run.history
+        while history.steps and (timer := history.steps.get(self._next_timer())):
+            self._failure_count += 1
+            self.backoff = Backoff(name, is_shielded, timer.name, timer.due_wall_ms)
+
+    def _next_timer(self) -> str:
+        return retry_timer(self.name, self._run.history.generation, self._failure_count + 1)
+
+    # --- one attempt ------------------------------------------------------------------------------
+
+    def __enter__(self) -> Attempts:
+        run = self._run
+        self.error = self.backoff = None
+        running = RunningStep(self.name, run.history.generation, run, self)
+        run.steps.running[self.name] = running
+        if run.context._output is not None:
+            run.context._begin_again(self.name)
+        self._tokens = current_workflow.set(None), current_step.set(running)
+        self._observed = stepping(run.context, self.name).__enter__()
+        self._began, self._process = time.monotonic(), os.getpid()
+        return self
+
+    def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
+        self._duration_ms = round((time.monotonic() - self._began) * 1000)
+        del self._run.steps.running[self.name]
+        self._observed.__exit__(None, error, None)
+        current_workflow.reset(self._tokens[0])
+        current_step.reset(self._tokens[1])
+        if error is None or not self._is_own(error):
+            return False
+        self.error, exchange = error, self._run.exchange
+        if self._wants_retry(error):
+            # A result that is stored gives the task its retries back, and a read tells its options.
+            exchange.wants_flush = True
+            exchange.wants_read = exchange.wants_read or exchange.page is None
+        return True
+
+    def _is_own(self, error: BaseException) -> bool:
+        """Whether the function has failed. Other exceptions stop the run, or a forked process."""
+        if isinstance(error, asyncio.CancelledError) and self._run.conductor is not None:
+            task = asyncio.current_task()
+            return task is not None and not task.cancelling()
+        if isinstance(error, SystemExit):
+            return os.getpid() == self._process and not self._run.is_direct
+        return isinstance(error, Exception)
+
+    # --- retries ----------------------------------------------------------------------------------
+
+    def _wants_retry(self, error: BaseException) -> bool:
+        run, own = self._run, self.options
+        rules = run.definition.rules
+        if own.retry_on is not None:
+            rules = rules._replace(retry_on=own.retry_on)
+        if own.give_up_on is not None:
+            rules = rules._replace(give_up_on=own.give_up_on)
+        return not (run.is_direct or run.is_final(error)) and rules.retries(error)
+
+    def will_retry(self, error: BaseException) -> bool:
+        """Whether the step runs again if this attempt ends with that exception."""
+        is_free = isinstance(error, Retry) and not error.counts
+        return self._wants_retry(error) and (is_free or self.retries_left != 0)
+
+    @property
+    def retries_left(self) -> int | None:
+        """How often the step would be retried if it failed now; None if that is not known."""
+        run, most = self._run, self.options.max_retries
+        if not self._has_timers():
+            return run.context.retries_left
+        if most is None:
+            page = run.exchange.page
+            most = page.max_retries if page and page.level else run.context.retries_left
+        return None if most is None else max(most - self._failure_count, 0)
+
+    def _has_timers(self) -> bool:
+        """Timers are steps, so they take only the first half of those that a task may have."""
+        run, page = self._run, self._run.exchange.page
+        if len(run.history.steps) >= STEP_COUNT_MAX // 2 and self.options.max_retries != 0:
+            return False
+        if self._failure_count or self.options.has_own_retries:
+            return True
+        has_others = run.conductor is not None and not run.conductor.is_alone
+        return has_others and page is not None and page.level >= _BACKOFF_LEVEL
+
+    def _retry(self, error: BaseException) -> None:
+        run = self._run
+        if (note := f"(in the step {self.name!r})") not in getattr(error, "__notes__", ()):
+            error.add_note(note)
+        if not self._has_timers() or (isinstance(error, Retry) and not error.counts):
+            run.fail(error)
+            return
+        timer, delay_ms = self._next_timer(), self._delay_ms(error)
+        self._failure_count += 1
+        run.exchange.pending.add_timer(Timer(timer, delay_ms))
+        run.exchange.has_urgent = True
+        run.steps.failures.append(error)
+        page = run.exchange.page
+        self.backoff = Backoff(
+            self.name, self.is_shielded, timer, delay_ms + (page.wall_ms if page else 0)
+        )
+        text = "Task %s %s: its step %r has failed, and is retried in %s: %s"
+        about = self.name, duration_text(delay_ms / 1000), first_line(describe(error))
+        _log.warning(text, run.context.name, run.context.id, *about)
+
+    def _delay_ms(self, error: BaseException) -> int:
+        if isinstance(error, Retry) and error.after_ms is not None:
+            return error.after_ms
+        page, own = self._run.exchange.page, self.options
+        first, most = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
+        if page is not None and page.level:
+            first, most = page.backoff_ms, page.backoff_max_ms
+        first = first if own.backoff is None else own.backoff
+        most = most if own.backoff_max is None else own.backoff_max
+        lot = crc32(self._run.context._id + self._next_timer().encode())
+        return backoff_delay_ms(first, most, self._failure_count + 1, lot)
+
+    # --- the result -------------------------------------------------------------------------------
+
+    def store(self) -> None:
+        """Makes the outcome of the attempt pending, or arranges a retry."""
+        run, error = self._run, self.error
+        if error is not None and self.will_retry(error):
+            if run.phase is not Phase.CONCLUDED:  # else the function has ended without this step
+                self._retry(error)
+            return
+        result = self._success() if error is None else self._failure(error)
+        self._result = result._replace(duration_ms=self._duration_ms)
+        run.exchange.store(self._result)
+        run.exchange.wants_flush = True
+
+    def _failure(self, error: BaseException) -> StepResult:
+        return StepResult(self.name, STEP, None, _type_name(error), stored_text(error))
+
+    def _success(self) -> StepResult:
+        if inspect.iscoroutine(self.value):
+            self.value.close()
+            text = f"step {self.name!r}: a coroutine needs step_async in an async workflow"
+            raise self._run.final(TypeError(text))
+        try:
+            kind, packed = self._write()
+        except (Mismatch, ValueError, TypeError) as error:
+            text = (
+                f"step {self.name!r}: its result{problem_of(error)}. Annotate what the function "
+                "returns, pass the type as returns=..., or return plain data such as an id"
+            )
+            raise self._run.final(TypeError(text)) from None
+        result = self._run.codec.result(self.name, kind, packed)
+        if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
+            text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
+            return StepResult(self.name, STEP, None, "ValueError", text)
+        return result
+
+    def _write(self) -> tuple[str, bytes]:
+        try:
+            return STEP, self._form.write(self.value)
+        except Mismatch as mismatch:
+            if self._form.shape.converts and (packed := self._form.write_misfit(self.value)):
+                return STEP, packed
+            if self._is_strict or not is_misannotated(self._form, mismatch):
+                raise
+        return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
+
+    def stored(self) -> Step:
+        """The step as a later run will read it."""
+        run = self._run
+        if run.host.replays:
+            run.start_again()
+        assert self._result is not None, "a step was read before it was stored"
+        name, kind, value, error_type, error, *_ = self._result
+        number, outcome = run.exchange.numbers[name], "failed" if error_type else OK
+        return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
+
+
+def _type_name(error: BaseException) -> str:
+    """A coroutine gets a private subclass of SoftTimeout."""
+    return (SoftTimeout if isinstance(error, SoftTimeout) else type(error)).__name__[:200]

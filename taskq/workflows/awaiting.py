@@ -1,0 +1,108 @@
+"""What a suspended coroutine waits for. asyncio has no interface for that, so this module reads its
+frames and private attributes, and no other does."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from collections.abc import Callable, Container, Iterator
+from contextvars import Context
+from enum import Enum, auto
+from types import AsyncGeneratorType, FrameType
+from typing import Any
+
+# The functions of asyncio and anyio that wait for other tasks, or for a lock, by module.
+_ANYIO = "anyio._backends._asyncio"
+_FOR_TASKS = frozenset({"_wait", "wait_for", "_cancel_and_wait"})
+_OF_GROUPS = frozenset({"TaskGroup.__aexit__", "TaskGroup.start"})
+_OF_LOCKS = frozenset({"Lock.acquire", "Semaphore.acquire"})
+# What `async for`, `anext` and `async with` await in an asynchronous generator's place.
+_OF_GENERATORS = frozenset({"async_generator_asend", "async_generator_athrow", "anext_awaitable"})
+
+
+class Waits(Enum):
+    """What a coroutine waits for."""
+
+    KNOWN = auto()  # known futures, or other tasks
+    LOCK = auto()  # a lock, semaphore, event or queue, which anybody may release
+    OTHER = auto()  # such as a timer or a socket; or it is about to run
+
+
+def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> Waits:
+    """What a coroutine waits for, which has yielded the future `awaited`."""
+    if awaited is None or awaited.done():
+        return Waits.OTHER
+    if _is_among(awaited, known):
+        return Waits.KNOWN
+    frames = _frames_of(coroutine)
+    module = frames[-1].f_globals.get("__name__") if frames else None
+    name = frames[-1].f_code.co_qualname if frames else ""
+    if module in ("asyncio.locks", "asyncio.queues") or (module == _ANYIO and name in _OF_LOCKS):
+        return Waits.LOCK
+    is_for_tasks = module == "asyncio.tasks" and name in _FOR_TASKS
+    is_for_group = module == "asyncio.taskgroups" or (module == _ANYIO and name in _OF_GROUPS)
+    return Waits.KNOWN if is_for_tasks or is_for_group else Waits.OTHER
+
+
+def _is_among(future: Any, known: Container[Any]) -> bool:
+    if future in known:
+        return True
+    if members := members_of(future):
+        left = [one for one in members if not one.done()]
+        return bool(left) and all(_is_among(one, known) for one in left)
+    return _has_callback(future, "shield.")
+
+
+def members_of(future: Any) -> list[asyncio.Future[Any]]:
+    """The futures that `asyncio.gather` has joined into this one; none for any other."""
+    return getattr(future, "_children", None) or []
+
+
+def is_in_group(task: asyncio.Task[Any] | None) -> bool:
+    """Whether a task group of asyncio or anyio waits for a task that has not ended."""
+    return _has_callback(task, "TaskGroup.")
+
+
+def _has_callback(future: Any, prefix: str) -> bool:
+    callbacks = getattr(future, "_callbacks", None) or ()
+    return any(getattr(one, "__qualname__", "").startswith(prefix) for one, _ in callbacks)
+
+
+def chain_of(coroutine: Any) -> list[Any]:
+    """A suspended coroutine, the one that it awaits, and so on, with asynchronous generators."""
+    chain = []
+    while True:
+        if getattr(coroutine, "cr_frame", None) is not None:
+            chain.append(coroutine)
+            coroutine = coroutine.cr_await
+        elif isinstance(coroutine, AsyncGeneratorType) and coroutine.ag_frame is not None:
+            chain.append(coroutine)
+            coroutine = coroutine.ag_await
+        elif type(coroutine).__name__ in _OF_GENERATORS:
+            coroutine = gc.get_referents(coroutine)[0]  # no attribute names it
+        else:
+            return chain
+
+
+def _frames_of(coroutine: Any) -> list[FrameType]:
+    return [getattr(one, "cr_frame", None) or one.ag_frame for one in chain_of(coroutine)]
+
+
+def place_of(coroutine: Any) -> str:
+    """The innermost functions of a wait, for a message."""
+    return " > ".join([frame.f_code.co_qualname for frame in _frames_of(coroutine)[-3:]])
+
+
+def is_handling(coroutine: Any) -> bool:
+    """Whether a coroutine stands in a handler of an exception. That is its last referent."""
+    return isinstance(gc.get_referents(coroutine)[-1], BaseException)
+
+
+def due_early(loop: Any, is_own: Callable[[Context], bool]) -> Iterator[None]:
+    """At each step, calls the next of the loop's timers whose context `is_own`, without waiting for
+    its time. Does nothing on a loop that is not asyncio's own."""
+    for timer in sorted(one for one in getattr(loop, "_scheduled", ()) if is_own(one._context)):
+        if not timer.cancelled():
+            loop.call_soon(timer._callback, *timer._args, context=timer._context)
+            timer.cancel()
+            yield
