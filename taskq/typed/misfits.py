@@ -99,7 +99,7 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
         found = [one for one in differences(value, came) if one.place not in stamps]
     except Exception:  # noqa: BLE001 - a class may raise anything
         # Any reader refuses a single value by itself, except a date that is merely in the past.
-        is_late = Reading(checks_time=False)(_keeps, shape, data)
+        is_late = takes(shape, data)
         return [MARK, data, flags] if is_late or isinstance(data, dict | list) else data
     if is_exact and not flags and type(came) is not type(value):
         flags = _class_flags(value)
@@ -108,6 +108,15 @@ def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> An
     # A dict is the plain form of its record, unless that lacks some of its keys.
     is_close = any(_is_close(one) and (flags or not isinstance(one.sent, Mapping)) for one in found)
     return [MARK, data, flags | IS_CLOSE] if is_close else data
+
+
+def takes(shape: Shape, data: Any) -> bool:
+    """Whether a shape reads this data, if dates need not lie in the future."""
+    try:
+        Reading(checks_time=False)(shape.read, data)
+    except Exception:  # noqa: BLE001 - a class may raise anything
+        return False
+    return True
 
 
 def _is_corrected(shape: Shape, data: Any, flags: int) -> bool:

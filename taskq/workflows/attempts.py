@@ -264,14 +264,9 @@ class Attempts:
             text = f"step {self.name!r}: a coroutine needs step_async in an async workflow"
             raise self._run.final(TypeError(text))
         try:
-            kind, packed = self._write()
+            result = self._run.codec.result(self.name, *self._write())
         except (Mismatch, ValueError, TypeError) as error:
-            text = (
-                f"step {self.name!r}: its result{problem_of(error)}. Annotate what the function "
-                "returns, pass the type as returns=..., or return plain data such as an id"
-            )
-            raise self._run.final(TypeError(text)) from None
-        result = self._run.codec.result(self.name, kind, packed)
+            result = self._misfit(error)
         if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
             text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
             return StepResult(self.name, STEP, None, "ValueError", text)
@@ -281,11 +276,27 @@ class Attempts:
         try:
             return STEP, self._form.write(self.value)
         except Mismatch as mismatch:
-            if self._form.shape.converts and (packed := self._form.write_misfit(self.value)):
-                return STEP, packed
             if self._is_strict or not is_misannotated(self._form, mismatch):
                 raise
         return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
+
+    def _misfit(self, error: Exception) -> StepResult:
+        """A result that does not fit is stored all the same, so that its work is not repeated. If
+        no annotation converts it, the step has failed, but with a value."""
+        text = (
+            f"step {self.name!r}: its result{problem_of(error)}. Annotate what the function "
+            "returns, or pass the type as returns=..."
+        )
+        packed = self._form.write_misfit(self.value)
+        if packed is None:
+            raise self._run.final(
+                TypeError(f"{text}, or return plain data such as an id")
+            ) from None
+        result = self._run.codec.result(self.name, STEP, packed)
+        if self._form.shape.converts:
+            return result
+        text += ", and redrive: the result is stored"
+        return result._replace(error_type=TypeError.__name__, error=text)
 
     def stored(self) -> Step:
         """The step as a later run will read it."""

@@ -35,6 +35,7 @@ from taskq.telemetry.points import sending
 from taskq.warning import warn_once
 from taskq.workflows.blocking import blocking_run, wait, workflow_run
 from taskq.workflows.conductor import conductor_of
+from taskq.workflows.defaults import result_value
 from taskq.workflows.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
@@ -140,7 +141,7 @@ def result_of(run: Run, stored: Step, form: Form) -> Any:
     """What a child that has ended returns or raises."""
     if stored.outcome != OK and (error := error_of(stored)) is not None:
         raise run.final(error, (stored.name,))
-    return None if stored.value is None else run.steps.value(stored, form)
+    return None if stored.value is None else result_value(run, stored, form)
 
 
 # --- gather ---------------------------------------------------------------------------------------

@@ -9,21 +9,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from taskq import sealed
 from taskq.functions.codec import Codec
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Step
+from taskq.messages.steps import VALUE_SIZE_MAX, Step
 from taskq.typed.reading import Reading
 from taskq.warning import warn_once
-from taskq.workflows.history import NOTE
+from taskq.workflows.history import NOTE, note_of
 from taskq.workflows.values import Form
 
 if TYPE_CHECKING:
     from taskq.workflows.run import Run
-
-R = TypeVar("R")
 
 # Stands in the place of a step's name for the workflow's arguments.
 ARGUMENTS = "(arguments)"
@@ -33,17 +30,33 @@ _log = logging.getLogger("taskq.worker")
 
 def signal_value(run: Run, wait: str, signal: Step, form: Form) -> Any:
     """The value of the signal that has ended the wait of this name."""
-    return settled(run, wait, form, partial(run.steps.value, signal, form))
+    return _settled(run, wait, form, run.steps.value, signal, form)
 
 
-def settled(run: Run, owner: str, form: Form, read: Callable[[], R]) -> R:
+def result_value(run: Run, stored: Step, form: Form) -> Any:
+    """The result of a step or child."""
+    if not form.shape.converts:
+        return run.steps.value(stored, form)
+    return _settled(run, stored.name, form, run.steps.value, stored, form)
+
+
+def corrected_value(run: Run, stored: Step, form: Form) -> Any:
+    """The result of a step that did not fit a plain annotation, or lacked one. Raises the stored
+    TypeError until that is corrected."""
+    title, data = run.steps.value(stored, Form(form.codec))
+    if not form.is_correction(title, data):
+        raise run.final(TypeError(stored.error))
+    return _settled(run, stored.name, form, form.shape.read, data)
+
+
+def _settled(run: Run, owner: str, form: Form, read: Callable[..., Any], *args: Any) -> Any:
     """What `read` returns for the step `owner`, with the defaults of its first read. The value has
     been accepted, so its dates need not lie in the future any more."""
     if form.codec is None or not form.shape.converts:
-        return read()
+        return read(*args)
     name, defaults = stored_defaults(run, owner, form.codec)
     reading = Reading(checks_time=False, defaults=dict(defaults))
-    value = reading(read)
+    value = reading(read, *args)
     if reading.defaults != defaults:
         store_defaults(run, name, form.codec, reading.defaults)
     return value
@@ -52,15 +65,17 @@ def settled(run: Run, owner: str, form: Form, read: Callable[[], R]) -> R:
 def stored_defaults(run: Run, owner: str, codec: Codec) -> tuple[str, dict[str, Any]]:
     """The name for the step's next note, and the defaults in its latest one. A step gets a further
     note if a deploy has added a field."""
-    name, count, defaults = f"{owner}{SEPARATOR}(defaults)", 1, {}
+    name, count = note_of(owner, "defaults"), 1
+    defaults: dict[str, Any] = {}
     while (note := run.history.steps.get(name)) is not None:
         count += 1
-        name, defaults = f"{owner}{SEPARATOR}(defaults {count})", run.steps.value(note, Form(codec))
-    return name, defaults
+        name, defaults = note_of(owner, f"defaults {count}"), run.steps.value(note, Form(codec))
+    return name, run.steps.defaults.get(name, defaults)
 
 
 def store_defaults(run: Run, name: str, codec: Codec, defaults: dict[str, Any]) -> None:
     """Stores a note before any further step runs."""
+    run.steps.defaults[name] = defaults
     packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
     if 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
         run.exchange.store(run.codec.result(name, NOTE, packed))

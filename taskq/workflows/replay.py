@@ -52,6 +52,8 @@ class Steps:
         self.awaited = ""
         # The stored steps that may not be reached yet, the latest last; None until it is needed.
         self._ahead: list[Step] | None = None
+        # By the names of their notes, the generated defaults that this run has stored.
+        self.defaults: dict[str, dict[str, Any]] = {}
         # The answers of `patched`.
         self.patches: dict[str, bool] = {}
         # The errors of attempts whose retries have timers.

@@ -26,6 +26,7 @@ from taskq.messages.steps import Step, StepResult
 from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run
 from taskq.workflows.conductor import POLL_SECS_MAX, Conductor, conductor_of
+from taskq.workflows.defaults import corrected_value, result_value
 from taskq.workflows.errors import step_failed
 from taskq.workflows.history import NOTE, OK, STEP, note_of
 from taskq.workflows.run import Run
@@ -337,9 +338,11 @@ def _result(run: Run, stored: Step, form: Form, *, is_in_turn: bool = True) -> A
     if is_in_turn:
         run.steps.reach(stored.number)
     if stored.outcome != OK:
+        if stored.value is not None:
+            return corrected_value(run, stored, form)
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    return run.steps.value(stored, form if stored.kind == STEP else Form(form.codec))
+    return result_value(run, stored, form if stored.kind == STEP else Form(form.codec))
 
 
 def now(name: str) -> datetime:

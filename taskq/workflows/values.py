@@ -22,8 +22,7 @@ from taskq.functions.encryption import (
 from taskq.messages.steps import SEPARATOR, Step, StepResult
 from taskq.typed.annotations import Shapes
 from taskq.typed.difference import MASK, differences
-from taskq.typed.misfits import Anything, marked, unmarked
-from taskq.typed.reading import Reading
+from taskq.typed.misfits import Anything, marked, takes, unmarked
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
@@ -81,22 +80,14 @@ class Form(NamedTuple):
             elif MASK in repr(data):  # no annotation would bring the secret back
                 return None
             else:  # a plain annotation may take the data, although it does not name the value
-                data = [self.shape.title if self._takes(data) else "", data]
+                data = [self.shape.title if takes(self.shape, data) else "", data]
             if not self.codec.flaw(data, ""):
                 return self.codec.encode(data)
         return None
 
     def is_correction(self, title: str, data: Any) -> bool:
         """Whether the type reads what `write_misfit` has written for a plain one."""
-        is_other = self.shape.converts or self.shape.title != title
-        return is_other and Reading(checks_time=False)(self._takes, data)
-
-    def _takes(self, data: Any) -> bool:
-        try:
-            self.shape.read(data)
-        except (Mismatch, TypeError, ValueError):
-            return False
-        return True
+        return (self.shape.converts or self.shape.title != title) and takes(self.shape, data)
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
         """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.

@@ -57,7 +57,7 @@ class Packet(msgspec.Struct, rename="camel"):
 @dataclass
 class Line:
     id: UUID = field(default_factory=uuid4)
-    token: bytes = field(default_factory=lambda: os.urandom(4).hex().encode('ascii'))
+    token: bytes = field(default_factory=lambda: os.urandom(4).hex().encode("ascii"))
 
 
 @dataclass
@@ -222,6 +222,32 @@ def test_a_field_that_a_deploy_adds_stays_too(app, broker, work):
     assert len(seen) == 3
 
 
+def test_generated_defaults_of_results_stay(app, broker, work):
+    seen, child = [], app.task(name="child")(lambda: {"text": "a"})
+
+    def flow():
+        handle = child.submit()
+        value = handle.result()
+        assert value == handle.result()
+        sleep_twice(seen, (value, taskq.step("old", dict, text="b", returns=kind)))
+
+    kind = dict
+    handle = app.workflow(name="flow")(flow).submit()
+    work()
+    seen.clear()
+    kind = Message
+
+    def typed() -> Message: ...
+
+    del app._tasks["child"]
+    child = app.task(name="child")(typed)
+    wake_twice(broker, work)
+    handle.result(0)
+    assert len(seen) >= 2
+    assert len(set(seen)) == 1
+    assert seen[0].count("UUID") == 2
+
+
 # --- dates in the future --------------------------------------------------------------------------
 
 
@@ -332,6 +358,40 @@ def test_a_date_may_pass_before_a_retry_or_a_replayed_submit(app, broker):
     assert [handle.result(0) for handle in handles] == [None, None]
 
 
+def test_the_date_in_a_result_may_pass(app, broker):
+    @app.task
+    def book(at: datetime) -> Booking:
+        return Booking(begins=at)
+
+    @app.workflow
+    def flow(at: datetime):
+        begins = taskq.step("date", lambda: at, returns=FutureDatetime)
+        booking = book.submit(at).result()
+        go.wait()
+        return begins == booking.begins == at
+
+    handle = flow.submit(at := soon())
+    broker.run(app)
+    wait_until(at)
+    go.send(handle)
+    broker.run(app)
+    assert handle.result(0) is True
+
+
+@pytest.mark.parametrize(("kind", "make"), TIMED)
+def test_a_result_with_a_past_date_is_refused(app, work, kind, make):
+    def past():
+        return make("2020-01-01T00:00:00Z")
+
+    past.__annotations__ = {"return": kind}
+    child = app.task(name="child")(past)
+    by_step = app.workflow(name="step")(lambda: taskq.step("past", past)).submit()
+    by_child = app.workflow(name="parent")(lambda: child.submit().result()).submit()
+    work()
+    assert "should be in the future" in error_of(by_step)
+    assert "should be in the future" in error_of(by_child)
+
+
 def test_a_past_date_stays_with_its_member_of_a_union(app, work):
     @app.workflow
     def flow(event: Booking | Visit):
@@ -343,6 +403,56 @@ def test_a_past_date_stays_with_its_member_of_a_union(app, work):
     go.send(handle)
     work()
     assert handle.result(0) == "Visit"
+
+
+# --- results that do not fit ----------------------------------------------------------------------
+
+LINE = Line()
+
+
+@pytest.mark.parametrize(
+    ("value", "before", "after"),
+    [
+        (LINE, dict, Line),
+        (Message(text="a"), None, Message),
+        ((1, "a"), None, tuple[int, str]),
+        ({"at": LINE.id}, None, dict[str, UUID]),
+        ({"a", "b"}, None, set[str]),
+        (b"\xff", None, bytes),
+    ],
+)
+def test_a_step_is_not_repeated_for_the_type_of_its_result(app, work, value, before, after):
+    calls = []
+
+    def charge():
+        calls.append(1)
+        return value
+
+    charge.__annotations__ = {} if before is None else {"return": before}
+    handle = app.workflow(name="flow")(lambda: taskq.step("charge", charge) == value).submit()
+    for _ in range(2):
+        work()
+        assert "TypeError: step 'charge': its result" in error_of(handle)
+        app.client.redrive([handle.id])
+    charge.__annotations__ = {"return": after}
+    work()
+    assert (handle.result(0), calls) == (True, [1])
+
+
+def test_a_wrong_returns_is_corrected_without_a_repeat(app, work):
+    calls, kind = [], list[int]
+
+    def names():
+        calls.append(1)
+        return ["a"]
+
+    handle = app.workflow(name="flow")(lambda: taskq.step("names", names, returns=kind)).submit()
+    work()
+    assert "its result[0] is a str, not an int" in error_of(handle)
+    kind = list[str]
+    app.client.redrive([handle.id])
+    work()
+    assert (handle.result(0), calls) == (["a"], [1])
 
 
 # --- sets -----------------------------------------------------------------------------------------
