@@ -111,6 +111,7 @@ class Submission(Generic[P, Result]):
         if (run := current_workflow.get(None)) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
         elif (handle := (child := ChildSubmit(run, self, ChildHandle)).handle) is None:
+            child.begin()
             with outside_workflow(run):
                 send = functools.partial(self._send_child, child)
                 handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
@@ -133,6 +134,7 @@ class Submission(Generic[P, Result]):
             return handle
         await conductor_of("submit_async").check()
         if (handle := (child := ChildSubmit(run, self, AsyncChildHandle)).handle) is None:
+            await child.begin_async()
 
             async def send(changed: PendingSubmit) -> Any:
                 return self._send_child(child, changed)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -46,6 +47,12 @@ class Workflow(Task[P, R]):
     def find_task(self, name: str) -> Task[..., Any] | None:
         """The task of this name, if an app of this process has it."""
         return find_task(self._app, name)
+
+    def has_replaced(self, new: str, old: str) -> bool:
+        """Whether the app of the task `new` has no other function under the name `old`."""
+        if (task := self.find_task(new)) is None:
+            return False
+        return inspect.unwrap(task._app._tasks.get(old, task)) is inspect.unwrap(task)
 
     def form_of(self, spec: TaskSpec[Any]) -> Form:
         """How the result of a child is read."""

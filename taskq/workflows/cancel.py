@@ -146,13 +146,9 @@ class Cancel:
         return not number or number > turn
 
     def check(self, name: str, *, is_shielded: bool = False) -> None:
-        """Before a step or child begins out of turn: raises CancelRequested if that is due. A lost
-        cancel goes to the main task only, because another task could lose it once more."""
-        if self.number:
-            conductor = self._run.conductor
-            is_other = bool(self._raised) and conductor is not None and not conductor.is_main
-            if self.ends(name, 0, is_shielded=is_shielded or is_other):
-                raise self.raised(name, name)
+        """Before a step or child begins: raises CancelRequested if that is due."""
+        if self.number and self.ends(name, 0, is_shielded=is_shielded):
+            raise self.raised(name, name)
 
     def check_restart(self) -> None:
         """A restart keeps a request that has not been raised, but would forget a lost one."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import logging
 from collections.abc import Iterable, Sequence
@@ -91,22 +90,29 @@ def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
 def step_of(run: Run, task: str) -> str:
     """The step of a child that is named after its task. If that has moved to another module since
     the child was made, it is the old name."""
-    steps, function = run.history.steps, task.rpartition(".")[2]
-    if task in steps or function == task or (new := run.definition.find_task(task)) is None:
-        return task
-    for stored in run.steps.unreached() if run.steps.is_replaying else ():
-        name = stored.name
-        if name != stored.child_name or not name.endswith(f".{function}"):
-            continue
-        old = run.definition.find_task(name)
-        is_moved = old is None or inspect.unwrap(old) is inspect.unwrap(new)
-        text = f"The workflow {run.context.name} submits {task} where it has submitted {name}. "
-        if is_moved:
-            warn_once(_log, f"{text}The task has moved, so that child is not made again.")
-            return name
-        advice = f"If they do the same work, write .options(step={name!r})."
-        warn_once(_log, f"{text}Both tasks exist, so a new child is made. {advice}")
+    if task not in run.history.steps:
+        for stored in run.steps.unreached():
+            if stored.name == stored.child_name and _has_moved(run, stored.name, task):
+                return stored.name
     return task
+
+
+def _has_moved(run: Run, old: str, new: str) -> bool:
+    """Whether a child of the task `old` stands for one of `new`. Warns if their names are alike."""
+    if _function_of(old) != _function_of(new):
+        return False
+    has_moved = run.definition.has_replaced(new, old)
+    text = f"The workflow {run.context.name} submits {new} where it has submitted {old}."
+    if has_moved:
+        warn_once(_log, f"{text} The task has moved, so its child is not made again.")
+    else:
+        advice = f"If they do the same work, write .options(step={old!r})."
+        warn_once(_log, f"{text} They count as different tasks. {advice}")
+    return has_moved
+
+
+def _function_of(task: str) -> str:
+    return task.rpartition(".")[2]
 
 
 def id_of(stored: Step) -> bytes:
@@ -166,6 +172,9 @@ def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") 
     """
     run = blocking_run("gather")
     gathering = _Gathering(run, name, specs, errors)
+    if gathering.missing:
+        run.cancel.check(name, is_shielded=gathering.is_shielded)
+    gathering.start()
     return gathering.results(wait(run, gathering.need)) if gathering.specs else []
 
 
@@ -186,11 +195,14 @@ async def gather_async(
     conductor = conductor_of("gather_async")
     await conductor.check()
     gathering = _Gathering(conductor.run, name, specs, errors)
+    if gathering.missing:
+        await conductor.begin_child(name, is_shielded=gathering.is_shielded)
+    gathering.start()
     return gathering.results(await conductor.wait(gathering.need)) if gathering.specs else []
 
 
 class _Gathering:
-    """Starts those children of a `gather` that are not stored."""
+    """The children of a `gather`: which are stored, and which are `missing`."""
 
     def __init__(self, run: Run, name: str, specs: Iterable[Any], errors: str) -> None:
         self._run, self._raises = run, errors == "raise"
@@ -202,37 +214,39 @@ class _Gathering:
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
         stored = run.steps.use(name, GATHER)
-        is_shielded = run.cancel.spares(name)
-        checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
-        summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
-        digests = [_digest_of(run, spec) for spec in self.specs] if len(self.specs) > 1 else []
-        places: Sequence[int] = range(len(self.specs))
+        self._name, self._is_new = name, stored is None
+        self.is_shielded = run.cancel.spares(name)
+        count = len(self.specs)
+        self._digests = [_digest_of(run, spec) for spec in self.specs] if count > 1 else []
+        places: Sequence[int] = range(count)
         if stored is not None:
-            if (count := json.loads(stored.value or b"")["children"]) != len(self.specs):
+            if (before := json.loads(stored.value or b"")["children"]) != count:
                 raise run.steps.changed(
-                    name, f"has gathered {count} children, but now has {len(self.specs)}"
+                    name, f"has gathered {before} children, but now has {count}"
                 )
-            places = _places(run, name, digests) or places
+            places = _places(run, name, self._digests) or places
         names = [f"{name}{SEPARATOR}{place}" for place in places]
-        missing = {}
+        self.need = Children(name, name, names)
+        self.missing: dict[str, TaskSpec[Any]] = {}
         for one, spec in zip(names, self.specs, strict=True):
             if (child := run.steps.use(one, CHILD, True)) is None:
-                missing[one] = spec
-            elif child.child_name != spec.name:
+                self.missing[one] = spec
+            elif child.child_name != spec.name and not _has_moved(run, child.child_name, spec.name):
                 tasks = f"other tasks: {spec.name} in place of {child.child_name}"
-                raise run.steps.changed(
-                    name, f"has gathered {len(names)} children, but now has {tasks}"
-                )
-        if missing:
-            run.cancel.check(name, is_shielded=is_shielded)
-        if stored is None:
-            run.exchange.pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
-            if len(set(digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
-                note = run.codec.result(note_of(name, "arguments"), NOTE, b"".join(digests))
-                run.exchange.pending.add_result(note)
-        if missing:
-            start(run, missing, is_shielded=is_shielded)
-        self.need = Children(name, name, names)
+                raise run.steps.changed(name, f"has gathered {count} children, but now has {tasks}")
+
+    def start(self) -> None:
+        """Makes what is not stored."""
+        run, name, pending = self._run, self._name, self._run.exchange.pending
+        if self._is_new:
+            checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
+            summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
+            pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+            if len(set(self._digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
+                digests = b"".join(self._digests)
+                pending.add_result(run.codec.result(note_of(name, "arguments"), NOTE, digests))
+        if self.missing:
+            start(run, self.missing, is_shielded=self.is_shielded)
 
     def results(self, steps: Sequence[Step]) -> list[Any]:
         run = self._run
@@ -251,7 +265,9 @@ class _Gathering:
 def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
     """That of an encrypted child depends on the key, so it tells nothing of the arguments."""
     payload = _repeatable(run, "", spec).payload
-    return blake2b(spec.name.encode() + b"\0" + payload, digest_size=_DIGEST_SIZE).digest()
+    return blake2b(
+        _function_of(spec.name).encode() + b"\0" + payload, digest_size=_DIGEST_SIZE
+    ).digest()
 
 
 def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:

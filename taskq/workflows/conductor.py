@@ -270,8 +270,13 @@ class Conductor:
                 if not (is_due := bool(cancel.turn)):
                     return
 
+    async def begin_child(self, name: str, *, is_shielded: bool) -> None:
+        """The same for a child. It need not wait for its turn unless it could overtake an undo."""
+        if self.run.cancel.number or _handlers_above(current_branch.get()):
+            await self._take_turn(name, is_shielded=is_shielded)
+
     async def _take_turn(self, name: str, *, is_shielded: bool) -> None:
-        """A step begins after all results, and not while its `gather` is being undone."""
+        """Work begins after all results, and not while its `gather` is being undone."""
         await self.wait(Turn(name, LAST, is_shielded=is_shielded))
         if not is_shielded and (handlers := _handlers_above(current_branch.get())):
             await self.wait(Rest(lambda: not any(one.is_handling() for one in handlers)))

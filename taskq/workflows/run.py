@@ -62,6 +62,9 @@ class Definition(Protocol):
     def find_task(self, name: str) -> KnownTask | None:
         """The task of this name, if an app of this process has it."""
 
+    def has_replaced(self, new: str, old: str) -> bool:
+        """Whether the app of the task `new` has no other function under the name `old`."""
+
     def form_of(self, spec: TaskSpec[Any]) -> Form:
         """How the result of a child is read."""
 
