@@ -1,8 +1,13 @@
 """Workflows: functions that run again from the top at each wake, and whose steps run once.
 
-steps children signals       what a workflow's code calls
-call direct                  the run in a worker | in a direct call
-blocking conductor branches  drive a run for a plain function | for a coroutine and its tasks
-run waits                    what is asked and decided; no I/O, no clock
-history pending values       steps that are stored | not yet stored | their values
+steps children restarting     what a workflow's code calls
+attempts defaults             one step and its retries | values that come from outside
+call direct                   the run in a worker | in a direct call
+blocking conductor            drive a run for a plain function | for a coroutine
+branches gates lookout        its asyncio tasks | their undoing | a run that keeps its worker
+run replay exchange cancel    a run: its phase | its steps | its requests | its cancel; no I/O
+waits suspension              what a run waits for | the command that suspends it
+history values                the stored steps | their values
+
+`docs/internals/runs.md` explains how they work together. This package does not import `taskq.app`.
 """

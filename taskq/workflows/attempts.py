@@ -120,6 +120,7 @@ class Attempts:
         self._run, self.name, self.options = run, name, options
         self._form, self._is_strict = form, is_strict
         self.is_shielded = is_shielded
+        self._called = time.monotonic()
         self.value: Any = None
         self.error: BaseException | None = None
         self._result: StepResult | None = None
@@ -162,6 +163,10 @@ class Attempts:
             exchange.wants_flush = True
             exchange.wants_read = exchange.wants_read or exchange.page is None
         return True
+
+    def interrupt(self) -> None:
+        """The workflow's own code has cancelled the step."""
+        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000))
 
     def _is_own(self, error: BaseException) -> bool:
         """Whether the function has failed. Other exceptions stop the run, or a forked process."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container
 from contextvars import Context
 from enum import Enum, auto
 from types import AsyncGeneratorType, FrameType
@@ -98,11 +98,14 @@ def is_handling(coroutine: Any) -> bool:
     return isinstance(gc.get_referents(coroutine)[-1], BaseException)
 
 
-def due_early(loop: Any, is_own: Callable[[Context], bool]) -> Iterator[None]:
-    """At each step, calls the next of the loop's timers whose context `is_own`, without waiting for
-    its time. Does nothing on a loop that is not asyncio's own."""
-    for timer in sorted(one for one in getattr(loop, "_scheduled", ()) if is_own(one._context)):
-        if not timer.cancelled():
-            loop.call_soon(timer._callback, *timer._args, context=timer._context)
-            timer.cancel()
-            yield
+def timers_of(loop: Any, is_own: Callable[[Context], bool]) -> list[Any]:
+    """The loop's timers whose context `is_own`, the next first; none if it is not asyncio's own."""
+    timers = getattr(loop, "_scheduled", ())
+    return sorted(one for one in timers if not one.cancelled() and is_own(one._context))
+
+
+def fire(loop: asyncio.AbstractEventLoop, timer: Any) -> None:
+    """Calls a timer without waiting for its time."""
+    if not timer.cancelled():
+        loop.call_soon(timer._callback, *timer._args, context=timer._context)
+        timer.cancel()

@@ -12,26 +12,26 @@ import heapq
 import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextvars import Context
 from types import CoroutineType
 from typing import Any, NoReturn
 
 from taskq.client.current_run import current_workflow
-from taskq.functions.rules import NoRetry
 from taskq.messages.steps import Step
+from taskq.warning import warn_once
 from taskq.workflows.awaiting import (
     Waits,
-    due_early,
+    fire,
     is_in_group,
     kind_of_wait,
     members_of,
-    place_of,
+    timers_of,
 )
 from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, current_branch, watch
-from taskq.workflows.cancel import OUTSIDE
 from taskq.workflows.errors import Suspended
+from taskq.workflows.gates import Gates, is_being_undone
 from taskq.workflows.history import LAST
+from taskq.workflows.lookout import POLL_SECS_MAX, Lookout
 from taskq.workflows.run import Run
 from taskq.workflows.waits import Need, Rest, Turn
 
@@ -40,14 +40,8 @@ from taskq.workflows.waits import Need, Rest, Turn
 QUIET_ROUNDS = 4
 # Within so many rounds, a time-out has cancelled its step through all tasks between them.
 INTERRUPTION_ROUNDS = 20
-# While one branch works and another waits, the run looks for new results: first after the shorter
-# time, then half as often each time.
-POLL_SECS_MIN = 0.02
-POLL_SECS_MAX = 1.0
 # How long cancelled branches may take to end.
 UNWIND_SECS = 5.0
-# How long code outside steps may keep a run from being suspended before that is reported.
-HELD_UP_SECS = 5.0
 
 _log = logging.getLogger("taskq.worker")
 
@@ -64,7 +58,8 @@ def conductor_of(caller: str) -> Conductor:
 
 
 class Conductor:
-    """See the module. `drive` is awaited once."""
+    """Decides which branch of a run goes on next, and sends the run's requests. `drive` is awaited
+    once."""
 
     def __init__(self, run: Run) -> None:
         self.run = run
@@ -77,10 +72,7 @@ class Conductor:
         self._order = itertools.count()
         # Branches that wait for the cluster's answers.
         self._exchanging: list[Waiter] = []
-        # By name, the steps that have begun and not returned, with their branches.
-        self._calls: dict[str, Branch] = {}
-        # What a branch waits for before it gets the exception of a `gather`, and for which steps.
-        self._gates: dict[Waiter, set[str]] = {}
+        self.gates = Gates()
         # Whether a replay waits for the code to interrupt a step, as it did in an earlier run.
         self._awaits_interruption = False
         self._starting_count = 0
@@ -89,9 +81,7 @@ class Conductor:
         self._is_looking = False
         self.is_asking = False
         self._unwound = asyncio.Event()  # all branches were cancelled
-        self._poll: asyncio.TimerHandle | None = None
-        self._poll_secs = POLL_SECS_MIN
-        self._held_up_secs = 0.0
+        self._lookout = Lookout(self)
         # The last branch that has ended with the cancel.
         self._has_cancel: asyncio.Task[Any] | None = None
 
@@ -119,7 +109,7 @@ class Conductor:
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
             if self._branches:
-                self._poke()
+                self.poke()
                 await self._unwound.wait()  # steps that have begun may end first
             if self._branches:
                 await asyncio.wait(self._branches, timeout=UNWIND_SECS)
@@ -156,7 +146,7 @@ class Conductor:
             task.exception()  # not worth a log line: the next run gets it again
         elif task is self._has_cancel:
             self.run.cancel.drop(task.exception())
-        self._poke()
+        self.poke()
 
     def failed(self, error: BaseException) -> None:
         """The caller's branch is ending with an exception. A task group passes that on."""
@@ -178,6 +168,16 @@ class Conductor:
         """Whether there is one branch, so that results need not wait for their turn."""
         return len(self._branches) + self._starting_count < 2
 
+    @property
+    def is_working(self) -> bool:
+        """Whether a step or a hook runs."""
+        return self._working_count > 0
+
+    @property
+    def has_waits(self) -> bool:
+        """Whether a branch waits for a result."""
+        return bool(self._waiting)
+
     async def wait(self, need: Need) -> Any:
         """What a wait returns or raises."""
         run = self.run
@@ -188,7 +188,7 @@ class Conductor:
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
         self._enter(waiter)
-        self._poke()
+        self.poke()
         try:
             value, error = await waiter
         finally:
@@ -223,7 +223,7 @@ class Conductor:
             or (run.exchange.wants_flush and run.exchange.pending)
         ):
             self._exchanging.append(waiter := self.loop.create_future())
-            self._poke()
+            self.poke()
             await waiter
         else:
             run.exchange.wants_flush = False
@@ -232,7 +232,7 @@ class Conductor:
         """If the run has halted, waits until the branch is cancelled."""
         if self.run.is_halted:
             if not self._unwound.is_set():
-                self._poke()
+                self.poke()
                 await self.loop.create_future()
             raise asyncio.CancelledError
 
@@ -245,8 +245,8 @@ class Conductor:
         finally:
             self._working_count -= 1
             if not self._waiting:
-                self._poll_secs = POLL_SECS_MIN
-            self._poke()
+                self._lookout.reset()
+            self.poke()
 
     # --- steps ------------------------------------------------------------------------------------
 
@@ -256,10 +256,11 @@ class Conductor:
         may_have_begun = cancel.follows_lost_run
         is_shielded = is_shielded or may_have_begun
         is_due = False
-        with self.calling(name) if may_have_begun else contextlib.nullcontext():
+        with self.gates.passing(name) if may_have_begun else contextlib.nullcontext():
             while True:
                 if is_due or not self.is_alone:
                     await self._take_turn(name, is_shielded=is_shielded)
+                run.steps.keep_interruptions()
                 run.leave_if_draining()
                 exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
                 exchange.wants_read = exchange.wants_read or exchange.is_outdated
@@ -272,61 +273,36 @@ class Conductor:
 
     async def begin_child(self, name: str, *, is_shielded: bool) -> None:
         """The same for a child. It need not wait for its turn unless it could overtake an undo."""
-        if self.run.cancel.number or _handlers_above(current_branch.get()):
+        if self.run.cancel.number or is_being_undone(current_branch.get()):
             await self._take_turn(name, is_shielded=is_shielded)
 
     async def _take_turn(self, name: str, *, is_shielded: bool) -> None:
         """Work begins after all results, and not while its `gather` is being undone."""
         await self.wait(Turn(name, LAST, is_shielded=is_shielded))
-        if not is_shielded and (handlers := _handlers_above(current_branch.get())):
-            await self.wait(Rest(lambda: not any(one.is_handling() for one in handlers)))
-
-    @contextlib.contextmanager
-    def calling(self, name: str) -> Iterator[None]:
-        """Meanwhile the step `name` has begun, in this run or an earlier one."""
-        self._calls[name] = current_branch.get()
-        try:
-            yield
-        finally:
-            del self._calls[name]
-            if self._gates:
-                self.loop.call_soon(self._open_gates)
+        if not is_shielded and is_being_undone(branch := current_branch.get()):
+            await self.wait(Rest(lambda: not is_being_undone(branch)))
 
     def hold(self, branch: Branch, error: BaseException) -> Waiter | None:
-        """A branch is about to get an exception. If that comes from `asyncio.gather`, the other
-        members go on, and an undo would overtake their steps. Returns what to wait for first."""
-        members = {self._branches.get(one) for one in members_of(branch.awaited)} - {None}
-        if not members or self.is_stopping or self.run.is_halted:
+        """A branch is about to get an exception. Returns the gate to wait for first, if any."""
+        if self.is_stopping or self.run.is_halted or not (futures := members_of(branch.awaited)):
             return None
-        for member in filter(None, members):
-            member.left_by = branch
-        names = {name for name, one in self._calls.items() if not members.isdisjoint(one.line())}
-        if not names:
-            return None
-        if self.run.cancel.is_in(error):
+        gate = self.gates.close(branch, {*filter(None, map(self._branches.get, futures))})
+        if gate is not None and self.run.cancel.is_in(error):
             self.run.cancel.drop(None)
-        self._gates[gate := self.loop.create_future()] = names
-        self._poke()
+        self.poke()
         return gate
-
-    def _open_gates(self) -> None:
-        for gate, names in list(self._gates.items()):
-            if gate.done() or names.isdisjoint(self._calls):
-                del self._gates[gate]
-                if not gate.done():
-                    gate.set_result(None)
-                self._poke()
 
     async def interrupt_again(self, name: str, interruption: Step) -> NoReturn:
         """An earlier run has cancelled a step, and gone on without it. So does this one: at the
         same point, or by the same time-out, whose timer need not wait for its time."""
-        with self.calling(name):
+        with self.gates.passing(name):
             await self.wait(Turn(name, interruption.made))
             line: set[Branch | None] = set(current_branch.get().line())
             self._awaits_interruption = True
             try:
                 with self.working():
-                    for _ in due_early(self.loop, lambda one: one.get(current_branch) in line):
+                    for timer in timers_of(self.loop, lambda one: one.get(current_branch) in line):
+                        fire(self.loop, timer)
                         for _ in range(INTERRUPTION_ROUNDS):
                             await asyncio.sleep(0)
                     taken_ms = interruption.ended_wall_ms - interruption.made_wall_ms
@@ -341,9 +317,10 @@ class Conductor:
     def moved(self) -> None:
         """A branch has run."""
         if current_workflow.get(None) is not None:  # not inside a step
-            self._poke()
+            self.poke()
 
-    def _poke(self) -> None:
+    def poke(self) -> None:
+        """Something has changed. The conductor looks at it in the next round of the loop."""
         self._quiet_count = 0
         if not self._is_looking:
             self._is_looking = True
@@ -359,7 +336,7 @@ class Conductor:
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
-            self._poke()
+            self.poke()
         elif run.is_halted:
             if not self._working_count:
                 self._unwind()
@@ -369,8 +346,8 @@ class Conductor:
             self.loop.call_soon(self._look)
         elif self._waiting and not self._awaits_interruption:
             self._decide()
-        elif not self._working_count:
-            self._wait_outside()
+        elif not self._working_count and self._wait_in_place():
+            self.poke()
 
     def _decide(self) -> None:
         run = self.run
@@ -378,7 +355,7 @@ class Conductor:
             run.exchange.wants_read = True  # an unread result may come before those that are known
         elif not self._hand_out() and not self._block():
             return
-        self._poke()
+        self.poke()
 
     def _enter(self, waiter: Waiter) -> None:
         order, need = self._waiting[waiter]
@@ -420,7 +397,7 @@ class Conductor:
             return False
         waiter = waiter or heapq.heappop(self._turns)[2]
         need = self._waiting.pop(waiter)[1]
-        self._poll_secs = POLL_SECS_MIN
+        self._lookout.reset()
         try:
             waiter.set_result((need.end(run, turn), None))
         except Exception as error:  # noqa: BLE001 - raised in its branch
@@ -433,96 +410,60 @@ class Conductor:
         """No wait can end now. Returns whether there is more to do."""
         run, needs = self.run, [need for _, need in self._waiting.values()]
         rests = [need for need in needs if isinstance(need, Rest)]
-        kinds = set() if self._working_count else set(self._kinds_of_waits().values())
+        needs = [need for need in needs if not isinstance(need, Rest)]
+        kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         is_idle = bool(kinds) and Waits.OTHER not in kinds
-        if over := [one for one in rests if one.is_over()] or (rests[:1] if is_idle else []):
+        over = [one for one in rests if one.is_over and one.is_over()]
+        if is_idle and not over:  # a branch gives way to an undo for as long as that takes
+            is_undoing = any(need.is_shielded for need in needs)
+            over = [one for one in rests if not (one.is_over and is_undoing)][:1]
+        if over:
             for rest in over:
                 rest.release()
             run.exchange.version += 1
             return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
-        if is_idle and (Waits.LOCK not in kinds or self._poll_secs > POLL_SECS_MIN):
+        if is_idle and (Waits.LOCK not in kinds or self._lookout.has_looked):
             if not run.cancel.forget_point():
+                self._warn_of_timers()
                 run.suspend(needs, has_locks=Waits.LOCK in kinds)
             return True
         for need in needs:
             need.arm(run)
-        if not self._working_count:
-            run.exchange.wait_in_place()
-            self._cancel_outside()
-        self._look_later()
-        run.exchange.wants_flush = bool(run.exchange.pending)
-        return run.exchange.wants_flush
+        return self._wait_in_place()
 
-    def _wait_outside(self) -> None:
-        """No branch works or waits in taskq. If that lasts, the run must hear a cancel."""
+    def _wait_in_place(self) -> bool:
+        """The run keeps its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
-        self._look_later()
-        if self._poll_secs == POLL_SECS_MAX:
-            self._cancel_outside()
+        self._lookout.look_later()
+        if not (self._waiting or self._lookout.has_waited_long):
+            return False
+        if not self.is_working:
             exchange.wait_in_place()
-            if exchange.pending:
-                exchange.wants_flush = True
-                self._poke()
+            self._lookout.cancel_outside()
+        exchange.wants_flush = bool(exchange.pending)
+        return exchange.wants_flush
 
-    def _cancel_outside(self) -> None:
-        """Raises a cancel that no wait takes in a branch that has long waited outside of taskq."""
-        cancel = self.run.cancel
-        if self._poll_secs < POLL_SECS_MAX or not cancel.ends_outside():
-            return
-        for branch, kind in self._kinds_of_waits().items():
-            is_waiting = branch.awaited is not None and not branch.awaited.done()
-            if (
-                kind is not Waits.KNOWN
-                and is_waiting
-                and not (branch.shield or branch.is_handling())
-            ):
-                with contextlib.suppress(Suspended):
-                    branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))
-                self._poll_secs = POLL_SECS_MIN
-                self._poke()
-                return
-
-    def _kinds_of_waits(self) -> dict[Branch, Waits]:
-        known = {*self._waiting, *self._branches, *self._gates}
+    def kinds_of_waits(self) -> dict[Branch, Waits]:
+        """What each branch waits for."""
+        known = {*self._waiting, *self._branches, *self.gates.closed}
         branches = self._branches.values()
         return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
 
-    def _look_later(self) -> None:
-        if self._poll is None:
-            secs = self._poll_secs
-            self._poll = self.loop.call_later(secs, self._read, secs, context=Context())
-
-    def _read(self, secs: float) -> None:
-        self._poll, self._poll_secs = None, min(2 * self._poll_secs, POLL_SECS_MAX)
-        run, is_working = self.run, bool(self._working_count)
-        is_outside = not is_working and self._poll_secs == POLL_SECS_MAX
-        run.exchange.wants_read = bool(self._waiting or is_outside) and not run.is_halted
-        if not (run.is_halted or is_working) and self._held_up_secs < HELD_UP_SECS:
-            kinds = self._kinds_of_waits()
-            if busy := next((one for one in kinds if kinds[one] is Waits.OTHER), None):
-                self._held_up_secs += secs
-                if self._held_up_secs >= HELD_UP_SECS:
-                    self._report_held_up(busy)
-        self._poke()
-
-    def _report_held_up(self, busy: Branch) -> None:
-        context = self.run.context
-        text = (
-            f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
-            f"step, in {place_of(busy.coroutine)}. Move that into a step, or use taskq.sleep_async."
-        )
-        if context.is_stuck:  # as in a test: nothing else happens until this run has ended
-            self.run.fail(NoRetry(f"The workflow {text}"))
-        else:
-            _log.warning("Task %s %s %s", context.name, context.id, text)
+    def _warn_of_timers(self) -> None:
+        run = self.run
+        if not run.is_direct and timers_of(self.loop, lambda one: one.get(current_workflow) is run):
+            text = (
+                f"The workflow {run.context.name} is suspended within a time-out of asyncio, which "
+                "begins anew at each wake and may never end. Pass timeout= to the wait or the step."
+            )
+            warn_once(_log, text)
 
     def _unwind(self) -> None:
         """Cancels all branches, once."""
         if not self._unwound.is_set():
             self._unwound.set()
-            if self._poll is not None:
-                self._poll.cancel()
+            self._lookout.stop()
             for task, branch in self._branches.items():
                 if branch.has_begun:
                     task.cancel()
@@ -550,9 +491,4 @@ class Conductor:
     def _answered(self, command: Any, reply: Any) -> None:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
-        self._poke()
-
-
-def _handlers_above(branch: Branch) -> list[Branch]:
-    """The branches that have got the exception of a `gather` which this one belongs to."""
-    return [one.left_by for one in branch.line() if one.left_by and one.left_by.is_handling()]
+        self.poke()

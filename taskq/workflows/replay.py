@@ -60,6 +60,7 @@ class Steps:
         self.failures: list[BaseException] = []
         # Of steps that the code has cancelled. They count only if it goes on.
         self._interruptions: list[StepResult] = []
+        self._interrupted: set[str] = set()
         self._has_new_children = False
         # The signals that waits of this run have taken.
         self.taken: set[str] = set()
@@ -154,8 +155,10 @@ class Steps:
     def interrupt(self, name: str, duration_ms: int) -> None:
         """The workflow's own code has cancelled a step. If the function then fails, the next run
         may make the step again."""
-        note = StepResult(note_of(name, "interrupted"), INTERRUPTION, duration_ms=duration_ms)
-        self._interruptions.append(note)
+        if name not in self._interrupted:
+            self._interrupted.add(name)
+            note = note_of(name, "interrupted")
+            self._interruptions.append(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
 
     def keep_interruptions(self) -> None:
         """The code has gone on without these steps, and so must every later run."""

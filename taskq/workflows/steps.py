@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from contextvars import copy_context
@@ -25,10 +24,11 @@ from taskq.functions.soft_limit import SoftTimeout, await_within, call_within
 from taskq.messages.steps import Step, StepResult
 from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run
-from taskq.workflows.conductor import POLL_SECS_MAX, Conductor, conductor_of
+from taskq.workflows.conductor import Conductor, conductor_of
 from taskq.workflows.defaults import corrected_value, result_value
 from taskq.workflows.errors import step_failed
 from taskq.workflows.history import NOTE, OK, STEP, note_of
+from taskq.workflows.lookout import POLL_SECS_MAX
 from taskq.workflows.run import Run
 from taskq.workflows.values import UNSET, Form, form_of_result, form_of_type
 from taskq.workflows.waits import Sleep, Turn
@@ -212,7 +212,7 @@ async def _step_async(
         attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
         return _result(run, await _new_step(conductor, attempts, function, args, kwargs), form)
     if not conductor.is_alone:
-        with conductor.calling(name):
+        with conductor.gates.passing(name):
             await conductor.wait(Turn(name, stored.number))
     return _result(run, stored, form)
 
@@ -228,13 +228,13 @@ async def step_async(
 async def _new_step(
     conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
 ) -> Step:
-    run, name, began = conductor.run, attempts.name, time.monotonic()
+    name = attempts.name
     try:
         while True:
             if attempts.backoff is not None:
                 await conductor.wait(attempts.backoff)
             await conductor.begin(name, is_shielded=attempts.is_shielded)
-            with conductor.calling(name):
+            with conductor.gates.passing(name):
                 await _attempt(conductor, attempts, function, args, kwargs)
                 await conductor.exchange()
                 if attempts.backoff is None:
@@ -245,7 +245,7 @@ async def _new_step(
                     return stored
     except asyncio.CancelledError:
         if not conductor.is_stopping:
-            run.steps.interrupt(name, round((time.monotonic() - began) * 1000))
+            attempts.interrupt()
         raise
 
 
@@ -260,7 +260,7 @@ async def _attempt(
             else:
                 call = partial(function, *args, **kwargs)
                 call = partial(_within, limit_ms, call, None) if limit_ms else call
-                outcome, cancelled = await _in_thread(conductor, call)
+                outcome, cancelled = await _in_thread(conductor, attempts, call)
                 if cancelled and (outcome.error or inspect.isawaitable(outcome.value)):
                     raise cancelled
                 value = outcome.unwrap()
@@ -281,7 +281,7 @@ async def _awaited(value: Any, limit_ms: int | None) -> Any:
 
 
 async def _in_thread(
-    conductor: Conductor, call: Callable[[], Any]
+    conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
 ) -> tuple[Outcome, asyncio.CancelledError | None]:
     """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
     meanwhile. A thread cannot be stopped, and what follows a cancel must not overtake it."""
@@ -302,6 +302,7 @@ async def _in_thread(
         except asyncio.CancelledError as error:
             if conductor.is_stopping or isinstance(error, SoftTimeout):
                 raise
+            attempts.interrupt()
             cancelled = error
     return outcomes[0], cancelled
 

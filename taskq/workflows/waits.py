@@ -97,7 +97,7 @@ class Rest(Turn):
 
     __slots__ = ("is_over",)
 
-    def __init__(self, is_over: Callable[[], bool] = bool) -> None:
+    def __init__(self, is_over: Callable[[], bool] | None = None) -> None:
         super().__init__("", 0)
         self.is_over = is_over
 

@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 import taskq
-from taskq.workflows import conductor
+from taskq.workflows import lookout
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -448,7 +448,7 @@ def test_a_task_of_anyio_that_has_not_begun_at_a_halt_is_awaited(app, broker):
 
 
 def test_a_branch_that_keeps_the_run_from_its_suspension_is_named(app, broker, monkeypatch, caplog):
-    monkeypatch.setattr(conductor, "HELD_UP_SECS", 0.01)
+    monkeypatch.setattr(lookout, "HELD_UP_SECS", 0.01)
 
     async def heartbeat():
         while "cannot be suspended" not in caplog.text:  # noqa: ASYNC110

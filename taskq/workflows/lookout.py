@@ -1,0 +1,101 @@
+"""Watches over the run of a coroutine that cannot be suspended, because a branch works or waits
+for something that taskq does not know. It looks for new results, and for a cancel."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from contextvars import Context
+from typing import TYPE_CHECKING
+
+from taskq.functions.rules import NoRetry
+from taskq.workflows.awaiting import Waits, place_of
+from taskq.workflows.cancel import OUTSIDE
+from taskq.workflows.errors import Suspended
+
+if TYPE_CHECKING:
+    from taskq.workflows.conductor import Conductor
+
+# The time until the first look. Each further one comes after twice as long.
+POLL_SECS_MIN = 0.02
+POLL_SECS_MAX = 1.0
+# How long code outside steps may keep a run from being suspended before that is reported.
+HELD_UP_SECS = 5.0
+
+_log = logging.getLogger("taskq.worker")
+
+
+class Lookout:
+    """The timer of one run."""
+
+    def __init__(self, conductor: Conductor) -> None:
+        self._conductor, self._run = conductor, conductor.run
+        self._timer: asyncio.TimerHandle | None = None
+        self._secs = POLL_SECS_MIN
+        self._held_up_secs = 0.0
+
+    @property
+    def has_looked(self) -> bool:
+        """Whether it has looked since the run last went on."""
+        return self._secs > POLL_SECS_MIN
+
+    @property
+    def has_waited_long(self) -> bool:
+        """Whether the run has not gone on for about a second."""
+        return self._secs == POLL_SECS_MAX
+
+    def reset(self) -> None:
+        """The run goes on."""
+        self._secs = POLL_SECS_MIN
+
+    def look_later(self) -> None:
+        """The run cannot go on now."""
+        if self._timer is None:  # the timer belongs to no branch
+            loop, secs = self._conductor.loop, self._secs
+            self._timer = loop.call_later(secs, self._look, secs, context=Context())
+
+    def stop(self) -> None:
+        """The run is over."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look(self, secs: float) -> None:
+        self._timer, self._secs = None, min(2 * self._secs, POLL_SECS_MAX)
+        conductor, run = self._conductor, self._run
+        is_outside = self.has_waited_long and not conductor.is_working
+        run.exchange.wants_read = (conductor.has_waits or is_outside) and not run.is_halted
+        if not (run.is_halted or conductor.is_working) and self._held_up_secs < HELD_UP_SECS:
+            kinds = conductor.kinds_of_waits()
+            if busy := next((one for one in kinds if kinds[one] is Waits.OTHER), None):
+                self._held_up_secs += secs
+                if self._held_up_secs >= HELD_UP_SECS:
+                    self._report(place_of(busy.coroutine))
+        conductor.poke()
+
+    def _report(self, place: str) -> None:
+        context = self._run.context
+        text = (
+            f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
+            f"step, in {place}. Move that into a step, or use taskq.sleep_async."
+        )
+        if context.is_stuck:  # as in a test: nothing else happens until this run has ended
+            self._run.fail(NoRetry(f"The workflow {text}"))
+        else:
+            _log.warning("Task %s %s %s", context.name, context.id, text)
+
+    def cancel_outside(self) -> None:
+        """No step runs, and no wait takes the cancel. Raises it in a branch that waits outside of
+        taskq, unless that wait is short: the next step is a better place."""
+        cancel = self._run.cancel
+        if not (self.has_waited_long and cancel.ends_outside()):
+            return
+        for branch, kind in self._conductor.kinds_of_waits().items():
+            is_waiting = branch.awaited is not None and not branch.awaited.done()
+            is_shielded = branch.shield or branch.is_handling()
+            if kind is not Waits.KNOWN and is_waiting and not is_shielded:
+                with contextlib.suppress(Suspended):
+                    branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))
+                self.reset()
+                self._conductor.poke()
+                return

@@ -1,0 +1,429 @@
+"""A cancel never skips or overtakes an undo (W1), and never vanishes (W2)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+
+import anyio
+import pytest
+
+import taskq
+from taskq.workflows import lookout
+from tests.integration.workflows.conftest import error_of, state_of
+
+go, moved = taskq.Signal("go", str), taskq.Signal("moved", str)
+
+
+@pytest.fixture
+def effects():
+    return []
+
+
+@pytest.fixture
+def quick_looks(monkeypatch):
+    monkeypatch.setattr(lookout, "POLL_SECS_MAX", 0.04)
+
+
+def time_out_and_cancel(flow, broker, work):
+    handle = flow.submit()
+    work()
+    broker.advance(6)
+    handle.cancel()
+    work()
+    return handle
+
+
+def cancel_while_suspended(flow, work):
+    handle = flow.submit()
+    work()
+    assert state_of(handle) == "SCHEDULED"
+    handle.cancel()
+    work()
+    return handle
+
+
+@pytest.mark.parametrize("how", ["step", "child", "gather", "now"])
+def test_a_cancel_after_a_time_out_skips_no_undo(app, broker, work, effects, how):
+    refund = app.task(name="refund")(lambda text: effects.append(text))  # noqa: PLW0108
+
+    @app.workflow
+    def order():
+        try:
+            go.wait(timeout=5)
+        except TimeoutError:
+            if how == "child":
+                refund.submit("refund").result(timeout=60)
+            elif how == "gather":
+                taskq.gather("refunds", [refund.spec("refund")])
+            else:
+                taskq.step(f"refund {how == 'now' and taskq.now('at')}", effects.append, "refund")
+            raise
+
+    assert (state_of(time_out_and_cancel(order, broker, work)), effects) == (
+        "CANCELLED",
+        ["refund"],
+    )
+
+
+@pytest.mark.parametrize("how", ["task", "after a gather", "after a time-out"])
+def test_helpers_of_a_handler_are_shielded(app, broker, work, effects, how):
+    async def fail():
+        raise ValueError
+
+    async def undo():
+        if how == "after a gather":
+            with contextlib.suppress(ValueError):
+                await asyncio.gather(fail())
+        elif how == "after a time-out":
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await asyncio.sleep(9)
+        await taskq.step_async("refund", effects.append, "refund")
+
+    @app.workflow
+    async def order():
+        try:
+            await go.wait_async(timeout=5)
+        except TimeoutError:
+            await (asyncio.create_task(undo()) if how == "task" else undo())
+            raise
+
+    assert (state_of(time_out_and_cancel(order, broker, work)), effects) == (
+        "CANCELLED",
+        ["refund"],
+    )
+
+
+def test_a_deferred_cancel_is_raised_at_the_next_open_place(app, broker, work, effects):
+    @app.workflow
+    def order():
+        try:
+            go.wait(timeout=5)
+        except TimeoutError:
+            taskq.step("remind", effects.append, "remind")
+        taskq.step("ship", effects.append, "ship")
+
+    assert (state_of(time_out_and_cancel(order, broker, work)), effects) == (
+        "CANCELLED",
+        ["remind"],
+    )
+
+
+def test_a_sleep_in_a_handler_hears_the_cancel_unless_it_is_shielded(app, broker, work, effects):
+    def flow(shield):
+        def order():
+            try:
+                go.wait(timeout=5)
+            except TimeoutError:
+                with shield():
+                    taskq.sleep("pause", 60)
+                    taskq.step("refund", effects.append, "refund")
+                raise
+
+        return app.workflow(name=shield.__name__)(order)
+
+    assert state_of(time_out_and_cancel(flow(contextlib.nullcontext), broker, work)) == "CANCELLED"
+    handle = time_out_and_cancel(flow(taskq.shield), broker, work)
+    assert (state_of(handle), effects) == ("SCHEDULED", [])
+    broker.advance(60)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_a_shielded_child_that_waits_is_not_cancelled(app, broker, work):
+    refund = app.task(name="refund")(lambda: "refunded")
+    seen = []
+
+    @app.workflow
+    async def order():
+        with taskq.shield():
+            seen.append(await (await refund.options(delay=9).submit_async()))
+        await go.wait_async()
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(9)
+    work()
+    assert (state_of(handle), set(seen)) == ("CANCELLED", {"refunded"})
+
+
+def test_a_failed_undo_is_a_dead_letter_in_spite_of_a_cancel(app, broker, work):
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            go.wait(timeout=5)
+        except TimeoutError:
+            taskq.step("refund", lambda: 1 / 0)
+
+    assert "step 'refund' failed" in error_of(time_out_and_cancel(order, broker, work))
+
+
+def test_what_the_test_handles_shields_nothing(app, broker, effects):
+    @app.workflow
+    def order():
+        go.wait()
+        taskq.step("ship", effects.append, "ship")
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "now")
+    handle.cancel()
+    try:
+        raise ValueError
+    except ValueError:
+        broker.run(app)
+    assert (state_of(handle), effects) == ("CANCELLED", [])
+
+
+async def in_task_group(*work):
+    async with asyncio.TaskGroup() as group:
+        for one in work:
+            group.create_task(one)
+
+
+async def in_anyio(*work):
+    async def run(one):
+        await one
+
+    async with anyio.create_task_group() as group:
+        for one in work:
+            group.start_soon(run, one)
+
+
+async def nested(*work):
+    async def inner(one):
+        await asyncio.gather(one)
+
+    await asyncio.gather(*map(inner, work))
+
+
+@pytest.mark.parametrize("join", [in_task_group, in_anyio, asyncio.gather, nested])
+@pytest.mark.parametrize("trouble", ["cancel", "error"])
+def test_an_undo_comes_after_the_steps_of_other_branches(app, broker, effects, join, trouble):
+    is_booking, has_trouble = threading.Event(), threading.Event()
+
+    def book():
+        is_booking.set()
+        if trouble == "cancel":
+            handle.cancel()
+        assert has_trouble.wait(30)
+        time.sleep(0.02)  # an undo that does not wait comes first
+        effects.append("book")
+
+    def fail():
+        assert is_booking.wait(30)
+        raise taskq.NoRetry
+
+    async def books():
+        await taskq.step_async("book", book)
+        await taskq.step_async("book more", effects.append, "book more")
+
+    async def other():
+        try:
+            await (go.wait_async() if trouble == "cancel" else taskq.step_async("fail", fail))
+        finally:
+            has_trouble.set()
+
+    @app.workflow
+    async def trip():
+        await taskq.step_async("check", int)
+        try:
+            await join(books(), other())
+        except Exception:
+            await taskq.step_async("undo", effects.append, "undo")
+            await (await undo.submit_async())
+            raise
+
+    undo = app.task(name="undo more")(lambda: effects.append("undo more"))
+    handle = trip.submit()
+    broker.run(app)
+    assert effects == ["book", "undo", "undo more"]
+    assert state_of(handle) == ("CANCELLED" if trouble == "cancel" else "DEAD")
+
+
+def test_a_handler_may_wait_for_the_rest_of_its_gather(app, work, effects):
+    async def books():
+        await go.wait_async()
+        await taskq.step_async("book", effects.append, "book")
+
+    @app.workflow(max_retries=0)
+    async def trip():
+        tasks = [asyncio.create_task(books()), taskq.step_async("fail", lambda: 1 / 0)]
+        try:
+            await asyncio.gather(*tasks)
+        except taskq.StepFailed:
+            await tasks[0]
+
+    handle = trip.submit()
+    work()
+    go.send(handle, "now")
+    work()
+    assert (state_of(handle), effects) == ("COMPLETED", ["book"])
+
+
+def test_an_undo_comes_after_a_child_that_still_runs(app, broker, work, effects):
+    @app.workflow
+    def order():
+        try:
+            app.by_name("charge").options(queue="bank").submit().result()
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    bank = broker.client().worker()
+    (charge,) = bank.claim(["bank"])
+    handle.cancel()
+    work()
+    assert effects == []
+    assert "its cancelled children to stop" in handle.status().waits.text
+    bank.complete(charge)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_a_step_of_a_lost_run_ends_before_the_cancel(app, broker, effects):
+    @app.workflow
+    def order():
+        go.wait()
+        payment = taskq.step("charge", lambda: "payment")
+        try:
+            taskq.step("ship", effects.append, "ship")
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, payment)
+            raise
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "now")
+    assert broker.client().worker().claim(["default"], lease=5)  # it charges, and is never heard of
+    handle.cancel()
+    broker.advance(60)
+    broker.run(app)
+    assert (state_of(handle), effects) == ("CANCELLED", ["payment"])
+
+
+# --- W2 -------------------------------------------------------------------------------------------
+
+
+async def listen(name="move"):
+    await moved.wait_async(name=name)
+
+
+async def wrapping():
+    try:
+        await listen()
+    except taskq.CancelRequested as error:
+        raise ValueError from error
+
+
+@pytest.mark.parametrize("background", [listen, wrapping, lambda: in_task_group(listen())])
+def test_a_cancel_that_a_background_task_loses_reaches_the_main_one(app, broker, work, background):
+    places = []
+
+    @app.workflow
+    async def order():
+        others = [asyncio.create_task(one) for one in (background(), listen("further"))]
+        await taskq.step_async("reserve", int)
+        try:
+            await go.wait_async()
+        except taskq.CancelRequested:
+            places.append([one.done() for one in others])
+            with taskq.shield():
+                await taskq.sleep_async("undo", 5)
+            raise
+
+    handle = cancel_while_suspended(order, work)
+    go.send(handle, "too late")
+    broker.advance(5)
+    work()
+    assert state_of(handle) == "CANCELLED"
+    assert sum(places[0]) == 1
+    assert places == [places[0]] * 2
+
+
+@pytest.mark.parametrize("then", ["step", "return", "restart", "event"])
+def test_return_exceptions_does_not_swallow_a_cancel(app, work, effects, then, quick_looks):
+    @app.workflow
+    async def order():
+        await asyncio.gather(listen("a"), listen("b"), return_exceptions=True)
+        if then == "step":
+            await taskq.step_async("ship", effects.append, "ship")
+        elif then == "restart":
+            taskq.restart()
+        elif then == "event":
+            await asyncio.Event().wait()
+
+    assert (state_of(cancel_while_suspended(order, work)), effects) == ("CANCELLED", [])
+
+
+def test_a_branch_that_undoes_is_not_cut_off(app, broker, work, effects):
+    async def branch():
+        try:
+            await listen()
+        except taskq.CancelRequested:
+            await taskq.sleep_async("pause", 5)
+            await taskq.step_async("undo", effects.append, "undo")
+            raise
+
+    @app.workflow
+    async def order():
+        listener = asyncio.create_task(branch())
+        await taskq.step_async("reserve", int)
+        await go.wait_async()
+        listener.cancel()
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["undo"])
+
+
+@pytest.mark.parametrize("join", [in_task_group, in_anyio, asyncio.gather, asyncio.create_task])
+def test_the_main_task_may_swallow_a_cancel(app, work, effects, join):
+    @app.workflow
+    async def order():
+        with contextlib.suppress(Exception):
+            await join(listen())
+        await taskq.step_async("ship", effects.append, "ship")
+
+    assert (state_of(cancel_while_suspended(order, work)), effects) == ("COMPLETED", ["ship"])
+
+
+def test_a_wait_outside_of_taskq_hears_a_cancel(app, broker, effects, quick_looks):
+    @app.workflow
+    async def drip():
+        await asyncio.sleep(0.1)  # a replay passes it
+        await taskq.step_async("welcome", effects.append, "welcome")
+        asyncio.get_running_loop().run_in_executor(None, handle.cancel)
+        try:
+            await asyncio.sleep(600)
+        except taskq.CancelRequested:
+            await taskq.sleep_async("pause", 5)
+            await taskq.step_async("goodbye", effects.append, "goodbye")
+            raise
+
+    handle = drip.submit()
+    broker.run(app)
+    broker.advance(5)
+    broker.run(app)
+    assert (state_of(handle), effects) == ("CANCELLED", ["welcome", "goodbye"])
+
+
+def test_a_plain_function_that_has_waited_asks_before_its_next_step(
+    app, broker, effects, monkeypatch
+):
+    monkeypatch.setattr("taskq.workflows.exchange._FRESH_SECS", 0)
+
+    @app.workflow
+    def drip():
+        taskq.step("welcome", int)
+        handle.cancel()
+        taskq.step("offer", effects.append, "offer")
+
+    handle = drip.submit()
+    broker.run(app)
+    assert (state_of(handle), effects) == ("CANCELLED", [])

@@ -1,0 +1,307 @@
+"""A later run sees what an earlier one saw (W4), also after a deploy."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import threading
+import time
+
+import anyio
+import pytest
+
+import taskq
+from tests.integration.workflows.conftest import deploy, error_of, state_of
+
+go = taskq.Signal("go", str)
+
+
+@pytest.mark.parametrize("is_encrypted", [False, True])
+def test_gather_gives_each_spec_its_own_result(broker, is_encrypted, caplog):
+    codec = taskq.Encrypted([taskq.Encrypted.create_key()]) if is_encrypted else "json"
+    orders = itertools.permutations(["ann", "bob", "ann", "cy"])
+    with taskq.App(broker.url, codec=codec) as app:
+        upper, title = app.task(name="upper")(str.upper), app.task(name="title")(str.title)
+
+        @app.workflow
+        def month_end():
+            names = next(itertools.islice(orders, 7, None))
+            specs = [(title if name == "cy" else upper).spec(name) for name in names]
+            return sorted(map(list, zip(names, taskq.gather("all", specs), strict=True)))
+
+        handle = month_end.submit()
+        broker.run(app)
+        assert handle.result(0) == [["ann", "ANN"], ["ann", "ANN"], ["bob", "BOB"], ["cy", "Cy"]]
+    assert "by position" not in caplog.text
+
+
+def test_specs_with_other_arguments_take_the_children_that_are_left(app, broker, caplog):
+    echo, runs = app.task(name="echo")(lambda value: value), iter([[1, 2, 3], [9, 1, 8]])
+
+    @app.workflow
+    def changing():
+        return taskq.gather("all", [echo.spec(one) for one in next(runs)])
+
+    handle = changing.submit()
+    broker.run(app)
+    assert handle.result(0) == [2, 1, 3]
+    assert (
+        "had other arguments, so their results are matched to the specs by position" in caplog.text
+    )
+
+
+@pytest.mark.parametrize("how", ["submit", "gather"])
+@pytest.mark.parametrize("keeps_name", [False, True])
+def test_a_child_whose_task_has_moved_is_the_same_step(app, broker, how, keeps_name):
+    charged, tasks = [], {}
+
+    def charge(number):
+        charged.append(number)
+
+    @app.workflow
+    def order():
+        if how == "submit":
+            tasks["charge"].submit(1).result()
+        else:
+            taskq.gather("charges", [tasks["charge"].spec(n) for n in (1, 2)])
+        go.wait()
+
+    tasks["charge"] = app.task(name="tasks.charge")(charge)
+    handle = order.submit()
+    broker.run(app)
+    before = list(charged)
+    if not keeps_name:
+        del app._tasks["tasks.charge"]
+    tasks["charge"] = app.task(name="billing.charge")(charge)
+    go.send(handle, "now")
+    broker.run(app)
+    assert (state_of(handle), charged) == ("COMPLETED", before)
+
+
+def test_another_task_with_the_same_last_name_runs_with_a_warning(app, broker, caplog):
+    sent = []
+    mail = app.task(name="mail.send")(lambda: sent.append("mail"))
+    sms = app.task(name="sms.send")(lambda: sent.append("sms"))
+    tasks = [mail]
+    handle = app.workflow(lambda: ([one.submit().result() for one in tasks], go.wait())).submit()
+    broker.run(app)
+    tasks.insert(0, sms)
+    go.send(handle, "now")
+    broker.run(app)
+    assert (state_of(handle), sent) == ("COMPLETED", ["mail", "sms"])
+    assert "submits sms.send where it has submitted mail.send" in caplog.text
+
+
+async def by_wait_for(step, secs):
+    with contextlib.suppress(TimeoutError):
+        return await asyncio.wait_for(step, secs)
+
+
+async def by_timeout_of_group(step, secs):
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(secs), asyncio.TaskGroup() as group:
+            task = group.create_task(step)
+        return task.result()
+
+
+async def by_wait(step, secs):
+    done, pending = await asyncio.wait([asyncio.create_task(step)], timeout=secs)
+    for task in pending:
+        task.cancel()
+    return done.pop().result() if done else None
+
+
+async def by_anyio(step, secs):
+    with anyio.move_on_after(secs):
+        return await step
+
+
+@pytest.mark.parametrize("limit", [by_wait_for, by_timeout_of_group, by_wait, by_anyio])
+def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work, limit):
+    tried = []
+
+    async def first() -> str:
+        tried.append("first")
+        await asyncio.sleep(600 if len(tried) == 1 else 0)
+        return "first"
+
+    @app.workflow
+    async def order():
+        # Only anyio's time-outs cannot be ended early.
+        secs = 0.1 if not tried or limit is by_anyio else 600
+        provider = await limit(taskq.step_async("first", first), secs)
+        provider = provider or await taskq.step_async("second", str, "second")
+        await taskq.sleep_async("cool off", 5)
+        return provider
+
+    handle = order.submit()
+    work()
+    broker.advance(5)
+    work()
+    assert (handle.result(0), tried) == ("second", ["first"])
+
+
+def test_the_late_result_of_a_thread_does_not_skip_the_fallback(app, broker, work):
+    effects = []
+
+    def first():
+        time.sleep(0.2)
+        effects.append("first")
+
+    @app.workflow
+    async def order():
+        try:
+            await asyncio.wait_for(taskq.step_async("first", first), 0.1)
+        except TimeoutError:
+            await taskq.step_async("second", effects.append, "second")
+            await taskq.sleep_async("cool off", 5)
+            return "second"
+
+    handle = order.submit()
+    work()
+    broker.advance(5)
+    work()
+    assert (handle.result(0), effects) == ("second", ["first", "second"])
+
+
+def test_an_uncaught_time_out_lets_the_step_run_again(app, broker):
+    delays = [600, 0]
+
+    async def slow():
+        await asyncio.sleep(delays.pop(0))
+
+    @app.workflow(backoff=1)
+    async def order():
+        await asyncio.wait_for(taskq.step_async("slow", slow), 0.1 if len(delays) == 2 else 60)
+
+    handle = order.submit()
+    broker.run(app)
+    broker.advance(2)
+    broker.run(app)
+    assert (state_of(handle), delays) == ("COMPLETED", [])
+
+
+def test_a_background_step_is_cancelled_at_the_same_point_in_every_run(app, broker, work):
+    began = threading.Event()
+    count = itertools.count()
+
+    async def beat():
+        next(count)
+        began.set()
+        await asyncio.sleep(600)
+
+    @app.workflow
+    async def order():
+        beating = asyncio.create_task(taskq.step_async("beat", beat))
+        await taskq.step_async("work", began.wait)
+        beating.cancel()
+        await asyncio.wait([beating])
+        await taskq.sleep_async("cool off", 5)
+        return beating.cancelled()
+
+    handle = order.submit()
+    broker.run(app)
+    broker.advance(5)
+    work()
+    assert (handle.result(0), next(count)) == (True, 1)
+
+
+def test_a_time_out_of_asyncio_around_a_suspension_is_reported(app, broker, caplog):
+    @app.workflow
+    async def patient():
+        await asyncio.wait_for(go.wait_async(), 600)
+
+    patient.submit()
+    broker.run(app)
+    assert "is suspended within a time-out of asyncio" in caplog.text
+
+
+@pytest.mark.parametrize("link", ["from", "during"])
+def test_a_redrive_follows_the_cause_of_an_error(app, work, link):
+    answers = [0, 1]
+
+    @app.workflow(max_retries=0)
+    def nightly():
+        try:
+            return taskq.step("load", lambda: 1 // answers.pop(0))
+        except taskq.StepFailed as error:
+            raise ImportError("no file") from (error if link == "from" else None)
+
+    handle = nightly.submit()
+    work()
+    assert "no file" in error_of(handle)
+    app.client.redrive([handle.id])
+    work()
+    assert handle.result(0) == 1
+
+
+def test_a_task_that_is_called_directly_is_reported_once(app, broker, caplog):
+    mail = app.task(name="mail directly")(lambda: None)
+    app.workflow(lambda: (taskq.step("a", mail), mail(), mail())).submit()
+    broker.run(app)
+    assert caplog.text.count("calls the task mail directly directly") == 1
+
+
+# --- patched --------------------------------------------------------------------------------------
+
+WAITS = {
+    "sleep": lambda child: taskq.sleep("nap", 5),
+    "signal": lambda child: go.wait(),
+    "timed signal": lambda child: go.wait(timeout=60),
+    "child": lambda child: child.result(),
+    "first": lambda child: taskq.first("race", child),
+}
+
+
+@pytest.mark.parametrize("wait", WAITS)
+def test_patched_is_false_only_behind_the_place(app, broker, work, wait):
+    late = app.task(name="late")(lambda: None)
+
+    def code(is_new):
+        def order():
+            if not is_new:
+                taskq.step("removed", int)
+            taskq.sleep("first nap", 1)
+            child = late.options(delay=5).submit()
+            answers = [is_new and taskq.patched("check") and taskq.step("check", bool, 1)]
+            WAITS[wait](child)
+            return [*answers, is_new and taskq.patched("check"), is_new and taskq.patched("later")]
+
+        return order
+
+    old = app.workflow(name="order")(code(False))
+    behind = old.submit()
+    work()
+    broker.advance(1)
+    before = old.submit()
+    work()
+    new = deploy(app, "order")(code(True)).submit()
+    for handle in (behind, before, new):
+        go.send(handle, "now")
+    for _ in range(3):
+        broker.advance(5)
+        work()
+    assert behind.result(0) == [False, False, True]
+    assert before.result(0) == new.result(0) == [True, True, True]
+
+
+def test_patched_in_a_branch_looks_at_that_branch_s_past(app, broker, work):
+    def code(is_new):
+        async def branch(name):
+            await go.wait_async(name=name) if name == "b" else None
+            answer = is_new and taskq.patched(name)
+            await taskq.step_async(f"after {name}", int)
+            return answer
+
+        async def order():
+            return await asyncio.gather(branch("a"), branch("b"), taskq.step_async("c", int))
+
+        return order
+
+    handle = app.workflow(name="order")(code(False)).submit()
+    work()
+    deploy(app, "order")(code(True))
+    go.send(handle, "now")
+    work()
+    assert handle.result(0) == [False, True, 0]
