@@ -258,10 +258,8 @@ class TaskContext:
     def progress(self, done: float, of: float | None = None) -> None:
         """Says how much of the work is done, and of how much if that is known. The task keeps the
         latest values. Raises TypeError or ValueError unless they are finite numbers from 0."""
-        # A woken workflow repeats its earlier values on the way to the present one.
-        may_wait = current_workflow.get(None) is not None
         for output in self._outputs():
-            output.progress(done, of, may_wait=may_wait)
+            output.progress(done, of)
 
     def _outputs(self) -> list[Output]:
         """That of the task, or those of all tasks of the batch."""

@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING, cast
 
 from taskq.client.current_run import current_run
+from taskq.functions.output import is_repeated
 from taskq.primitives.exact import exact
 
 if TYPE_CHECKING:
@@ -44,6 +45,8 @@ class _ToTask(logging.Handler):
             return False
         # Our event loops serve all runs, in whichever context they were last woken.
         if record.name in ("taskq.worker", "taskq.client"):
+            return False
+        if is_repeated():
             return False
         try:
             text = self.format(record)

@@ -16,8 +16,11 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
 from taskq import sealed
+from taskq.client.current_run import current_workflow
+from taskq.commands import Nack
 from taskq.limits import KIB, MIB
 from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT
+from taskq.messages.steps import Wait
 from taskq.results import U63
 
 if TYPE_CHECKING:
@@ -27,7 +30,7 @@ if TYPE_CHECKING:
 PIECE = 0  # bytes
 AGAIN = 1  # None; the step begins anew within the run
 LINE = 2  # bytes
-PROGRESS = 3  # (done, of, whether it may wait for a later value)
+PROGRESS = 3  # (done, of)
 
 # Bytes of text in one piece or line.
 TEXT_SIZE_MAX = PIECE_SIZE_MAX - sealed.OVERHEAD
@@ -108,11 +111,11 @@ class Output:
             outlet.put(self._context.token, AGAIN, step, None)
             self._steps.discard(step)
 
-    def progress(self, done: object, of: object, *, may_wait: bool) -> None:
-        """Puts the progress if it has changed."""
+    def progress(self, done: object, of: object) -> None:
+        """Puts the progress if it has changed, unless a workflow only repeats it."""
         progress = _amount(done, "done"), None if of is None else _amount(of, "of")
-        if progress != self._progress and (outlet := self._own_outlet()):
-            outlet.put(self._context.token, PROGRESS, "", (*progress, may_wait))
+        if progress != self._progress and not is_repeated() and (outlet := self._own_outlet()):
+            outlet.put(self._context.token, PROGRESS, "", progress)
             self._progress = progress
 
     def log(self, text: str, copies: int) -> None:
@@ -141,6 +144,19 @@ class Output:
                 "that it has forked"
             )
         return self._outlet
+
+
+def is_repeated() -> bool:
+    """Whether the caller is code of a workflow that runs again at each wake: an earlier run has
+    passed it, or it is a `finally` that a suspension unwinds."""
+    run = current_workflow.get(None)
+    if run is None:
+        return False
+    if isinstance(run.report, Wait | Nack) or run.steps.is_replaying:
+        return True
+    # A branch may have gone on from a result without making a step. A cancel is a new step.
+    page = run.exchange.page
+    return page is not None and run.steps.position < page.passed and not run.exchange.has_progress
 
 
 def _is_in_coroutine() -> bool:

@@ -41,6 +41,8 @@ BACKLOG_LEVEL: Final = 4
 # From this level on, the machine knows `SHIELDED_HEADER` and `StepKind.BACKOFF`.
 SHIELD_LEVEL: Final = 4
 BACKOFF_LEVEL: Final = 4
+# From this level on, it knows `StepKind.PASSED`.
+PASSED_LEVEL: Final = 4
 # Names in `StepPage.read_to`. After more, workers read all signals once again.
 READ_NAME_COUNT_MAX: Final = 32
 # Claims add this to the name of a task that has put a step or waited.
@@ -86,6 +88,8 @@ class StepKind(StrEnum):
     CANCEL_POINT = "cancel_point"
     # In a `Wait`, no step, but the news that a step awaits its retry.
     BACKOFF = "backoff"
+    # In a `Wait`, no step, but how far the run has come; see `StepPage.passed`.
+    PASSED = "(passed)"
 
 
 class StepOutcome(StrEnum):
@@ -243,6 +247,9 @@ class StepPage(NamedTuple):
         "in LoadSteps between a cancel and its cancel point, how many children were asked to stop"
         " and still run, except begun workflows; at least 1 until all have been asked",
     ] = 0
+    passed: Annotated[
+        Count, "in LoadSteps, a run has done all that follows from the results below this number"
+    ] = 0
 
 
 class Signalled(NamedTuple):
@@ -307,6 +314,8 @@ class Wait(NamedTuple):
     From feature level 4 on, a result of the kind `backoff` is not stored. It says that a step is
     retried at the timer `until`, so the task is `retrying` instead of suspended; the same things
     wake it. If it has an `error`, that is recorded as a failed attempt, which uses no retry.
+    Nor is a result of the kind `(passed)`. Its value, 8 bytes in big-endian order, is the `passed`
+    that LoadSteps tells until a restart or a redrive from a step.
     """
 
     task_id: TaskId

@@ -15,9 +15,11 @@ from taskq.functions.rules import NoRetry
 from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     COMMAND_COUNT_MAX,
+    PASSED_LEVEL,
     Child,
     LoadSteps,
     PutSteps,
+    StepKind,
     StepPage,
     StepResult,
     StepsStored,
@@ -40,6 +42,7 @@ _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
 _FRESH_SECS = 1.0
 # The notes of waits that store nothing until they end.
 _WITHOUT_STEP = 'the signal "', 'the child "', "the first of "
+_PASSED = StepKind.PASSED.value
 
 
 class Exchange:
@@ -48,8 +51,10 @@ class Exchange:
     def __init__(self, run: Run, *, has_begun: bool) -> None:
         self._run = run
         self.pending = Pending()
-        # A clear task of an app that encrypts needs the cluster's level for a restart.
-        self.wants_read = has_begun or (run.codec.encryption is not None and run.codec.key is None)
+        # The cluster's level decides whether a restart encrypts a clear task, and whether a wait
+        # may tell how far a kept log has come.
+        is_clear = run.codec.encryption is not None and run.codec.key is None
+        self.wants_read = has_begun or is_clear or run.context._log_level > 0
         self.wants_flush = False
         # Whether something is pending that must be stored before a step has its effects.
         self.has_urgent = False
@@ -65,6 +70,8 @@ class Exchange:
         self.numbers: dict[str, int] = {}
         # The first page of the last whole read, without its steps; None before that.
         self.page: StepPage | None = None
+        # For `StepPage.passed`, once the run is suspended.
+        self.passed = 0
         self._pages: list[StepPage] = []  # of the read that is under way
         self._counts = (0, 0)  # `ended` and `told` at the last read
         self._may_have_refusals = False  # of children, since that read
@@ -120,10 +127,14 @@ class Exchange:
 
     def with_last_batch(self, wait: Wait) -> Wait:
         """The command that ends the run, with the steps that are still pending."""
-        if not self.pending:
-            return wait
-        last = self.pending.pop()
-        return wait._replace(results=last.results, children=last.children, timers=last.timers)
+        if self.pending:
+            last = self.pending.pop()
+            wait = wait._replace(results=last.results, children=last.children, timers=last.timers)
+        is_known = self.page is not None and self.page.level >= PASSED_LEVEL
+        if self.passed and is_known and len(wait.results) < COMMAND_COUNT_MAX:
+            passed = StepResult(_PASSED, _PASSED, self.passed.to_bytes(8, "big"))
+            wait = wait._replace(results=[*wait.results, passed])
+        return wait
 
     def close(self) -> None:
         """Nothing more is requested, and late answers are ignored."""

@@ -143,6 +143,8 @@ class Run:
         self.steps.keep_interruptions()
         for need in needs:
             need.arm(self)
+        if self.context._output is not None:  # the next run must not tell the same again
+            self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, needs, has_locks=has_locks))
 
     def start_again(self) -> None:

@@ -219,7 +219,7 @@ class Choice(_Timed):
 
     def begin(self, run: Run) -> None:
         stored, page = self._stored, run.exchange.page
-        if stored is None or (page is not None and stored.ended_wall_ms >= page.waited_wall_ms):
+        if stored is None or (page is not None and stored.ended_wall_ms > page.waited_wall_ms):
             super().begin(run)
         if stored is not None:  # an earlier run has decided how it ends
             self.is_shielded = True

@@ -59,6 +59,7 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
         backoff_ms=task.backoff_ms,
         backoff_max_ms=task.backoff_max_ms,
         level=state.level,
+        passed=head.passed,
         lost_runs=task.expiries,
         stopping=_count_stopping(state, head) if head.cancel and not head.cancel_point else 0,
     )

@@ -115,11 +115,12 @@ class Head:
         self.read_to: dict[str, int] = {}
         self.read_since = 0
         self.counted = 0  # its part of `name_size`
+        self.passed = 0  # see `StepPage.passed`
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
-        later: list[Any] = [self.counted] if self.counted or self.kept_to else []
-        later += [self.kept_to, self.read_to, self.read_since] if self.kept_to else []
+        later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
+        del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
         # fmt: off
         return pack(
             self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
@@ -149,7 +150,9 @@ class Head:
         if later:
             head.counted = later[0]
         if len(later) > 1:
-            head.kept_to, head.read_to, head.read_since = later[1:]
+            head.kept_to, head.read_to, head.read_since = later[1:4]
+        if len(later) > 4:
+            head.passed = later[4]
         return head
 
     def is_dropped(self, step: Stored) -> bool:

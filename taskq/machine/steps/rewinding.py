@@ -121,7 +121,7 @@ def _begin_drop(state: State, task: Task, head: Head, first: int) -> None:
     head.generation += 1
     head.drop_from = min(head.drop_from or first, first)
     head.wanted_told, head.until, head.note = 0, 0, "its old steps to be dropped"
-    head.waited_wall = 0
+    head.waited_wall = head.passed = 0
     state.memory(Workflows).add_chore(state, head)
     if task.has_output:
         state.output.rewound(state, task)

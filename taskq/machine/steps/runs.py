@@ -104,6 +104,8 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
     head = _store(state, task, wanted)
     if (bool(wanted.results) and _reset_failures(task)) or is_first:
         state.tasks.save_progress(task)
+    if wanted.results and state.runs(4):
+        head.waited_wall = 0  # the steps now tell how far the task has come
     for name in command.drops:
         _mark(state, head, name, command.token)
     numbers = [wanted.numbers[one[0]] for one in command.results]
@@ -119,7 +121,8 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_WAIT)
     task = state.leases.task_of(lease)
-    command, backoffs = _without_backoffs(state, command)
+    command, backoffs = _take_out(state, command, StepKind.BACKOFF.value, steps.BACKOFF_LEVEL)
+    command, passed = _take_out(state, command, StepKind.PASSED.value, steps.PASSED_LEVEL)
     wanted = _Wanted(state, task, command)
     refusal = _why_refused(task, wanted, count_in(command))
     if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
@@ -134,6 +137,9 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     end_run(state, task, lease)
     head.wanted_ended, head.wanted_told = command.ended, command.told
     head.waited_wall = 0
+    for one in passed:
+        number = int.from_bytes((one.value or b"")[:8], "big")
+        head.passed = max(head.passed, min(number, head.last + 1))
     for error in [one.error for one in backoffs if one.error]:
         task.attempt += 1
         record_failure(state, task, "failed", error)
@@ -160,17 +166,17 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     return OutcomeReply(task.state)
 
 
-def _without_backoffs(state: State, command: Wait) -> tuple[Wait, list[StepResult]]:
-    """The wait with only the results that are steps, and the other results."""
+def _take_out(state: State, command: Wait, kind: str, level: int) -> tuple[Wait, list[StepResult]]:
+    """The wait without its results of a kind that is no step from this level on, and those."""
     results: Any = command.results  # lists, as they came
-    backoffs = [StepResult(*one) for one in results if _is_backoff(one)]
-    if not backoffs or not state.runs(steps.BACKOFF_LEVEL):
+    found = [StepResult(*one) for one in results if _has_kind(one, kind)]
+    if not found or not state.runs(level):
         return command, []
-    return command._replace(results=[one for one in results if not _is_backoff(one)]), backoffs
+    return command._replace(results=[one for one in results if not _has_kind(one, kind)]), found
 
 
-def _is_backoff(result: Any) -> bool:
-    return len(result) > 1 and result[1] == StepKind.BACKOFF
+def _has_kind(result: Any, kind: str) -> bool:
+    return len(result) > 1 and result[1] == kind
 
 
 def count_in(command: PutSteps | Wait) -> int:

@@ -127,10 +127,9 @@ class Backlog:
         if self.is_refused:
             return
         if not self.has_waiting:
-            may_wait = kind == PROGRESS and value[2]
-            self._next_at = max(self._next_at, now + INTERVAL_SECS if may_wait else now)
+            self._next_at = max(self._next_at, now)
         if kind == PROGRESS:
-            self._progress = value[0], value[1]
+            self._progress = value
         else:
             (self.lines if kind == LINE else self.pieces).add((step, value))
 

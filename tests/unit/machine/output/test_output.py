@@ -12,7 +12,7 @@ from taskq.machine.output.writing import RING_SIZE_MIN
 from taskq.machine.records import keys
 from taskq.machine.store.task import OPEN
 from taskq.messages.output import Part, ReadLog, ReadOutput, Write, WriteOutput
-from taskq.messages.steps import STEP_NAME_SIZE_MAX, RedriveFrom, Restart
+from taskq.messages.steps import STEP_NAME_SIZE_MAX, RedriveFrom, Restart, StepResult
 from tests.unit.machine.output.writers import Writers, make_rings_small
 from tests.unit.machine.steps.runs import code
 
@@ -126,6 +126,21 @@ def test_a_step_keeps_its_label_when_the_mark_of_its_name_is_forgotten(desk, mon
     desk.write(run, "one", step="a")
     desk.write(run, "two", step="a")
     assert [one.step for one in desk.read(run.task_id)] == ["a", "a #2", "a #2"]
+
+
+@pytest.mark.parametrize(("level", "kept"), [(3, 0), (4, 2)])
+def test_a_wait_says_how_far_its_run_has_come(level, kept):
+    desk = Writers(level=level)
+    run = desk.start()
+    desk.put(run, "a")
+    for key, number in (("1", 2**64 - 1), ("2", 1)):
+        passed = StepResult("(passed)", "(passed)", number.to_bytes(8, "big"))
+        desk.suspend(run, results=[passed])
+        desk.signal(run.task_id, key)
+        run = desk.run()
+        assert desk.load(run).passed == kept
+    assert ("(passed)" in desk.steps(run.task_id)) == (level == 3)
+    assert desk.load(restarted(desk, run)).passed == 0
 
 
 def encrypted(size):

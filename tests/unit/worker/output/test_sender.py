@@ -42,12 +42,12 @@ def test_a_lone_piece_leaves_at_once_and_the_next_after_the_interval() -> None:
         sent(backlog, due_at + 0.005)
 
 
-def test_progress_of_a_workflow_waits_for_its_last_value() -> None:
+def test_only_the_last_progress_is_sent() -> None:
     backlog = Backlog(bytes(16), 1)
     for done in range(9):
-        backlog.add(PROGRESS, "", (done, 9, True), 10 + done / 1000)
-    assert backlog.due_at == pytest.approx(10.05)
-    assert sent(backlog, 10.05)[-2:] == (8, 9)
+        backlog.add(PROGRESS, "", (done, 9), 10 + done / 1000)
+    assert backlog.due_at == 10
+    assert sent(backlog, 10.01)[-2:] == (8, 9)
 
 
 def test_an_outcome_waits_for_the_interval_only_behind_a_full_write() -> None:
