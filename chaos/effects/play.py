@@ -22,8 +22,6 @@ T = TypeVar("T")
 # Of the broker's time. A pause is longer than any backoff, and a lease is shorter than any sleep.
 PAUSE_SECS = 60
 LEASE_SECS = 10
-# From this pause on, each one brings an approval, so that every wait can end.
-APPROVING_PAUSE = 5
 PAUSES_MAX = 100
 RUNS_MAX = 300
 # Of real time. A seed takes about a thousandth of it.
@@ -89,8 +87,6 @@ class _Player:
             self._broker.run(self._app, replay=self._program.replays)
             if self._client.status(self._id).finished and not self._has_child(*OPEN):
                 break
-            if number >= APPROVING_PAUSE:
-                self._events.append(Event(f"pause {number}", "approval"))
             self._reach(f"pause {number}")
             self._broker.advance(PAUSE_SECS)
             self._reach(f"wake {number}")
@@ -123,7 +119,8 @@ class _Player:
         module, source = self._code
         names = {"__name__": module, "app": app, "approved": approved, "noted": noted}
         names |= {one.__name__: one for one in (asyncio, taskq, suppress, Basket, Declined)}
-        names |= {"call": shop.call, "call_async": shop.call_async, "hang": shop.hang}
+        calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
+        names |= {one.__name__: one for one in calls}
         names |= {"got": partial(shop.write, "got"), "saw": partial(shop.write, "saw")}
         exec(compile(source, "<program>", "exec", dont_inherit=True), names)  # noqa: S102
         app.around_run(self._around_run)

@@ -88,7 +88,7 @@ def draw(seed: int) -> Program:
     """The same program for the same seed, as long as taskq has the same features."""
     writer = _Writer(Random(seed))
     source = writer.order()
-    schedule = writer.schedule()
+    schedule = writer.schedule(source)
     replays, omits_ids = writer.chance(0.2), writer.chance(0.25)
     return Program(source, writer.laps, replays, omits_ids, schedule, writer.attempts)
 
@@ -139,6 +139,7 @@ class _Writer:
         shapes += [self.sleep, self.approval, self.approval, self.note, self.stamp]
         if self.is_async:
             shapes += [self.gather, self.gather, self.gather_all, self.task_group, self.fallback]
+            shapes += [self.shared_lock]
         return self.one_of(*shapes)
 
     # --- steps ------------------------------------------------------------------------------------
@@ -271,6 +272,9 @@ class _Writer:
         tasks = [f"group.create_task({one})" for one in calls]
         return _lines(lines, _block("async with asyncio.TaskGroup() as group", *tasks))
 
+    def shared_lock(self) -> str:
+        return _lines("await wait_for_printer()", self.work())
+
     def fallback(self) -> str:
         """The first provider is too slow. A thread cannot be stopped, so its charge comes late."""
         item = self.item()
@@ -325,10 +329,12 @@ class _Writer:
             return self.random.choice(self._places)
         return f"{self.random.choice(['pause', 'wake', 'run'])} {self.random.randint(1, 4)}"
 
-    def schedule(self) -> list[Event]:
+    def schedule(self, source: str) -> list[Event]:
         random, events = self.random, []
         for _ in range(random.choice([0, 1, 3, 5])):
             events.append(Event(self.place(), "note", f"n{random.randint(1, 3)}"))
+        if self.laps and self.chance(0.5):  # a repeat, perhaps after a restart
+            events += [Event(place, "note", "n1") for place in ("count 1", "run 1")]
         events += [Event(self.place(), "approval") for _ in range(random.randint(0, 2))]
         cancels = [Event(self.place(), "cancel") for _ in range(random.choice([0, 1, 1, 1, 2]))]
         if self.chance(0.4):
@@ -337,4 +343,5 @@ class _Writer:
             is_worst = cancels and cancels[0].place in self._places and self.chance(0.5)
             place = cancels[0].place if is_worst else random.choice(self._places)
             events.append(Event(place, "kill"))
-        return events + cancels
+        # So that every wait can end. Nothing comes later: it would wake an order that is stuck.
+        return events + cancels + [Event("pause 5", "approval")] * source.count("approved.")

@@ -55,7 +55,7 @@ class Line(NamedTuple):
     | attempt, effect | a call, such as "charge a" | its idempotency key |
     | got | a call | the result that the workflow's code took for it |
     | saw | a place in the code | a value that must be the same in each run |
-    | run | a task's name | |
+    | run, wait | a task's name, or what the code waits for | |
     | cancel, kill, deploy, approval, note | the place, or a note's text | whether it was accepted |
     """
 
@@ -99,6 +99,14 @@ class Shop:
         if not self._count("effect", what):
             await asyncio.sleep(60)
         return self.call(what)
+
+    async def wait_for_printer(self) -> None:
+        """Waits for a semaphore that another order holds for a moment, the first time."""
+        if not self._count("wait", "printer"):
+            self.write("wait", "printer")
+            printer = asyncio.Semaphore(0)
+            asyncio.get_running_loop().call_later(0.01, printer.release)
+            await printer.acquire()
 
     def _begin(self, what: str) -> None:
         self.write("attempt", what, _key())
