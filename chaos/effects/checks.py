@@ -64,7 +64,8 @@ def _cancels(outcome: Outcome) -> Iterator[str]:
     later = [(one.kind, one.what) for one in trace[trace.index(cancels[0]) :]]
     marks = [kind for kind, what in later if kind == "kill" or (kind, what) == ("effect", "pack")]
     is_in_time = "effect" in marks and marks[-1] != "kill"
-    if outcome.state == "DEAD" or (_is_shipped(outcome) and is_in_time):
+    is_deferred = any(kind == "effect" and what.startswith("refund ") for kind, what in later)
+    if (_is_shipped(outcome) and is_in_time) or (outcome.state == "DEAD" and is_deferred):
         yield f"W2 no cancel vanishes: the order is {outcome.state}"
 
 

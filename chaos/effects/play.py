@@ -71,7 +71,10 @@ def _in_thread(function: Callable[[], T]) -> T:
 
 class _Player:
     def __init__(self, program: Program, stack: ExitStack) -> None:
-        self.shop = Shop(self._reach, self._kill)
+        self.shop = shop = Shop(self._reach, self._kill)
+        # The apps from before a deploy stay in this process. If a task of theirs had another
+        # function than the new one, it would not count as moved.
+        self._calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
         self._program, self._stack = program, stack
         self._events = list(program.schedule)
         self._broker = stack.enter_context(Broker(settings={"lease_ms": LEASE_SECS * 1000}))
@@ -95,7 +98,7 @@ class _Player:
             result = self._app.handle(self._id).result(timeout=0)
         except (taskq.TaskError, TimeoutError) as error:
             result = str(error)
-        unread_count = getattr(status, "unread_signals", {}).get(noted.name, 0)
+        unread_count = getattr(status, "unread_signals", 0)
         return Outcome(self.shop.trace, self.shop.lost, status.state.name, result, unread_count)
 
     def _has_child(self, *states: str) -> bool:
@@ -119,8 +122,7 @@ class _Player:
         module, source = self._code
         names = {"__name__": module, "app": app, "approved": approved, "noted": noted}
         names |= {one.__name__: one for one in (asyncio, taskq, suppress, Basket, Declined)}
-        calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
-        names |= {one.__name__: one for one in calls}
+        names |= {one.__name__: one for one in self._calls}
         names |= {"got": partial(shop.write, "got"), "saw": partial(shop.write, "saw")}
         exec(compile(source, "<program>", "exec", dont_inherit=True), names)  # noqa: S102
         app.around_run(self._around_run)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from functools import partial
 from itertools import count
 from random import Random
 from string import ascii_lowercase
@@ -25,13 +26,8 @@ HAS_OPTIONS = hasattr(taskq.step, "options")
 ADDED = "  # added by the deploy"
 
 ORDER = """\
-@app.task
-def bill(item: str) -> str:
-    return call(f"charge {{item}}")
-
-@app.task
-def chore(what: str) -> str:
-    return call(what)
+bill = app.task(name=f"{{__name__}}.bill")(call)
+chore = app.task(name=f"{{__name__}}.chore")(call)
 
 @app.workflow(name="order")
 async def order(basket: Basket, laps: int) -> list[str] | None:
@@ -222,7 +218,7 @@ class _Writer:
         self._has_billed = True
         return _lines(
             f'owed.append("{item}")',
-            f'child = await {task}.submit_async("{item}")',
+            f'child = await {task}.submit_async("charge {item}")',
             f'got("charge {item}", await child.result())',
             self.sleep() if self.chance(0.5) else "",
         )
@@ -253,20 +249,21 @@ class _Writer:
     def works(self) -> str:
         return _lines(self.work(), self.work(), self.work())
 
-    def gather(self) -> str:
+    def gather(self, failing_share: float = 0.4) -> str:
         """The other members go on after an exception, so each charges only with its first call."""
-        may_fail = self.chance(0.4)
+        may_fail = self.chance(failing_share)
         shapes = [self.charge, self.charge, self.works, self.sleep]
         lines, calls = self.branches(*shapes, *[self.child] * (not may_fail), may_fail=may_fail)
         return _lines(lines, f"await asyncio.gather({', '.join(calls)})")
 
     def gather_all(self) -> str:
-        shapes = self.chain, self.works, self.child, self.second_try, self.invoices
-        lines, calls = self.branches(*shapes, may_fail=self.chance(0.5))
+        shapes = self.chain, self.works, self.child, self.second_try, self.invoices, self.fallback
+        nested = partial(self.gather, 0), partial(self.task_group, 0)
+        lines, calls = self.branches(*shapes, *nested, may_fail=self.chance(0.5))
         return _lines(lines, f"await asyncio.gather({', '.join(calls)}, return_exceptions=True)")
 
-    def task_group(self) -> str:
-        may_fail = self.chance(0.4)
+    def task_group(self, failing_share: float = 0.4) -> str:
+        may_fail = self.chance(failing_share)
         shapes = [self.charge, self.chain, self.works]
         lines, calls = self.branches(*shapes, *[self.child] * (not may_fail), may_fail=may_fail)
         tasks = [f"group.create_task({one})" for one in calls]
@@ -334,7 +331,7 @@ class _Writer:
         for _ in range(random.choice([0, 1, 3, 5])):
             events.append(Event(self.place(), "note", f"n{random.randint(1, 3)}"))
         if self.laps and self.chance(0.5):  # a repeat, perhaps after a restart
-            events += [Event(place, "note", "n1") for place in ("count 1", "run 1")]
+            events += [Event(place, "note", "n1") for place in ("run 1", "pack")]
         events += [Event(self.place(), "approval") for _ in range(random.randint(0, 2))]
         cancels = [Event(self.place(), "cancel") for _ in range(random.choice([0, 1, 1, 1, 2]))]
         if self.chance(0.4):
