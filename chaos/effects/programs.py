@@ -275,12 +275,13 @@ class _Writer:
     def fallback(self) -> str:
         """The first provider is too slow. A thread cannot be stopped, so its charge comes late."""
         item = self.item()
-        what, error, undo = f"charge {item}", "TimeoutError", ""
+        what, error, undo, in_time = f"charge {item}", "TimeoutError", "", ""
         first = f'asyncio.wait_for(taskq.step_async("first {item}", hang, "{what}"), 0.01)'
         if self.chance(0.4):
             step = f'taskq.step_async("first {item}", call, "{what}-late", takes=0.03)'
             first = f"asyncio.wait_for({step}, 0.01)"
             undo = f"await {self.step(f'refund {item}-late')}"
+            in_time = _block("else", f'owed[owed.index("{item}")] = "{item}-late"')
         elif self.chance(0.3) and HAS_OPTIONS:
             step = "taskq.step_async.options(timeout=0.01, max_retries=0)"
             first, error = f'{step}("first {item}", hang, "{what}")', "taskq.StepFailed"
@@ -288,6 +289,7 @@ class _Writer:
             f'owed.append("{item}")',
             _block("try", f"await {first}"),
             _block(f"except {error}", undo, self.work(what)),
+            in_time,
             self.sleep() if self.chance(0.7) else "",
         )
 
