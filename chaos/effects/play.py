@@ -71,10 +71,7 @@ def _in_thread(function: Callable[[], T]) -> T:
 
 class _Player:
     def __init__(self, program: Program, stack: ExitStack) -> None:
-        self.shop = shop = Shop(self._reach, self._kill)
-        # The apps from before a deploy stay in this process. If a task of theirs had another
-        # function than the new one, it would not count as moved.
-        self._calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
+        self.shop = Shop(self._reach, self._kill)
         self._program, self._stack = program, stack
         self._events = list(program.schedule)
         self._broker = stack.enter_context(Broker(settings={"lease_ms": LEASE_SECS * 1000}))
@@ -122,7 +119,8 @@ class _Player:
         module, source = self._code
         names = {"__name__": module, "app": app, "approved": approved, "noted": noted}
         names |= {one.__name__: one for one in (asyncio, taskq, suppress, Basket, Declined)}
-        names |= {one.__name__: one for one in self._calls}
+        calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
+        names |= {one.__name__: one for one in calls}
         names |= {"got": partial(shop.write, "got"), "saw": partial(shop.write, "saw")}
         exec(compile(source, "<program>", "exec", dont_inherit=True), names)  # noqa: S102
         app.around_run(self._around_run)

@@ -26,8 +26,13 @@ HAS_OPTIONS = hasattr(taskq.step, "options")
 ADDED = "  # added by the deploy"
 
 ORDER = """\
-bill = app.task(name=f"{{__name__}}.bill")(call)
-chore = app.task(name=f"{{__name__}}.chore")(call)
+@app.task
+def bill(what: str) -> str:
+    return call(what)
+
+@app.task
+def chore(what: str) -> str:
+    return call(what)
 
 @app.workflow(name="order")
 async def order(basket: Basket, laps: int) -> list[str] | None:
