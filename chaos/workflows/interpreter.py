@@ -13,7 +13,7 @@ from typing import Any
 
 import taskq
 from chaos.workflows.account import RunLog
-from chaos.workflows.programs import ALWAYS, FAILURES, NEVER, Block, Event, Job, Player
+from chaos.workflows.programs import ALWAYS, FAILURES, Block, Event, Job, Player
 from taskq.messages.steps import Step
 from taskq.results import TaskState
 
@@ -24,17 +24,19 @@ class Contradiction(Exception):
     """No run may end with these steps."""
 
 
-def interpret(run: RunLog, steps: Sequence[Step]) -> tuple[TaskState, list[Event]]:
-    """The state and the events of a task whose last run this was. Raises Contradiction."""
+def interpret(run: RunLog, steps: Sequence[Step]) -> tuple[set[TaskState], list[Event]]:
+    """The possible states and the events of a task after this last run. Raises Contradiction."""
     player = _Interpreter(run, steps)
     try:
         player.play(run.block).send(None)
     except StopIteration:
-        return TaskState.COMPLETED, player.trace
+        return {TaskState.COMPLETED}, player.trace
     except taskq.CancelRequested:
-        return TaskState.CANCELLED, player.trace
+        return {TaskState.CANCELLED}, player.trace
     except FAILURES:
-        return TaskState.DEAD, player.trace
+        # A cancel that has passed over an undo ends the task, if the run has heard of it.
+        more = [TaskState.CANCELLED] if player.cancel and player.has_undone else []
+        return {TaskState.DEAD, *more}, player.trace
     raise AssertionError("the interpreter has awaited something")
 
 
@@ -43,11 +45,18 @@ class _Interpreter(Player):
         super().__init__([])
         self._steps = {step.name: step for step in steps if step.kind not in ("signal", "cancel")}
         self._unread = {step.name: step for step in steps if step.kind == "signal"}
-        self._cancel = next((step.number for step in steps if step.kind == "cancel"), 0)
+        self.cancel = next((step.number for step in steps if step.kind == "cancel"), 0)
         places = [name for name, event in run.trace if event == CANCELLED]
-        _require(len(places) <= bool(self._cancel), f"the cancel was raised at {places}")
+        _require(len(places) <= bool(self.cancel), f"the cancel was raised at {places}")
         self._place = places[0] if places else None
-        self._is_in_branch = False
+        self._is_in_branch = self._is_undoing = self.has_undone = False
+
+    async def undo(self, block: Block) -> None:
+        before, self._is_undoing, self.has_undone = self._is_undoing, True, True
+        try:
+            await self.play(block)
+        finally:
+            self._is_undoing = before
 
     async def side_by_side(self, blocks: list[Block]) -> list[Exception | None]:
         before, self._is_in_branch = self._is_in_branch, True
@@ -55,17 +64,21 @@ class _Interpreter(Player):
         self._is_in_branch = before
         return errors
 
-    def _heed_cancel(self, name: str, awaited: Sequence[str] = ()) -> None:
-        """A wait gives way to a cancel exactly if one of its results came later, or never."""
+    def _heed_cancel(self, name: str, awaited: Sequence[str] = (), *, is_work: bool = True) -> None:
+        """A wait gives way to a cancel exactly if one of its results came later, or never. The work
+        of an undo never does."""
+        if is_work and self._is_undoing:
+            _require(name != self._place, f"the cancel has skipped the undo {name}")
+            return
         found = [self._steps.get(one) for one in awaited]
-        is_first = all(one is not None and 0 < one.number < self._cancel for one in found)
+        is_first = all(one is not None and 0 < one.number < self.cancel for one in found)
         if name == self._place:
             is_decided = is_first and not any(one.dropped for one in found if one)
             _require(not (awaited and is_decided), f"the cancel has overtaken {name}")
-            self._cancel = 0
+            self.cancel = 0
             raise taskq.CancelRequested(name)
         may_follow = self._is_in_branch and self._place is not None
-        _require(not self._cancel or is_first or may_follow, f"{name} has overtaken the cancel")
+        _require(not self.cancel or is_first or may_follow, f"{name} has overtaken the cancel")
 
     def _ended(self, name: str) -> Step:
         step = self._steps.get(name)
@@ -79,17 +92,14 @@ class _Interpreter(Player):
         if step.outcome == "ok":
             _require(failures != ALWAYS, f"{name} cannot succeed")
             return _value(step)
-        # Branches share the task's retries.
-        may_fail = failures == ALWAYS or (failures != NEVER and self._is_in_branch)
-        _require(may_fail, f"{name} has had no retry")
+        _require(failures == ALWAYS, f"{name} has had no retry")
         raise taskq.StepFailed(name, "", "")
 
     async def now(self, name: str) -> str:
-        self._heed_cancel(name)
         return datetime.fromisoformat(_value(self._ended(name))).isoformat()
 
     async def sleep(self, name: str, secs: float) -> None:
-        self._heed_cancel(name, [name])
+        self._heed_cancel(name, [name], is_work=False)
         self._ended(name)
 
     async def start(self, name: str, job: Job) -> None:
@@ -110,7 +120,7 @@ class _Interpreter(Player):
         return self._winner(name, [self._steps[child] for child in children]).name
 
     async def wait(self, name: str, timeout_secs: float | None) -> Any:
-        self._heed_cancel(name)
+        self._heed_cancel(name, is_work=False)
         signals = list(self._unread.values())
         if self._is_in_branch:  # another branch may have been first to take any of them
             signals = [one for one in signals if one.name in _value(self._ended(name)).values()]

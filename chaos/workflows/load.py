@@ -193,12 +193,12 @@ class Load:
         if view.state == TaskState.CANCELLED and all(step.kind == "signal" for step in steps):
             return []  # before its first step
         try:
-            state, events = interpret(run, steps)
+            states, events = interpret(run, steps)
         except Contradiction as contradiction:
             return [f"interpreter: {contradiction}"]
-        self._account.note(f"workflows {state.name.lower()}")
-        if state != view.state or (view.result and json.loads(view.result) != run.summary):
-            return [f"interpreter: it must be {state.name}, and is {view}"]
+        self._account.note(f"workflows {TaskState(view.state).name.lower()}")
+        if view.state not in states or (view.result and json.loads(view.result) != run.summary):
+            return [f"interpreter: it must be {min(states).name}, and is {view}"]
         if dict(map(tuple, events)) != dict(map(tuple, run.trace)):
             return [f"interpreter: the run had {run.trace} instead of {events}"]
         return []

@@ -114,9 +114,13 @@ class Player(ABC):
         try:
             await self.play(body)
         except FAILURES:
-            await self.play(undo)
+            await self.undo(undo)
             if not goes_on:
                 raise
+
+    async def undo(self, block: Block) -> None:
+        """Plays a block while an exception is being handled."""
+        await self.play(block)
 
     async def branch(self, block: Block) -> Exception | None:
         """Plays a block, and returns its failure."""

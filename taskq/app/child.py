@@ -117,15 +117,7 @@ class ChildSubmit:
         if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
             text = f"{submission._name} is a task of another cluster; submit it inside a step"
             raise run.final(RuntimeError(text))
-
-    def begin(self) -> None:
-        """Before a new child is made. Raises CancelRequested."""
-        self._child.run.cancel.check(self._child.name, is_shielded=self._is_shielded)
-
-    async def begin_async(self) -> None:
-        """The same in a coroutine."""
-        conductor = conductor_of("submit_async")
-        await conductor.begin_child(self._child.name, is_shielded=self._is_shielded)
+        run.cancel.check(name, is_shielded=self._is_shielded)
 
     def send(self, submission: Submission[..., Any], spec: TaskSpec[Any]) -> Any:
         """Makes the child, and returns its handle."""

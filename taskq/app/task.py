@@ -111,7 +111,6 @@ class Submission(Generic[P, Result]):
         if (run := current_workflow.get(None)) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
         elif (handle := (child := ChildSubmit(run, self, ChildHandle)).handle) is None:
-            child.begin()
             with outside_workflow(run):
                 send = functools.partial(self._send_child, child)
                 handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
@@ -132,9 +131,8 @@ class Submission(Generic[P, Result]):
         if (run := current_workflow.get(None)) is None:
             handle = await around_async(hooks, pending, self._send_async)
             return handle
-        await conductor_of("submit_async").check()
+        await conductor_of("submit_async").give_way()
         if (handle := (child := ChildSubmit(run, self, AsyncChildHandle)).handle) is None:
-            await child.begin_async()
 
             async def send(changed: PendingSubmit) -> Any:
                 return self._send_child(child, changed)

@@ -31,6 +31,7 @@ class Branch(Coroutine[Any, Any, Any]):
         self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
         self.awaited: Any = None
         self.has_begun = False
+        self.order = 0  # of its making
         # The branch that has got the exception of a `gather` while this member went on.
         self.left_by: Branch | None = None
         # What it gets when its wait ends, in place of that wait's outcome.

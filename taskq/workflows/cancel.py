@@ -65,6 +65,8 @@ class Cancel:
         # The shielded steps and children.
         self._undos: set[str] = set()
         self._raised: list[CancelRequested] = []
+        # The one that must reach the main task.
+        self._followed: CancelRequested | None = None
         # The exception that has ended an asyncio task, with its traceback at that moment.
         self._dropped: tuple[BaseException, TracebackType | None] | None = None
 
@@ -146,9 +148,15 @@ class Cancel:
         return not number or number > turn
 
     def check(self, name: str, *, is_shielded: bool = False) -> None:
-        """Before a step or child begins: raises CancelRequested if that is due."""
-        if self.number and self.ends(name, 0, is_shielded=is_shielded):
-            raise self.raised(name, name)
+        """Before a step or child begins: raises CancelRequested if that is due. Branches make
+        children without waiting for their turn. So while the cancel is on its way from one branch
+        to the code that undoes, the others get it, too: their children would not be cancelled."""
+        if self.number:
+            conductor = self._run.conductor
+            is_echo = conductor is not None and conductor.is_beside_cancel
+            is_new_echo = is_echo and not is_shielded and self._point() is None
+            if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):
+                raise self.raised(name, name, is_echo=is_echo)
 
     def check_restart(self) -> None:
         """A restart keeps a request that has not been raised, but would forget a lost one."""
@@ -179,7 +187,7 @@ class Cancel:
 
     # --- raising ----------------------------------------------------------------------------------
 
-    def raised(self, name: str, place: str) -> CancelRequested:
+    def raised(self, name: str, place: str, *, is_echo: bool = False) -> CancelRequested:
         """The exception for a place of the step `name`. Raises Suspended if children must stop
         first."""
         run, count = self._run, len(self._raised)
@@ -190,9 +198,10 @@ class Cancel:
             point = f"{name}{SEPARATOR}(cancel{f' {count + 1}' if count else ''})"
             kind = CANCEL_AGAIN if count else CANCEL_POINT
             run.exchange.store(StepResult(point, kind, json.dumps(place).encode()))
-        self._dropped = None
-        self._raised.append(CancelRequested(f"task {run.context.id} was cancelled"))
-        return self._raised[-1]
+        self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
+        if not is_echo:
+            self._followed, self._dropped = error, None
+        return error
 
     def _await_children(self) -> None:
         """An undo must not overtake a child that still runs. If the run does not know whether one
@@ -204,8 +213,8 @@ class Cancel:
             raise run.halt(exchange.wait(stopping, note=note, pause_ms=_STOPPING_MS))
 
     def is_in(self, error: BaseException) -> bool:
-        """Whether an exception is the latest CancelRequested, or follows from it."""
-        return bool(self._raised) and any(one is self._raised[-1] for one in causes(error))
+        """Whether an exception is the cancel that must reach the main task, or follows from it."""
+        return bool(self._raised) and any(one is self._followed for one in causes(error))
 
     def drop(self, error: BaseException | None) -> None:
         """An asyncio task has ended with the cancel. None: another one is about to get it."""

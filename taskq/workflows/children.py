@@ -172,9 +172,6 @@ def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") 
     """
     run = blocking_run("gather")
     gathering = _Gathering(run, name, specs, errors)
-    if gathering.missing:
-        run.cancel.check(name, is_shielded=gathering.is_shielded)
-    gathering.start()
     return gathering.results(wait(run, gathering.need)) if gathering.specs else []
 
 
@@ -193,16 +190,13 @@ async def gather_async(
 ) -> list[Any]:
     """`gather` for coroutines."""
     conductor = conductor_of("gather_async")
-    await conductor.check()
+    await conductor.give_way()
     gathering = _Gathering(conductor.run, name, specs, errors)
-    if gathering.missing:
-        await conductor.begin_child(name, is_shielded=gathering.is_shielded)
-    gathering.start()
     return gathering.results(await conductor.wait(gathering.need)) if gathering.specs else []
 
 
 class _Gathering:
-    """The children of a `gather`: which are stored, and which are `missing`."""
+    """Starts those children of a `gather` that are not stored."""
 
     def __init__(self, run: Run, name: str, specs: Iterable[Any], errors: str) -> None:
         self._run, self._raises = run, errors == "raise"
@@ -213,40 +207,42 @@ class _Gathering:
             if not isinstance(spec, TaskSpec):
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
-        stored = run.steps.use(name, GATHER)
-        self._name, self._is_new = name, stored is None
-        self.is_shielded = run.cancel.spares(name)
+        stored, is_shielded = run.steps.use(name, GATHER), run.cancel.spares(name)
         count = len(self.specs)
-        self._digests = [_digest_of(run, spec) for spec in self.specs] if count > 1 else []
-        places: Sequence[int] = range(count)
-        if stored is not None:
-            if (before := json.loads(stored.value or b"")["children"]) != count:
-                raise run.steps.changed(
-                    name, f"has gathered {before} children, but now has {count}"
-                )
-            places = _places(run, name, self._digests) or places
+        digests = [_digest_of(run, spec) for spec in self.specs] if count > 1 else []
+        if stored is not None and (before := json.loads(stored.value or b"")["children"]) != count:
+            raise run.steps.changed(name, f"has gathered {before} children, but now has {count}")
+        places = (stored and _places(run, name, digests)) or range(count)
         names = [f"{name}{SEPARATOR}{place}" for place in places]
+        if missing := self._missing(name, names):
+            run.cancel.check(name, is_shielded=is_shielded)
+        if stored is None:
+            self._store(name, digests)
+        if missing:
+            start(run, missing, is_shielded=is_shielded)
         self.need = Children(name, name, names)
-        self.missing: dict[str, TaskSpec[Any]] = {}
+
+    def _missing(self, name: str, names: Sequence[str]) -> dict[str, TaskSpec[Any]]:
+        run, missing = self._run, {}
         for one, spec in zip(names, self.specs, strict=True):
             if (child := run.steps.use(one, CHILD, True)) is None:
-                self.missing[one] = spec
+                missing[one] = spec
             elif child.child_name != spec.name and not _has_moved(run, child.child_name, spec.name):
                 tasks = f"other tasks: {spec.name} in place of {child.child_name}"
-                raise run.steps.changed(name, f"has gathered {count} children, but now has {tasks}")
+                raise run.steps.changed(
+                    name, f"has gathered {len(names)} children, but now has {tasks}"
+                )
+        return missing
 
-    def start(self) -> None:
-        """Makes what is not stored."""
-        run, name, pending = self._run, self._name, self._run.exchange.pending
-        if self._is_new:
-            checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
-            summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
-            pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
-            if len(set(self._digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
-                digests = b"".join(self._digests)
-                pending.add_result(run.codec.result(note_of(name, "arguments"), NOTE, digests))
-        if self.missing:
-            start(run, self.missing, is_shielded=self.is_shielded)
+    def _store(self, name: str, digests: list[bytes]) -> None:
+        run, pending = self._run, self._run.exchange.pending
+        checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
+        summary = {"children": len(self.specs), "names": f"{checksum:08x}"}  # 0.3.0 compares it
+        pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
+        if len(set(digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
+            pending.add_result(
+                run.codec.result(note_of(name, "arguments"), NOTE, b"".join(digests))
+            )
 
     def results(self, steps: Sequence[Step]) -> list[Any]:
         run = self._run

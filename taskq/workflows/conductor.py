@@ -82,7 +82,9 @@ class Conductor:
         self.is_asking = False
         self._unwound = asyncio.Event()  # all branches were cancelled
         self._lookout = Lookout(self)
-        # The last branch that has ended with the cancel.
+        # The maker of a branch that has ended with the cancel since the last result, and when.
+        self._cancel_leaves: tuple[Branch | None, int] | None = None
+        # The last branch outside of task groups that has ended with it.
         self._has_cancel: asyncio.Task[Any] | None = None
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
@@ -131,6 +133,7 @@ class Conductor:
         """Makes a task of the run."""
         self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self._branches.get(self._main))
+        branch.order = next(self._order)
         self._starting_count += 1  # an eager task runs before it is known
         try:
             task = make(branch)
@@ -150,8 +153,19 @@ class Conductor:
 
     def failed(self, error: BaseException) -> None:
         """The caller's branch is ending with an exception. A task group passes that on."""
-        if self.run.cancel.is_in(error) and not is_in_group(task := asyncio.current_task()):
-            self._has_cancel = task
+        if self.run.cancel.is_in(error):
+            self._cancel_leaves = current_branch.get().maker, next(self._order)
+            if not is_in_group(task := asyncio.current_task()):
+                self._has_cancel = task
+
+    @property
+    def is_beside_cancel(self) -> bool:
+        """Whether a sibling of the caller's branch has just ended with the cancel, which has not
+        reached their maker yet."""
+        if self._cancel_leaves is None:
+            return False
+        maker, order = self._cancel_leaves
+        return any(one.maker is maker and one.order < order for one in current_branch.get().line())
 
     @property
     def is_stopping(self) -> bool:
@@ -259,7 +273,9 @@ class Conductor:
         with self.gates.passing(name) if may_have_begun else contextlib.nullcontext():
             while True:
                 if is_due or not self.is_alone:
-                    await self._take_turn(name, is_shielded=is_shielded)
+                    await self.wait(Turn(name, LAST, is_shielded=is_shielded))
+                    if not is_shielded:
+                        await self.give_way()
                 run.steps.keep_interruptions()
                 run.leave_if_draining()
                 exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
@@ -271,15 +287,10 @@ class Conductor:
                 if not (is_due := bool(cancel.turn)):
                     return
 
-    async def begin_child(self, name: str, *, is_shielded: bool) -> None:
-        """The same for a child. It need not wait for its turn unless it could overtake an undo."""
-        if self.run.cancel.number or is_being_undone(current_branch.get()):
-            await self._take_turn(name, is_shielded=is_shielded)
-
-    async def _take_turn(self, name: str, *, is_shielded: bool) -> None:
-        """Work begins after all results, and not while its `gather` is being undone."""
-        await self.wait(Turn(name, LAST, is_shielded=is_shielded))
-        if not is_shielded and is_being_undone(branch := current_branch.get()):
+    async def give_way(self) -> None:
+        """Before a branch begins work: waits while its `gather` is being undone."""
+        await self.check()
+        if is_being_undone(branch := current_branch.get()) and not self.run.cancel.shield():
             await self.wait(Rest(lambda: not is_being_undone(branch)))
 
     def hold(self, branch: Branch, error: BaseException) -> Waiter | None:
@@ -391,6 +402,7 @@ class Conductor:
 
     def _hand_out(self) -> bool:
         run, turn, waiter = self.run, self._next_turn(), None
+        self._cancel_leaves = None
         if 0 < run.cancel.turn < (turn or LAST):
             waiter = self._cancelled_waiter()
         if waiter is None and not turn:

@@ -243,6 +243,36 @@ def test_an_undo_comes_after_the_steps_of_other_branches(app, broker, effects, j
     assert state_of(handle) == ("CANCELLED" if trouble == "cancel" else "DEAD")
 
 
+@pytest.mark.parametrize("join", [in_task_group, asyncio.gather])
+@pytest.mark.parametrize("room", [1, 3])
+def test_no_branch_makes_a_child_behind_the_cancel(app, broker, work, effects, join, room):
+    charge = app.task(name="charge")(lambda: effects.append("charge"))
+
+    @app.workflow
+    async def order():
+        turn = asyncio.Semaphore(room)
+
+        async def one(number):
+            async with turn:
+                await (await charge.options(step=f"charge {number}").submit_async())
+
+        await go.wait_async()
+        with contextlib.suppress(Exception):
+            await join(*map(one, range(3)))
+        await taskq.sleep_async("pause", 5)
+        return await (await charge.submit_async())
+
+    handle = order.submit()
+    work()
+    go.send(handle, "now")
+    handle.cancel()
+    work()
+    assert effects == []
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("COMPLETED", ["charge"])
+
+
 def test_a_handler_may_wait_for_the_rest_of_its_gather(app, work, effects):
     async def books():
         await go.wait_async()
