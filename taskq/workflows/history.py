@@ -39,7 +39,8 @@ NOTE: Final = "note"
 # Later than the number of any result: the turn of a step that has not run yet.
 LAST: Final = sys.maxsize
 
-_PART = re.compile(rf"{SEPARATOR}(retry \d+\.\d+|invalid \d+)$")
+RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
+_PART = re.compile(rf"{RETRY_TIMER.pattern}|{SEPARATOR}invalid \d+$")
 _OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
 # Memory of a step beside its value, in bytes.
 _STEP_SIZE = 500

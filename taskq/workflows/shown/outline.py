@@ -21,12 +21,16 @@ from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
 from taskq.workflows.history import (
+    BACKOFF,
     CANCEL,
+    CANCEL_AGAIN,
     CANCEL_POINT,
     CHILD,
     FIRST,
     GATHER,
+    INTERRUPTION,
     NOTE,
+    RETRY_TIMER,
     SIGNAL,
     STEP,
     TIMER,
@@ -108,7 +112,7 @@ class _Outline:
         for step in task.steps:
             # The error that has killed the task is stale once that is redriven.
             is_stale = step.dropped and task.state != TaskState.DEAD
-            if step.kind not in (OUTLINE_KIND, NOTE) and not is_stale:
+            if step.kind not in (OUTLINE_KIND, NOTE, BACKOFF) and not is_stale:
                 self._add(step)
         for entry in self.entries:
             if entry.parts:
@@ -127,7 +131,11 @@ class _Outline:
             return
         if step.kind == SIGNAL:
             self._signals[step.name] = entry
-        elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
+        elif (
+            step.kind in (CANCEL_POINT, CANCEL_AGAIN)
+            and owner is not None
+            and owner.state == WAITING
+        ):
             owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
         if step.kind in (WAIT, FIRST):
             entry = self._wait(entry, step)
@@ -181,12 +189,16 @@ def _entry(step: StepStatus) -> Entry:
     elif kind == TIMER and name.endswith(_TIMEOUT):
         name, kind = name.removesuffix(_TIMEOUT), WAIT
         state = TIMED_OUT if state == COMPLETED else state
+    elif kind == TIMER and (retry := RETRY_TIMER.search(name)):
+        name, kind, text = name[: retry.start()], BACKOFF, f"before retry {retry[1]}"
     elif kind == TIMER:
         kind = SLEEP
     elif kind == SIGNAL:
         name, state = name.partition(SEPARATOR)[0], _UNREAD
-    elif kind == CANCEL_POINT:
+    elif kind in (CANCEL_POINT, CANCEL_AGAIN):
         name, kind, state, text = name.rpartition(SEPARATOR)[0], CANCEL, "raised", "CancelRequested"
+    elif kind == INTERRUPTION:
+        name, kind, state = name.rpartition(SEPARATOR)[0], STEP, "interrupted"
     elif kind == CANCEL:
         name, state = "cancel", "requested"
     elif kind == GATHER:
