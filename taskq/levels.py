@@ -31,7 +31,9 @@ FEATURES = {
     " steps_max_bytes; short tasks with lanes or limits are claimed ahead; a restart keeps unread"
     " signals in place; a repeated change of a map may have another TTL; shielded children;"
     " a workflow goes on while one of its steps awaits a retry; a restart keeps earlier"
-    " output, and encrypts the workflow; encrypted output is limited by its clear size",
+    " output, and encrypts the workflow; encrypted output is limited by its clear size; unread"
+    " signals are shown, and their keys count across restarts; a workflow that has lost its first"
+    " run can undo it",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)

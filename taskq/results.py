@@ -94,6 +94,7 @@ TermMap = Annotated[
     "unique key, lane, limits and more: see `Enqueue`",
 ]
 _AMOUNT = Maybe(Real(0, U63))
+UnreadSignals = Annotated[Count, "signals that the task had not read when it ended or died"]
 ProgressDone = Annotated[float | None, _AMOUNT, "how much the task has done; nil: it has not said"]
 ProgressOf = Annotated[float | None, _AMOUNT, "how much there is to do in all; nil: unknown"]
 NEXT_PAGE = "cursor: nil for the first page, else `after` of the page before; nil after the last"
@@ -204,6 +205,7 @@ class OutcomeReply(NamedTuple):
     """The outcome was accepted; `state` is the task's state afterwards."""
 
     state: State
+    unread_signals: UnreadSignals = 0
 
 
 class Extended(NamedTuple):
@@ -287,6 +289,7 @@ class TaskView(NamedTuple):
     suspended: Suspended = False
     progress: ProgressDone = None
     progress_of: ProgressOf = None
+    unread_signals: UnreadSignals = 0
 
 
 class WaitCode(StrEnum):

@@ -47,6 +47,8 @@ class TaskStatus:
     - `progress`: what its run has last reported, or None. A retry resets it when it starts; a
       workflow keeps it until it restarts or is redriven from a step.
     - `has_output`, `has_log`: `stream` or `logs` of its handle has something. False in listings.
+    - `unread_signals`: how many signals it had not read when it ended or died. They are among its
+      steps.
     """
 
     id: UUID
@@ -81,6 +83,7 @@ class TaskStatus:
     progress: Progress | None = None
     has_output: bool = False
     has_log: bool = False
+    unread_signals: int = 0
 
     @property
     def args(self) -> str | None:

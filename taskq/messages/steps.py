@@ -43,6 +43,10 @@ SHIELD_LEVEL: Final = 4
 BACKOFF_LEVEL: Final = 4
 # From this level on, it knows `StepKind.PASSED`.
 PASSED_LEVEL: Final = 4
+# From this level on, the machine knows which signals were read, and keeps the keys of dropped ones.
+UNREAD_LEVEL: Final = 4
+# Keys of dropped signals that a task keeps. An older one stays known for the repeat window.
+SIGNAL_KEY_COUNT_MAX: Final = 10_000
 # Names in `StepPage.read_to`. After more, workers read all signals once again.
 READ_NAME_COUNT_MAX: Final = 32
 # Claims add this to the name of a task that has put a step or waited.
@@ -90,6 +94,9 @@ class StepKind(StrEnum):
     BACKOFF = "backoff"
     # In a `Wait`, no step, but how far the run has come; see `StepPage.passed`.
     PASSED = "(passed)"
+    # Results of waits. With the value {"signal": "name/key"}, they have read that signal.
+    WAIT = "wait"
+    FIRST = "first"
 
 
 class StepOutcome(StrEnum):
@@ -250,6 +257,9 @@ class StepPage(NamedTuple):
     passed: Annotated[
         Count, "in LoadSteps, a run has done all that follows from the results below this number"
     ] = 0
+    unread: Annotated[
+        Numbers, "in ReadSteps from feature level 4 on, the numbers of this page's unread signals"
+    ] = []
 
 
 class Signalled(NamedTuple):
@@ -344,9 +354,12 @@ def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
     0x06, Sort.COMMAND, role=Role.PRODUCER, reply=Signalled, since=LEVEL, scope=By.TASK, weight=1
 )
 class Signal(NamedTuple):
-    """Gives a task a signal, which is kept with its steps. The same name and key count once. A new
-    signal to a task that has ended or is dead is refused with `WRONG_STATE`, and one to a task that
-    has as many as it may with `QUEUE_FULL`."""
+    """Gives a task a signal, which is kept with its steps. A new signal to a task that has ended or
+    is dead is refused with `WRONG_STATE`, and one to a task that has as many as it may with
+    `QUEUE_FULL`.
+
+    The same name and key count once. If a restart has dropped the signal, that holds for the repeat
+    window, and from feature level 4 on until 10,000 later signals have been dropped."""
 
     task_id: TaskId
     name: SignalName

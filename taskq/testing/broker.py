@@ -26,7 +26,8 @@ class Broker:
 
     Its time stands still until `advance` is called. Leases, delays, retries, TTLs and retention all
     use it. A request that waits (`claim(wait=)`, `result(timeout=)`) also ends after that much real
-    time, so that no test hangs.
+    time, so that no test hangs. So does the pause after which a workflow looks at a lock again, if
+    its worker is connected by `url`.
 
     `start`: the date at which its time begins, with a time zone; default: now. `settings`: limits
     by their names in `taskq.machine.settings.Settings`, with times in milliseconds, for example
@@ -145,6 +146,8 @@ class Broker:
         send: Callable[[bytes], object],
         hang_up: Callable[[], object],
         later: Callable[[float, Callable[[], None]], object],
+        *,
+        ends_pauses: bool = False,
     ) -> BrokerEnd:
         """A connection of a client: for `taskq.testing.transport` and `port`."""
         session = MemorySession(
@@ -152,6 +155,7 @@ class Broker:
             send,
             hang_up,
             lambda secs, act: later(secs, lambda: self._locked(act)),
+            ends_pauses=ends_pauses,
         )
         with self._lock:
             self._sessions[session] = None

@@ -21,11 +21,13 @@ from taskq.machine.machine import Applied, Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules.claim import why_no_claim
+from taskq.machine.rules.schedule import set_due
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.selection import Selection
 from taskq.machine.settings import Settings
+from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
@@ -311,6 +313,18 @@ class Engine:
         # The machine knows only the time of its last entry: this one sets it to now.
         self._carry_out(commands.Advance(), _nobody)
         self._act_on_due()
+
+    def end_pause(self, task_id: bytes, token: int) -> None:
+        """Makes a task ready if it still pauses after the wait of this run. The time stays.
+
+        No command does that, and this machine has no replica that could differ. So it gets another
+        due time outside of an entry."""
+        state = self.machine.state
+        task = state.tasks.load(task_id)
+        if task and (task.token, task.outcome) == (token, DID_WAIT) and task.due_clock != NO_DUE:
+            set_due(state, task, BY_ELAPSED, self.elapsed_ms)
+            state.tasks.save(task)
+            self._carry_out(commands.Advance(), _nobody)
 
     def _next_moment(self) -> int:
         """The next moment at which something is due, in cluster time. It is always later than

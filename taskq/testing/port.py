@@ -61,6 +61,7 @@ class _PortConnection(asyncio.Protocol):
             partial(on_loop, self._transport.write),
             partial(on_loop, self._transport.close),
             self._loop.call_later,
+            ends_pauses=True,
         )
 
     def data_received(self, data: bytes) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from taskq import commands
 from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import FRAME_SIZE_MAX
+from taskq.messages.steps import Wait
 from taskq.protocol.codec import Rejected, Request
 from taskq.protocol.connection import ServerConnection
 from taskq.results import Done, HelloReply, PingReply
@@ -22,7 +24,7 @@ _OF_WORKERS = (commands.RegisterWorker, commands.ClaimTask, commands.Heartbeat)
 class MemorySession:
     """See the module. `send` takes frames for the client, `hang_up` closes the connection, and
     `later(seconds, act)` calls `act` after that time. `workers`: the workers that were heard
-    here."""
+    here. With `ends_pauses`, the pause of a `Wait` also ends after that much real time."""
 
     def __init__(
         self,
@@ -30,12 +32,15 @@ class MemorySession:
         send: Callable[[bytes], object],
         hang_up: Callable[[], object],
         later: Callable[[float, Callable[[], None]], object],
+        *,
+        ends_pauses: bool = False,
     ) -> None:
         self.workers: set[bytes] = set()
         self._engine = engine
         self._send = send
         self._hang_up = hang_up
         self._later = later
+        self._ends_pauses = ends_pauses
         self._connection = ServerConnection()
         self._waiting: dict[WaitingRequest, Request] = {}
         self._closed = False
@@ -82,6 +87,9 @@ class MemorySession:
             if isinstance(command, _OF_WORKERS):
                 self.workers.add(command.worker_id)
             self._carry_out(request)
+            if self._ends_pauses and isinstance(command, Wait) and command.pause_ms:
+                end = partial(self._engine.end_pause, command.task_id, command.token)
+                self._later(command.pause_ms / 1000, end)
 
     def _withdraw(self, request_id: int) -> None:
         for waiting, request in self._waiting.items():

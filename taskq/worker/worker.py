@@ -59,6 +59,7 @@ from taskq.worker.metering import Metering
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
+from taskq.worker.unread_signals import WarningClient
 from taskq.worker.weights import Weights
 from taskq.workflows.host import Done, Draining
 
@@ -266,7 +267,11 @@ class Worker:
     def _connect(self) -> WorkerLink:
         self._client = client = AsyncClient(self._url, name=self.name)
         link = SessionLink(
-            client, self.name, self._concurrency, self._interval_secs, self._lease_secs
+            WarningClient(client),
+            self.name,
+            self._concurrency,
+            self._interval_secs,
+            self._lease_secs,
         )
         self._worker_id = link.session.worker_id
         return link

@@ -14,6 +14,7 @@ TOTALS = {
     "steps": "Steps that were made, with children and timers.",
     "suspensions": "Runs of workflows that ended in a wait.",
     "signals": "Signals that were stored; a repeat does not count.",
+    "unread_signals": "Signals that their task had not read when it ended or died.",
 }
 
 

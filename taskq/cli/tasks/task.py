@@ -73,6 +73,7 @@ def show_status(
         ("why", status.waits.text if status.waits else ""),
         ("progress", progress_text(status.progress) if status.progress else ""),
         ("reason", status.reason),
+        ("unread signals", count_text(status.unread_signals) if status.unread_signals else ""),
         ("queue", status.queue),
         ("name", status.name),
         ("parent", status.parent or ""),

@@ -19,7 +19,7 @@ from taskq.machine.flow.traffic import let_go
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
-from taskq.machine.rules.outcome import repeated
+from taskq.machine.rules.outcome import repeated, reply_for
 from taskq.machine.rules.release import release_run
 from taskq.machine.store.task import COMPLETED, DID_RELEASE, shown
 from taskq.messages.flow import (
@@ -95,7 +95,7 @@ def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
         _changed(state, limit)
     is_held = bool(task.line) and limit in state.memory(Flow).lines[task.line].kind.limits
     release_run(state, task, lease, 0 if is_held else command.pause_ms)
-    return OutcomeReply(task.outcome_state)
+    return reply_for(state, task)
 
 
 def return_tasks(state: State, command: ReturnTasks) -> Done:

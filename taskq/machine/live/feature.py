@@ -104,6 +104,11 @@ class Steps(NamedTuple):
     removed: Callable[[State, Task, int], None]
     # A task that has begun its steps and not ended is to be cancelled. It saves the task.
     cancel: Callable[[State, Task], None]
+    # A task that has not ended counts as begun from now on. `cancel` must follow, unless the task
+    # runs and has `cancel_requested`.
+    begin: Callable[[State, Task], None]
+    # How many signals a task with `ENDED_WITH_SIGNALS` has not read; 0 if it has not ended.
+    unread: Callable[[State, Task], int]
     # A task with steps is about to be made ready before its time, by an operator.
     run_now: Callable[[State, Task], None]
     # Whether tasks with the name and queue of a new task have had steps.

@@ -39,6 +39,7 @@ from taskq.machine.reads.name_ranges import asked_queue, covered_names, covers
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
+from taskq.machine.rules.outcome import unread_signals
 from taskq.machine.rules.removal import dead_size, finished_size
 from taskq.machine.store.task import (
     CANCEL_STORED,
@@ -154,6 +155,7 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         bool(task.steps & SUSPENDED),
         told.progress,
         told.progress_of,
+        unread_signals(state, task),
     )
 
 

@@ -10,6 +10,7 @@ from taskq.commands import Advance, DeregisterWorker
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
+from taskq.machine.rules.cancel import begin_if_workflow
 from taskq.machine.rules.ending import (
     cancel_if_replaced,
     cancel_now,
@@ -23,7 +24,7 @@ from taskq.machine.rules.release import release_run
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.rules.schedule import promote
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import DEAD, WAS_TAKEN
+from taskq.machine.store.task import DEAD, WAS_TAKEN, Task
 from taskq.results import Deregistered, Done
 
 
@@ -89,10 +90,18 @@ def _expire_leases(state: State, limit: int) -> int:
     return done
 
 
+def _take(state: State, lease: Lease) -> Task:
+    """Ends a run without an outcome. The caller moves its task, and saves it."""
+    task = state.leases.task_of(lease)
+    if task.cancel_requested:
+        begin_if_workflow(state, task)
+    end_lease(state, task, lease, WAS_TAKEN)
+    return task
+
+
 def _time_out(state: State, lease: Lease) -> None:
     """The run's own time limit ended: a failure like any other, retried with backoff."""
-    task = state.leases.task_of(lease)
-    end_lease(state, task, lease, WAS_TAKEN)
+    task = _take(state, lease)
     state.counters.timeouts += 1
     state.lost_lease(task, lease, "timeout")
     fail_run(state, task, "timeout", f"timeout of {task.timeout_ms} ms", retry=True)
@@ -101,8 +110,7 @@ def _time_out(state: State, lease: Lease) -> None:
 
 def _lose(state: State, lease: Lease, why: str) -> None:
     """A lease ended without an outcome; past `max_lease_expiries` the task is dead."""
-    task = state.leases.task_of(lease)
-    end_lease(state, task, lease, WAS_TAKEN)
+    task = _take(state, lease)
     task.expiries += 1
     if why == "worker_dead":
         state.counters.worker_deaths += 1

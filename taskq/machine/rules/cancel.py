@@ -1,6 +1,7 @@
 """Cancelling: waiting tasks at once, running ones by asking their worker, or by force.
 
 A task that has begun its steps is only told, and ends by itself, unless it is cancelled by force.
+So is a workflow that has lost a lease before it began: its first step may have had its effect.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from taskq.machine.store.task import (
 from taskq.results import CancelReply, Purged
 
 BY_FORCE_REASON = "cancelled by force"
+_UNDO_LEVEL = 4
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
@@ -40,6 +42,8 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
 
 def cancel(state: State, task: Task, *, force: bool) -> None:
     """As `cancel_task`, for a task that was loaded."""
+    if not force and task.state < COMPLETED and (task.expiries or task.outcome == WAS_TAKEN):
+        begin_if_workflow(state, task)
     has_begun = bool(task.steps & BEGUN)
     if has_begun and not force and task.state < COMPLETED:
         state.steps.cancel(state, task)
@@ -47,6 +51,13 @@ def cancel(state: State, task: Task, *, force: bool) -> None:
         cancel_waiting(state, task, BY_FORCE_REASON if has_begun else "cancelled")
     elif task.state == LEASED:
         _cancel_running(state, task, force=force)
+
+
+def begin_if_workflow(state: State, task: Task) -> None:
+    """A task that has lost a lease, or is losing one, is to be cancelled. If it has the name of a
+    workflow, it counts as begun, so that it runs again and can undo its first step."""
+    if state.runs(_UNDO_LEVEL) and not task.steps & BEGUN and state.steps.is_workflow(state, task):
+        state.steps.begin(state, task)
 
 
 def _cancel_running(state: State, task: Task, *, force: bool) -> None:

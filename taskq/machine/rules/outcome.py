@@ -14,7 +14,16 @@ from taskq.machine.live.state import State
 from taskq.machine.rules.ending import finish
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import COMPLETED, DID_COMPLETE, DID_FAIL, LEASED, Task, no_task, shown
+from taskq.machine.store.task import (
+    COMPLETED,
+    DID_COMPLETE,
+    DID_FAIL,
+    ENDED_WITH_SIGNALS,
+    LEASED,
+    Task,
+    no_task,
+    shown,
+)
 from taskq.messages.flow import RetryAfter
 from taskq.results import BatchReply, Extended, OutcomeReply
 
@@ -70,7 +79,17 @@ def _fail(
     end_lease(state, task, lease, DID_FAIL)
     fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
     state.tasks.save(task)
-    return OutcomeReply(task.outcome_state)
+    return reply_for(state, task)
+
+
+def reply_for(state: State, task: Task) -> OutcomeReply:
+    """The answer to the command that has ended the task's last run."""
+    return OutcomeReply(task.outcome_state, unread_signals(state, task))
+
+
+def unread_signals(state: State, task: Task) -> int:
+    """How many signals a task had not read when it ended or died."""
+    return state.steps.unread(state, task) if task.steps & ENDED_WITH_SIGNALS else 0
 
 
 def ack(state: State, command: Ack) -> OutcomeReply | Refusal:
@@ -116,14 +135,14 @@ def _complete(
         state.tasks.add_result(task, result)
     task.outcome_state = COMPLETED
     state.tasks.save(task)
-    return _COMPLETED
+    return reply_for(state, task) if task.steps & ENDED_WITH_SIGNALS else _COMPLETED
 
 
 def repeated(state: State, task_id: bytes, token: int, how: int) -> OutcomeReply | Refusal:
     """The answer where the token is not valid: the same as before, or that it is stale."""
     task = state.tasks.load(task_id)
     if task is not None and task.token == token and task.outcome == how:
-        return OutcomeReply(task.outcome_state)
+        return reply_for(state, task)
     return stale(state, task_id)
 
 

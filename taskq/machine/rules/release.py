@@ -21,7 +21,7 @@ from taskq.machine.rules.ending import (
     record_attempt,
     return_to_place,
 )
-from taskq.machine.rules.outcome import end_lease, repeated
+from taskq.machine.rules.outcome import end_lease, repeated, reply_for
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, Task
@@ -45,7 +45,7 @@ def nack(state: State, command: Nack) -> OutcomeReply | Refusal:
         _release_unknown(state, task, lease, command.delay_ms)
     else:
         release_run(state, task, lease, command.delay_ms)
-    return OutcomeReply(task.outcome_state)
+    return reply_for(state, task)
 
 
 def release_run(state: State, task: Task, lease: Lease, delay_ms: int) -> None:

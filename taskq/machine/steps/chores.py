@@ -2,6 +2,7 @@
 
     sweep   cancels open children
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
+    search  marks the signals that were read below feature level 4, when their task has ended
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
 
 An entry looks at `WORK_MAX` steps at most. What is left makes an `Advance` due at once. Sweeps
@@ -18,13 +19,16 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
+from taskq.machine.steps import signal_keys
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     ALL,
     BY_FORCE,
     CANCEL,
     ERASED,
+    KNOWN,
     NO_SWEEP,
+    SEARCHING,
     SIGNAL,
     SPARING,
     STEP,
@@ -32,7 +36,9 @@ from taskq.machine.steps.records import (
     Stored,
     step_key,
 )
-from taskq.machine.steps.waking import remember_signal, wake
+from taskq.machine.steps.unread import mark_read
+from taskq.machine.steps.waking import wake
+from taskq.machine.store.task import OPEN
 from taskq.messages.steps import (
     BACKLOG_LEVEL,
     READ_NAME_COUNT_MAX,
@@ -46,11 +52,11 @@ _PIECE_SIZE: Final = 16 * KIB
 
 
 def do_chores(state: State) -> None:
-    """Sweeps and drops, each task in its turn."""
+    """Sweeps, drops and searches, each task in its turn."""
     memory = state.memory(Workflows)
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
         head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
-        if not (_sweep(state, head) and _drop(state, head)):
+        if not (_sweep(state, head) and _drop(state, head) and _search(state, head)):
             memory.chores.add(state.elapsed, head.id)
             return
         head.has_chore = False
@@ -67,7 +73,10 @@ def erase(state: State) -> None:
         head.kept_to = 0
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
-        if head.count:
+        for _ in range(min(head.key_high - head.key_low, max(memory.work_left, 1))):
+            signal_keys.delete_oldest(state, head)
+            memory.work_left -= 1
+        if head.count or head.key_low < head.key_high:
             memory.erasures.add(due.when, head.id)
         else:
             memory.delete_head(head)
@@ -138,7 +147,7 @@ def _drop(state: State, head: Head) -> bool:
             is_front = False
             continue
         if is_signal:
-            remember_signal(state, head, step.name)
+            signal_keys.remember(state, head, step.name)
             _note_read(head, step)
         elif head.read_signals is None:
             _cancel_child(state, head, step, ALL)
@@ -151,6 +160,31 @@ def _drop(state: State, head: Head) -> bool:
     if state.runs(BACKLOG_LEVEL) and head.count == head.signal_count + bool(head.cancel):
         _keep_backlog(state, head)
     wake(state, head)
+    return True
+
+
+def count_unread(state: State, head: Head) -> None:
+    """A task with signals has ended. Counts those that it has not read: at once, unless it must be
+    searched and this entry has no time for that."""
+    if head.reads == KNOWN:
+        state.step_counts.unread_signals += head.signal_count - head.read_count
+        return
+    head.reads, head.cursor = SEARCHING, 0
+    if not _search(state, head):
+        state.memory(Workflows).add_chore(state, head)
+
+
+def _search(state: State, head: Head) -> bool:
+    """Returns whether nothing is left to do."""
+    if head.reads != SEARCHING:
+        return True
+    for _, step in _next_steps(state.memory(Workflows), head):
+        mark_read(state, head, step)
+    if head.cursor:
+        return False
+    head.reads = KNOWN
+    if head.phase != OPEN:  # else it was redriven meanwhile
+        count_unread(state, head)
     return True
 
 

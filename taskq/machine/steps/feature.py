@@ -9,7 +9,7 @@ from taskq.machine.live.feature import Feature, Limit, Steps
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
-from taskq.machine.steps import hooks, questions, records, rewinding, runs, sending, waking
+from taskq.machine.steps import hooks, questions, records, rewinding, runs, sending, unread, waking
 from taskq.machine.steps.children import store_ends
 from taskq.machine.steps.chores import do_chores, erase
 from taskq.machine.steps.memory import Workflows
@@ -99,6 +99,8 @@ STEPS = Feature(
         ended=hooks.ended,
         removed=hooks.removed,
         cancel=waking.store_cancel,
+        begin=runs.begin_for_cancel,
+        unread=unread.count_of,
         run_now=waking.end_backoff,
         is_workflow=hooks.is_workflow,
         can_wait=hooks.can_wait,

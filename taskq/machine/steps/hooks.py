@@ -12,6 +12,7 @@ from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.cancel import BY_FORCE_REASON
 from taskq.machine.steps.children import note_end
+from taskq.machine.steps.chores import count_unread
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED, Head
 from taskq.machine.store.counters import workflow_key
@@ -21,6 +22,7 @@ from taskq.machine.store.task import (
     COMPLETED,
     DEAD,
     EARLY,
+    ENDED_WITH_SIGNALS,
     READY,
     SCHEDULED,
     SUSPENDED,
@@ -29,6 +31,7 @@ from taskq.machine.store.task import (
     phase_of,
     shown,
 )
+from taskq.messages.steps import UNREAD_LEVEL
 
 # A step that was dropped so many deaths ago, and has not run since, counts again.
 _FATAL_RUNS_MAX: Final = 100
@@ -83,6 +86,9 @@ def ended(state: State, task: Task, result: bytes | None) -> None:
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     head.wanted_told, head.note = 0, ""
+    if head.signal_count and state.runs(UNREAD_LEVEL):
+        task.steps |= ENDED_WITH_SIGNALS
+        count_unread(state, head)
     if task.state == CANCELLED:
         memory.add_sweep(state, head, BY_FORCE if task.reason == BY_FORCE_REASON else ALL)
     elif task.state == DEAD and head.marked_by == task.token > 0:

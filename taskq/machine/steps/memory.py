@@ -25,6 +25,7 @@ from taskq.machine.steps.records import (
     Stored,
     child_key,
     name_key,
+    signal_read_by,
     size_of,
     step_key,
     timer_rest,
@@ -105,8 +106,8 @@ class Workflows:
 
     def set_phase(self, state: State, head: Head, phase: int) -> None:
         """The bytes of a task's steps count towards another limit from now on."""
-        state.step_counts.add_size(head.phase, -head.size)
-        state.step_counts.add_size(phase, head.size)
+        state.step_counts.add_size(head.phase, -head.whole_size)
+        state.step_counts.add_size(phase, head.whole_size)
         head.phase = phase
 
     def save(self, state: State) -> None:
@@ -126,7 +127,7 @@ class Workflows:
     def position_at(self, key: bytes) -> int:
         """The position under the key of a name or child; 0 if there is none."""
         found = self.view.get(key)
-        return 0 if found is None else keys.from_u64(found)
+        return 0 if found is None else keys.from_u64(found[:8])
 
     def step_at(self, task_id: bytes, position: int) -> Stored | None:
         """The step at a position, or None."""
@@ -178,12 +179,25 @@ class Workflows:
 
     def remove(self, state: State, head: Head, position: int, step: Stored) -> None:
         """Deletes a step with all its keys."""
+        if head.read_count:
+            self._unmark(head, position, step)
         self.view.delete(step_key(head.id, position))
         self.view.delete(name_key(head.id, step.name, step.kind))
         if not step.outcome and step.kind == TIMER:
             self.timers[step.due_clock].remove(step.due_ms, timer_rest(head.id, step))
         self._close_child(head, step)
         _count_step(state.step_counts, head, step, -1)
+
+    def _unmark(self, head: Head, position: int, step: Stored) -> None:
+        """A signal no longer counts as read if it is deleted, or the wait that has read it."""
+        if step.kind == SIGNAL:
+            head.read_count -= len(self.view.get(name_key(head.id, step.name, SIGNAL)) or b"") > 8
+        elif name := signal_read_by(step):
+            key = name_key(head.id, name, SIGNAL)
+            record = self.view.get(key) or b""
+            if record[8:] == keys.u64(position):
+                self.view.put(key, record[:8])
+                head.read_count -= 1
 
     def _close_child(self, head: Head, step: Stored) -> None:
         if not step.outcome and step.child_id is not None:

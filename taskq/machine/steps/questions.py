@@ -14,8 +14,9 @@ from taskq.machine.reads.name_ranges import covers
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import TIMER, Head, Stored, child_key
+from taskq.machine.steps.records import SIGNAL, TIMER, Head, Stored, child_key
 from taskq.machine.steps.runs import retries_left
+from taskq.machine.steps.unread import is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
     BACKLOG_LEVEL,
@@ -95,9 +96,8 @@ def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPa
     task = state.tasks.load(question.task_id)
     if task is None or not covers(limit, task.queue):
         return no_task(question.task_id)
-    page = _page(
-        state, task, _head_of(state, task), question.after, min(question.limit, _SHOWN_COUNT)
-    )
+    head = _head_of(state, task)
+    page = _page(state, task, head, question.after, min(question.limit, _SHOWN_COUNT))
     hidden = HIDE_ARGS_HEADER in task.headers
     shown = []
     for step in page.steps:
@@ -117,7 +117,9 @@ def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPa
                     content_type=_content_type(child),
                 )
             )
-    return page._replace(steps=shown, hidden=hidden)
+    signals = [one for one in shown if one.kind == SIGNAL]
+    unread = [one.number for one in signals if is_unread(state, head, one.name)]
+    return page._replace(steps=shown, hidden=hidden, unread=unread)
 
 
 def _content_type(task: Task) -> str:

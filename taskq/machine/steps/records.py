@@ -2,7 +2,9 @@
 
 H <id>                     head of a task's steps
 H <id> n <name>            position of a step       H <id> s <name/key>   position of a signal
+                                                    and then that of the wait which has read it
 H <id> c <child's id>      position of the step of an open child
+H <id> k <hash>            key of a dropped signal  H <id> o <number 8>   such a hash, by age
 Y <id> <position 8>        step; its position is the number of its result, or else `made`
 V <due 8> <id> <made 8>    open timer in cluster time        W ...        in wall time
 C <since 8> <id>           the task has children to cancel, or steps to drop
@@ -15,6 +17,8 @@ X <queue> 00 <name>        a name of workflows, and the bytes of its open ones
 
 from __future__ import annotations
 
+import json
+import re
 from typing import Any, Final, NamedTuple
 
 from taskq.machine.records import keys
@@ -39,6 +43,19 @@ OK: Final[str] = StepOutcome.OK.value
 
 # What a step costs beside its texts and its value. For limits in bytes.
 STEP_SIZE: Final = 100
+# The same for the key of a dropped signal, with its two records.
+KEY_SIZE: Final = 80
+
+# `Head.reads`: whether all signals that waits have read are marked. They are not if the task had
+# signals below feature level 4. Then its steps are searched when it ends.
+UNKNOWN: Final = 0
+SEARCHING: Final = 1
+KNOWN: Final = 2
+
+_WAITS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
+# Any worker may have written the value, and the parser's limits depend on the version of Python.
+# So only its string is parsed. A character of a name takes at most 12 bytes.
+_READ: Final = re.compile(rb'\{ ?"signal" ?: ?("(?:[^"\\]|\\.){1,5000}") ?\}')
 
 # `Head.phase` is that of its task (`phase_of`), or this if the task is gone.
 ERASED: Final = 3
@@ -74,6 +91,17 @@ def size_of(step: Stored) -> int:
     """The bytes that a step is counted with."""
     texts = step.name + step.error_type + step.error + step.child_name
     return STEP_SIZE + len(texts.encode()) + len(step.value or b"")
+
+
+def signal_read_by(step: Stored) -> str:
+    """The `name/key` of the signal that a step has read; empty if it has read none."""
+    found = _READ.fullmatch(step.value) if step.value and step.kind in _WAITS else None
+    try:
+        name: str = "" if found is None else json.loads(found[1].decode())
+        name.encode()  # JSON can spell half of a surrogate pair
+    except ValueError:
+        return ""
+    return name
 
 
 @mypyc_attr(acyclic=True)
@@ -116,11 +144,24 @@ class Head:
         self.read_since = 0
         self.counted = 0  # its part of `name_size`
         self.passed = 0  # see `StepPage.passed`
+        # From feature level 4 on, how many of the signals are marked as read (`unread.py`).
+        self.read_count = 0
+        self.reads = UNKNOWN
+        # The keys of dropped signals have the numbers from `key_low` up to before `key_high`.
+        self.key_low = self.key_high = 0
+
+    @property
+    def whole_size(self) -> int:
+        """The bytes of its steps and of the keys of dropped signals, for the cluster's limits."""
+        return self.size + KEY_SIZE * (self.key_high - self.key_low)
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
-        del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
+        if self.reads or self.read_count or self.key_high:
+            later += [self.read_count, self.reads, self.key_low, self.key_high]
+        else:
+            del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
         # fmt: off
         return pack(
             self.origin, self.depth, self.phase, self.last, self.low, self.ended, self.told,
@@ -153,6 +194,8 @@ class Head:
             head.kept_to, head.read_to, head.read_since = later[1:4]
         if len(later) > 4:
             head.passed = later[4]
+        if len(later) > 5:
+            head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         return head
 
     def is_dropped(self, step: Stored) -> bool:
@@ -173,6 +216,16 @@ def name_key(task_id: bytes, name: str, kind: str = "") -> bytes:
 def child_key(task_id: bytes, child_id: bytes) -> bytes:
     """The key that finds the step of an open child."""
     return HEAD + task_id + b"c" + child_id
+
+
+def dropped_key(task_id: bytes, digest: bytes) -> bytes:
+    """The key that says that the task has had a signal whose name and key have this hash."""
+    return HEAD + task_id + b"k" + digest
+
+
+def age_key(task_id: bytes, number: int) -> bytes:
+    """The key that finds such a hash by its number."""
+    return HEAD + task_id + b"o" + keys.u64(number)
 
 
 def timer_rest(task_id: bytes, step: Stored) -> bytes:

@@ -7,9 +7,16 @@ from typing import Any, Final
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.submits.room import Bound, passed_bound, why_passed
 from taskq.machine.live.state import State
+from taskq.machine.live.ttl import stop_ttl
 from taskq.machine.records.record import pack
-from taskq.machine.rules.ending import cancel_now, cut, record_attempt, return_to_place
-from taskq.machine.rules.outcome import end_lease, repeated, stale
+from taskq.machine.rules.ending import (
+    cancel_now,
+    cut,
+    leave_waiting,
+    record_attempt,
+    return_to_place,
+)
+from taskq.machine.rules.outcome import end_lease, repeated, reply_for, stale
 from taskq.machine.rules.retry import record_failure
 from taskq.machine.steps.children import add_child, redrive_child
 from taskq.machine.steps.hooks import count_for_name
@@ -30,10 +37,21 @@ from taskq.machine.steps.records import (
     timer_rest,
 )
 from taskq.machine.steps.room import wait_for_room
+from taskq.machine.steps.unread import mark_read
 from taskq.machine.steps.waking import back_off, is_reached, open_timer, store_cancel, suspend
 from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.leases import Lease
-from taskq.machine.store.task import BEGUN, BY_ELAPSED, BY_WALL, DID_WAIT, NO_TTL, OPEN, Task
+from taskq.machine.store.task import (
+    BEGUN,
+    BY_ELAPSED,
+    BY_WALL,
+    DID_WAIT,
+    LEASED,
+    NO_TTL,
+    OPEN,
+    READY,
+    Task,
+)
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
@@ -163,7 +181,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
             suspend(state, task, command.pause_ms)
     task.outcome_state = task.state
     state.tasks.save(task)
-    return OutcomeReply(task.state)
+    return reply_for(state, task)
 
 
 def _take_out(state: State, command: Wait, kind: str, level: int) -> tuple[Wait, list[StepResult]]:
@@ -292,6 +310,19 @@ def begin(state: State, task: Task) -> Head:
     return head
 
 
+def begin_for_cancel(state: State, task: Task) -> None:
+    """See `Steps`."""
+    if task.state != LEASED:
+        state.memory(Workflows).head_of(state, task)
+        stop_ttl(state, task)
+        if task.state == READY:  # the cancel wakes it, and so counts it as it does any workflow
+            leave_waiting(state, task)
+            suspend(state, task)
+        state.step_counts.begun += 1
+        state.step_counts.begun_size += task.size
+    begin(state, task)
+
+
 def _store(state: State, task: Task, wanted: _Wanted) -> Head:
     memory, head = state.memory(Workflows), begin(state, task)
     for position, step in wanted.replaced:
@@ -309,7 +340,7 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
     if wanted.children and head.cancel and not head.cancel_point:
         memory.add_sweep(state, head, SPARING)
     state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
-    count_for_name(state, task, head, head.size + task.size)
+    count_for_name(state, task, head, head.whole_size + task.size)
     return head
 
 
@@ -328,6 +359,8 @@ def _add_result(state: State, head: Head, result: StepResult) -> int:
         cut(result.error, steps.ERROR_SIZE_MAX),
     )
     memory.add(state, head, step)
+    if head.signal_count and state.runs(steps.UNREAD_LEVEL):
+        mark_read(state, head, step)
     if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
         head.cancel_point = number
     found = memory.find(head.id, name_key(head.id, result.timer)) if result.timer else None

@@ -21,7 +21,9 @@ from taskq.machine.steps.records import (
     TIMERS,
     Head,
     Stored,
+    age_key,
     child_key,
+    dropped_key,
     name_key,
     size_of,
     timer_rest,
@@ -39,6 +41,8 @@ from taskq.machine.store.task import (
 )
 
 _NO_LOOK = "the parents that wait for room do not match their deadlines"
+_NO_READS = "the marks of read signals do not match their heads"
+_NO_KEYS = "the keys of dropped signals do not match their heads"
 
 
 class StepTally:
@@ -58,7 +62,7 @@ class StepTally:
         elif family == HEAD and len(key) == 1 + ID_SIZE:
             self._take_head(Head.decode(key[1:], record))
         elif family == HEAD:
-            left["the names of steps do not match the steps"] -= hash(key + record)
+            self._take_name(key[1 : 1 + ID_SIZE], key, record)
         elif family in (CHORE, ERASURE):
             left["the pending work on steps does not match its tasks"] -= hash(family + key[9:])
         elif family in TIMERS.values():
@@ -74,11 +78,25 @@ class StepTally:
         else:
             self._found.names += 1
 
+    def _take_name(self, task_id: bytes, key: bytes, record: bytes) -> None:
+        left = self._left
+        if key.startswith(dropped_key(task_id, b"")):
+            left[_NO_KEYS] -= hash(key)
+        elif key[:-8] == age_key(task_id, 0)[:-8]:
+            left[_NO_KEYS] += hash(dropped_key(task_id, record))
+            left[_NO_KEYS] -= _weighed(task_id, (1, keys.from_u64(key[-8:])))
+        else:
+            left["the names of steps do not match the steps"] -= hash(key + record[:8])
+            left[_NO_READS] -= _weighed(task_id, (len(record) > 8,))
+
     def _take_head(self, head: Head) -> None:
         left = self._left
         sums = (head.count, head.size, head.signal_count, head.signal_size, head.open_children)
         left["the steps do not match their heads"] += _weighed(head.id, sums)
-        self._found.add_size(head.phase, head.size)
+        left[_NO_READS] += _weighed(head.id, (head.read_count,))
+        numbers = range(head.key_low, head.key_high)
+        left[_NO_KEYS] += _weighed(head.id, (len(numbers), sum(numbers)))
+        self._found.add_size(head.phase, head.whole_size)
         if head.has_chore or head.phase == ERASED:
             family = CHORE if head.has_chore else ERASURE
             left["the pending work on steps does not match its tasks"] += hash(family + head.id)

@@ -7,7 +7,6 @@ LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> REA
 from __future__ import annotations
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import keyed_id
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -16,7 +15,9 @@ from taskq.machine.rules.submit import RETRY_AFTER_MS
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
+    KNOWN,
     OK,
+    SEARCHING,
     SIGNAL,
     SPARING,
     TIMER,
@@ -26,6 +27,7 @@ from taskq.machine.steps.records import (
     size_of,
     timer_rest,
 )
+from taskq.machine.steps.signal_keys import was_dropped
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
@@ -139,6 +141,8 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
         if state.runs(4):
             head.phase = EARLY
         save_task(state, task)
+    if not head.signal_count and head.reads != SEARCHING and state.runs(steps.UNREAD_LEVEL):
+        head.reads = KNOWN
     memory.add(state, head, step)
     head.told += 1
     state.step_counts.signals += 1
@@ -147,20 +151,8 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
 
 
 def _knows_signal(state: State, head: Head, name: str) -> bool:
-    if state.view.get(name_key(head.id, name, SIGNAL)) is not None:
-        return True
-    return head.generation > 0 and state.tasks.forgotten_ids.has(_signal_id(head, name))
-
-
-def remember_signal(state: State, head: Head, name: str) -> None:
-    """A signal is dropped. A repeat of it is recognised for the repeat window."""
-    signal_id = _signal_id(head, name)
-    if not state.tasks.knows(signal_id):
-        state.tasks.forgotten_ids.add(signal_id, state.window_end(state.elapsed), b"")
-
-
-def _signal_id(head: Head, name: str) -> bytes:
-    return keyed_id(name, head.id + keys.u64(head.origin))
+    is_kept = state.view.get(name_key(head.id, name, SIGNAL)) is not None
+    return is_kept or was_dropped(state, head, name)
 
 
 def _why_no_signal(task: Task, head: Head | None, step: Stored) -> Refusal | None:

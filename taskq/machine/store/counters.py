@@ -136,6 +136,7 @@ class StepCounts:
     __slots__ = (
         *("begun", "begun_size", "suspended", "names", "open_size", "finished_size", "dead_size"),
         *("steps", "suspensions", "signals", "lows", "early_size", "is_used", "is_changed"),
+        "unread_signals",
     )
 
     def __init__(self, record: bytes | None) -> None:
@@ -152,6 +153,7 @@ class StepCounts:
         self.steps: int = totals[0]
         self.suspensions: int = totals[1]
         self.signals: int = totals[2]
+        self.unread_signals: int = totals[3] if len(totals) > 3 else 0
         self.lows: list[int] = lows  # of the feature's deadlines
         self.is_used = record is not None
         self.is_changed = False  # whether the present entry concerns steps
@@ -181,11 +183,13 @@ class StepCounts:
 
     def totals(self) -> dict[str, int]:
         """Name -> cumulative count."""
-        return {"steps": self.steps, "suspensions": self.suspensions, "signals": self.signals}
+        totals = {"steps": self.steps, "suspensions": self.suspensions, "signals": self.signals}
+        return totals | {"unread_signals": self.unread_signals} if self.unread_signals else totals
 
     def save(self, view: View) -> None:
         """Writes the record."""
         totals = [self.steps, self.suspensions, self.signals]
+        totals += [self.unread_signals] if self.unread_signals else []
         view.put(keys.STEP_COUNTS, pack(self.present, totals, self.lows))
         self.is_used, self.is_changed = True, False
 

@@ -59,6 +59,7 @@ HAS_STEPS: Final = 1
 BEGUN: Final = 2  # it has put a step or waited
 SUSPENDED: Final = 4
 CANCEL_STORED: Final = 8
+ENDED_WITH_SIGNALS: Final = 16  # only then may its status have unread ones
 
 # Towards which limit the bytes of a task's steps and output count (`phase_of`).
 OPEN: Final = 0

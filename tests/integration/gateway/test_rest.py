@@ -52,7 +52,7 @@ def test_a_task_is_submitted_claimed_and_ended(client: httpx.Client) -> None:
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(client.get, where, params={"wait": 20})
         done = client.post(f"/v1/claims/{run['claim']}/complete", json={"result": ["Hello"]})
-        assert done.json() == {"state": "completed"}
+        assert done.json() == {"state": "completed", "unread_signals": 0}
         ended = waiting.result()
     assert ended.json()["result"] == ["Hello"]
     again = client.post(f"/v1/claims/{run['claim']}/fail", json={"error": "late"})
@@ -103,7 +103,7 @@ def test_dead_letters(client: httpx.Client) -> None:
     for _ in range(3):
         (run,) = client.post("/v1/queues/bad/claims", json={"wait": 5}).json()["tasks"]
         failed = client.post(f"/v1/claims/{run['claim']}/fail", json={"error": "no\r\nway"})
-        assert failed.json() == {"state": "dead"}
+        assert failed.json() == {"state": "dead", "unread_signals": 0}
     dead = client.get("/v1/dead", params={"queue": "bad"}).json()["tasks"]
     ids = [task["task_id"] for task in dead]
     assert [task["attempts"][0]["error"] for task in dead] == ["no\r\nway"] * 3

@@ -58,6 +58,34 @@ async def order():
         await taskq.step_async("refund", note, "refund")
         raise
 
+def slow_charge():
+    charge(30)
+    note(f"charge {taskq.current_task().is_cancelled}")
+
+def refund():
+    note(f"refund {taskq.current_task().is_cancelled}")
+
+async def slow_charge_async():
+    await asyncio.to_thread(slow_charge)
+
+@app.workflow(name="saga")
+def saga():
+    taskq.step("charge", slow_charge)
+    try:
+        taskq.step("ship", note, "ship")
+    except taskq.CancelRequested:
+        taskq.step("refund", refund)
+        raise
+
+@app.workflow(name="saga async")
+async def saga_async():
+    await taskq.step_async("charge", slow_charge_async)
+    try:
+        await taskq.step_async("ship", note, "ship")
+    except taskq.CancelRequested:
+        await taskq.step_async("refund", refund)
+        raise
+
 @app.workflow(name="hangs")
 def hangs():
     try:
@@ -152,6 +180,34 @@ def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
         handle.result(30)
     assert effects(lab) == ["stopped", "refund"]
     assert "Traceback" not in lab.log()
+
+
+@pytest.mark.parametrize("executor", ["process", "thread"])
+@pytest.mark.parametrize("name", ["saga", "saga async"])
+def test_a_cancel_never_interrupts_the_first_step(lab: Lab, executor: str, name: str) -> None:  # noqa: F811
+    lab.write(shop=SHOP)
+    lab.work("shop:app", "--executor", executor, "--concurrency", "2", "--cancel-grace", "0")
+    handle = lab.running(name)
+    handle.cancel()
+    assert lab.result("double", 2) == 4  # so the worker has heard of the cancel
+    (lab.folder / "go on").touch()
+    with pytest.raises(taskq.TaskCancelled):
+        handle.result(30)
+    assert effects(lab) == ["charge False", "refund False"]
+
+
+def test_a_worker_warns_of_unread_signals(lab: Lab) -> None:  # noqa: F811
+    lab.write(shop=SHOP)
+    lab.work("shop:app", "--executor", "thread")
+    completed, cancelled = lab.running("long"), lab.running("order")
+    for handle in (completed, cancelled):
+        go.send(handle, "too late")
+    cancelled.cancel()
+    (lab.folder / "go on").touch()
+    for handle in (completed, cancelled):
+        warning = f"WARNING Task {handle.id} has ended with 1 unread signal"
+        until(lambda warning=warning: warning in lab.log())
+        assert handle.status().unread_signals == 1
 
 
 def test_a_lone_thread_stores_steps_itself_and_repeats_lost_ones(lab: Lab) -> None:  # noqa: F811

@@ -17,6 +17,7 @@ VIEW = TaskView(
     NOON, NOON + 2_000, NOON + 250, 0, 1, 1, 3, 0, "ab", 7, False, "", True, b"[1]", [RUN],
 )  # fmt: skip
 SHARED = {
+    "unread_signals": 0,
     "state": "retrying",
     "queue": "mail",
     "name": "send",

@@ -56,6 +56,7 @@ def test_an_order_from_its_wait_to_its_end(shop: SimpleNamespace, taskq: Any) ->
     again = taskq("signal", order, "approved", "--text", "Bob", "--key", "click")
     assert "nothing has changed" in again.stdout
     shop.work()
+    assert re.search(r"unread signals +1 ", taskq("status", order).stdout)
     assert rows(taskq("status", order).stdout)[1:] == [
         ["├ approved", "wait", "completed", 'signal approved: "Ann"'],
         ["├ aproved", "signal", "unread"],

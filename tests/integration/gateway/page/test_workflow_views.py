@@ -58,6 +58,18 @@ def test_a_step_follows_those_that_had_ended_when_it_began(shop: SimpleNamespace
     }
 
 
+def test_a_task_tells_of_its_unread_signals(shop: SimpleNamespace) -> None:
+    handle = shop.order.submit(17)
+    approved.send(handle, "Ann")
+    approved.send(handle, "Bob")
+    shop.work()
+    page = asking(shop, lambda client: view(client, "task", id=str(handle.id)))
+    assert page["task"]["unread_signals"] == 1
+    assert [row["text"] for row in page["workflow"]["rows"] if row["state"] == "unread"] == [
+        '"Bob"'
+    ]
+
+
 def test_a_graph_is_drawn_as_planned_and_equal_parts_share_a_box(shop: SimpleNamespace) -> None:
     shop.app.client.create_queue("editors")
     shop.app.client.pause_queue("editors")

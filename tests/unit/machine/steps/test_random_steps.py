@@ -8,6 +8,8 @@ from taskq import commands as c
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.steps import memory
 from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import KNOWN, signal_read_by
+from taskq.machine.steps.unread import is_unread
 from taskq.machine.steps.waking import is_backing_off, is_reached
 from taskq.machine.store.task import COMPLETED, SUSPENDED
 from taskq.messages import flow, steps
@@ -21,6 +23,7 @@ from tests.unit.machine.whole import tasks_of
 pytestmark = pytest.mark.pure
 
 NAMES = ["a", "a/1", "a/2", "b", "c", "d", "e", "f", "g"]
+VALUES = [b"1", *[b'{"signal": "go/%d"}' % key for key in (1, 2, 3)]]
 TERMS = [
     *[{}] * 4,
     {"unique": "k"},
@@ -64,10 +67,11 @@ class Lives(Runs):
 
     def some_steps(self):
         pick, count = self.chance.choice, lambda: range(self.chance.choice([0, 0, 1, 3]))
-        kinds = ["step", "step", "cancel_point"]
+        kinds = ["step", "wait", "first", "cancel_point"]
         return {
             "results": [
-                steps.StepResult(pick(NAMES), pick(kinds), b"1", timer=pick(NAMES)) for _ in count()
+                steps.StepResult(pick(NAMES), pick(kinds), pick(VALUES), timer=pick(NAMES))
+                for _ in count()
             ],
             "children": [steps.Child(pick(NAMES), self.new_task()) for _ in count()],
             "timers": [
@@ -97,6 +101,7 @@ class Lives(Runs):
             lambda: steps.Wait(*run, 0, 1 + number(3), pick([True, False]), pause_ms=pick([0, 4])),
             lambda: steps.Wait(*run, number(3), 1 + number(4), **self.some_backoff()),
             lambda: steps.Signal(task_id, "go", pick("123")),
+            lambda: steps.Signal(run[0], "go", pick("123")),
             lambda: steps.Restart(*run, pick([b"", bytes(2_000)]), [number(9), number(9)]),
             lambda: steps.RedriveFrom(task_id, pick(["", *NAMES[:4]])),
             *[lambda: c.TaskResult(*run, number(3) == 0, b"r", "no", pick([True, False]))] * 3,
@@ -109,6 +114,15 @@ class Lives(Runs):
         ]
         return pick(makers)()
 
+    def check_reads(self, head):
+        """Each mark is that of a stored wait which names its signal."""
+        state = self.machine.state
+        found = [step for _, step in state.memory(Workflows).steps_after(head, 0)]
+        signals = [step.name for step in found if step.kind == "signal"]
+        read = {name for name in signals if not is_unread(state, head, name)}
+        assert len(read) == head.read_count
+        assert read <= set(map(signal_read_by, found))
+
     def check(self):
         workflows, tasks = self.machine.state.memory(Workflows), tasks_of(self.view)
         unended = {(task.parent, task.id) for task in tasks if task.state < COMPLETED}
@@ -118,6 +132,8 @@ class Lives(Runs):
                 assert not is_reached(head)
                 assert head.wanted_told or head.drop_from, "nothing would wake it"
                 assert not task.line
+            if head and head.reads == KNOWN:
+                self.check_reads(head)
             if is_backing_off(task):
                 assert head.wanted_told
                 assert not is_reached(head)
@@ -137,6 +153,7 @@ class Lives(Runs):
 )
 def test_random_commands(seed, monkeypatch):
     monkeypatch.setattr(memory, "WORK_MAX", (3, 1_000)[seed % 2])
+    monkeypatch.setattr(steps, "SIGNAL_KEY_COUNT_MAX", 1)
     lives = Lives(seed)
     for _ in range(200):
         lives.now += lives.chance.choice([0, 1, 1, 5, 5, 400])

@@ -112,7 +112,7 @@ def test_a_restart_keeps_only_the_id_and_unread_signals(runs):
     page = runs.load(run)
     assert ([one.name for one in page.steps], page.generation, page.told) == (["go/2"], 1, 2)
     runs.do(Restart(*run[:2], b"", [2]))
-    assert len(runs.step_keys()) == 1
+    assert len(runs.step_keys()) == 1 + 2 * 2  # the head, and two records for each signal's key
 
 
 @pytest.mark.parametrize("noticed", [False, True])

@@ -142,7 +142,7 @@ def test_a_batch_is_answered_member_by_member_in_order() -> None:
         for n, token in zip((1, 2, 3), tokens, strict=True)
     ]
     reply = peer.ask(commands.TaskResults(outcomes))
-    assert reply.answers == [no, [True, [TaskState.COMPLETED]], no]
+    assert reply.answers == [no, [True, [TaskState.COMPLETED, 0]], no]
     assert peer.session.account.in_flight == 0
     assert peer.session.account.held == peer.session.account.unread == 0
 

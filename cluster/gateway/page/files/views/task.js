@@ -137,6 +137,7 @@ export const task = {
     ];
     return [
       summary(one),
+      one.unread_signals > 0 && h("p", { key: "unread", class: "notice warn" }, `It has ended with ${count(one.unread_signals)} unread ${one.unread_signals === 1 ? "signal" : "signals"}.`),
       one.parent && h("p", { key: "parent", class: "soft" }, "This task is a step of ", link(taskAt(one.parent), "a workflow"), "."),
       outputSection(page, one),
       workflow && [
