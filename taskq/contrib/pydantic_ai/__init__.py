@@ -2,7 +2,7 @@
 
     agent = Agent(model, name="support", capabilities=[TaskqDurability(), Approvals()])
 
-It uses only that library's public interface for durable engines. See docs/agents.md.
+It imports only public names of that library. See docs/agents.md.
 """
 
 try:

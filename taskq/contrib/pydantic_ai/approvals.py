@@ -24,15 +24,18 @@ from pydantic_ai import (
 )
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.tools import AgentDepsT
-from pydantic_core import to_jsonable_python
 
 from taskq.app.signals import Signal
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
+from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
+from taskq.contrib.pydantic_ai.loop import on_shared_loop
 from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
+from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.hooks.around import is_coroutine
+from taskq.workflows.run import Run
 
 _TIMED_OUT = "Nobody answered in time."
 
@@ -83,7 +86,7 @@ def call_of(task_id: UUID, asked: Data) -> PendingCall:
 
 
 @dataclass(kw_only=True)
-class Approvals(AbstractCapability[AgentDepsT]):
+class Approvals(AbstractCapability[AgentDepsT], Asker):
     """Suspends the workflow while tool calls wait for their approval or an external result.
     The agent also needs `TaskqDurability`. Outside a workflow it does nothing.
 
@@ -122,8 +125,9 @@ class Approvals(AbstractCapability[AgentDepsT]):
             asking = partial(self._ask, run.host.now, requests, part)
             call = call_of(run.context.id, await step(names.name(f"ask {place}"), asking))
             calls[part.tool_call_id] = call
+            note_shown(durability.name, ctx, part.tool_call_id, call.args)
             if self.notify is not None:
-                await step(names.name(f"notify {place}"), partial(_notify, self.notify, call))
+                await step(names.name(f"notify {place}"), partial(_notify, run, self.notify, call))
         results = DeferredToolResults()
         for call_id, call in calls.items():
             await _answer(results, call_id, call)
@@ -135,22 +139,19 @@ class Approvals(AbstractCapability[AgentDepsT]):
         call_id, until = part.tool_call_id, None
         if self.timeout is not None:
             until = now() + timedelta(milliseconds=duration_ms(self.timeout, "timeout"))
-        args = requests.validated_args.get(call_id)
-        asked = {
-            "args": part.args_as_dict() if args is None else args,  # first: rows show the beginning
+        return {
+            **shown_of(requests, part),  # first: rows show the beginning
             "signal": signal_name(part.tool_name),
             "kind": requests.kind(call_id),
             "tool": part.tool_name,
-            "metadata": requests.metadata.get(call_id, {}),
-            "until": until,
+            "until": data_of(until),
         }
-        return dict(to_jsonable_python(asked, serialize_unknown=True, bytes_mode="base64"))
 
 
-async def _notify(notify: Callable[[PendingCall], object], call: PendingCall) -> Data:
+async def _notify(run: Run, notify: Callable[[PendingCall], object], call: PendingCall) -> Data:
     result = notify(call) if is_coroutine(notify) else await asyncio.to_thread(notify, call)
     if inspect.iscoroutine(result):
-        await result
+        await on_shared_loop(run, lambda: result)
     return {}
 
 

@@ -6,10 +6,18 @@ import copy
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from typing import Any, Literal
 
 from pydantic import ValidationError
-from pydantic_ai import ModelMessage, ModelResponse, RetryFeedbackPart, RunContext, RunUsage
+from pydantic_ai import (
+    ModelMessage,
+    ModelResponse,
+    RetryFeedbackPart,
+    RunContext,
+    RunUsage,
+    ToolFailed,
+)
 from pydantic_ai.durable_exec import (
     JSON_CODEC,
     BoundDurableOperation,
@@ -28,20 +36,32 @@ from pydantic_ai.durable_exec import (
 )
 
 from taskq.client.current_run import current_workflow
+from taskq.contrib.pydantic_ai.calls import refusals_in, stored_call
+from taskq.contrib.pydantic_ai.ending import (
+    add_response,
+    call_in_time,
+    call_to_its_end,
+    request_until_cancel,
+)
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
+from taskq.contrib.pydantic_ai.loop import is_data, on_shared_loop
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
+from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
 from taskq.functions.context import current_task
-from taskq.workflows.errors import StepFailed
+from taskq.workflows.attempts import OF_WORKFLOW
+from taskq.workflows.errors import CancelRequested, StepFailed
 from taskq.workflows.run import Run
 from taskq.workflows.values import problem_of
 
 # Whether the running step is a request to a model.
 is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=False)
 
+_NOT_MADE = "The call was not made."
+
 
 class StepBackend(DurableOperationBackend[None]):
-    """The backend of the agent with this name. Steps have no options but those of their task.
+    """The backend of the agent with this name.
     `streams`: whether its requests write their text."""
 
     def __init__(self, agent: str, *, streams: bool) -> None:
@@ -77,22 +97,53 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         run, runs = agent_runs()
         ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
         own = runs.of(self._backend.agent, ctx)
-        name = own.name(_what(self._operation.operation_id, params, ctx))
+        stopped: ModelResponse | None = None
+        while True:
+            # After a request was stopped, the next step raises the cancel. If another asyncio task
+            # has got that, and the workflow goes on, the model is asked again.
+            try:
+                result, is_stopped = await self._step(run, own, params, ctx)
+            except CancelRequested as cancel:
+                own.is_cancelled = True
+                if stopped is not None:
+                    add_response(cancel, stopped)
+                raise
+            if stopped is not None:
+                ctx.usage.incr(stopped.usage)
+            if not is_stopped:
+                return result
+            stopped = result
+
+    async def _step(
+        self, run: Run, own: AgentRun, params: Any, ctx: RunContext[Any]
+    ) -> tuple[Any, bool]:
+        """The result of the operation, and whether a cancel has stopped it."""
+        operation_id = self._operation.operation_id
+        name = own.name(_what(operation_id, params, ctx))
+        _refuse_if_late(run, own, name, operation_id, ctx)
         rejected = _note_request(own, name, ctx, params.messages) if self._is_request else []
-        has_run = False
+        options, has_run = OF_WORKFLOW, False
+        if isinstance(operation_id, ToolsetCallToolId) and name not in run.history.steps:
+            options = options_of(getattr(params, "tool", params).tool_def)
 
         async def call() -> Data:
             nonlocal has_run
             has_run = True
             for earlier in rejected if self._backend.streams else ():
                 run.context._take_back(earlier)
-            data = await self._run(run, name, params)
+            try:
+                data = await self._run(run, own, params, ctx, options.timeout)
+            except Exception as error:  # noqa: BLE001 - raised again
+                run.context._begin_again(name)  # a retry or a fallback gives another answer
+                raise failure_of(run, error)  # noqa: B904 - it is that error, or its cause
+            if self._is_request and len(ctx.messages) > 1:
+                data["refused"] = refusals_in(own, ctx.messages[-1])
             if self._is_request and ctx.run_step == 1 and own.digest:
                 data["prompt"] = own.digest
             return data
 
         try:
-            stored = await step(name, call)
+            stored = await step(name, call, options._replace(timeout=None))
         except StepFailed as failed:
             raise rebuilt(run, failed)  # noqa: B904 - it has its cause
         finally:
@@ -101,31 +152,74 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         try:
             if "usage" in stored:
                 ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
-            return self._operation.result_codec.load(stored["result"])
+            return self._operation.result_codec.load(stored["result"]), "stopped" in stored
         except (ValidationError, KeyError) as error:
             raise run.steps.changed(
                 name, f"cannot be decoded: its value{problem_of(error)}"
             ) from None
 
-    async def _run(self, run: Run, name: str, params: Any) -> Data:
-        operation, before = self._operation, None
-        if isinstance(operation.operation_id, ToolsetCallToolId):
+    async def _run(
+        self, run: Run, own: AgentRun, params: Any, ctx: RunContext[Any], limit_ms: int | None
+    ) -> Data:
+        operation, before, is_stopped = self._operation, None, False
+        if is_tool := isinstance(operation.operation_id, ToolsetCallToolId):
             # An agent inside the tool may add to the usage. Other tools run meanwhile, and later
             # runs do not call this one, so it counts on a copy, and the difference is stored.
             before = copy.deepcopy(params.ctx.usage)
             params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(before)))
+        is_in_thread = is_tool and not getattr(getattr(params, "tool", None), "is_async", True)
+        handler = partial(operation.handler, params)
+        if limit_ms:
+            handler = partial(call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
+        if operation.config_role == "model" or (not is_in_thread and is_data(ctx.deps)):
+            handler = partial(on_shared_loop, run, handler)
+        if is_tool:
+            handler = partial(call_to_its_end, run, own, handler, is_in_thread=is_in_thread)
         token = is_in_request.set(self._is_request)
         try:
             with durable_unit_scope():
-                stored = {"result": operation.result_codec.dump(await operation.handler(params))}
-        except Exception as error:  # noqa: BLE001 - raised again
-            run.context._begin_again(name)  # a retry or a fallback gives another answer
-            raise failure_of(run, error)  # noqa: B904 - it is that error, or has it as its cause
+                if self._is_request:
+                    result, is_stopped = await request_until_cancel(run, handler)
+                else:
+                    result = await handler()
         finally:
             is_in_request.reset(token)
+        stored = {"result": operation.result_codec.dump(result)}
+        if is_stopped:
+            stored["stopped"] = True
         if before is not None and params.ctx.usage != before:
             stored["usage"] = JSON_CODEC.dump(RunUsage, params.ctx.usage - before)
         return stored
+
+
+async def replay_step(own: AgentRun, name: str, ctx: RunContext[Any]) -> Data:
+    """Passes a stored step of a tool without its operation."""
+
+    async def never() -> Data:
+        raise AssertionError("the step is stored")
+
+    own.passed.add(name)
+    try:
+        stored = await step(name, never)
+    except StepFailed as failed:
+        raise rebuilt(agent_runs()[0], failed)  # noqa: B904 - it has its cause
+    finally:
+        record_durable_unit(executed=False)
+    if "usage" in stored:
+        ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
+    return stored
+
+
+def _refuse_if_late(
+    run: Run, own: AgentRun, name: str, operation: DurableOperationId, ctx: RunContext[Any]
+) -> None:
+    """A call gets no new step once the model has been told its outcome."""
+    is_validation = isinstance(operation, ToolsetValidateToolArgumentsId)
+    if name in run.history.steps or not (is_validation or isinstance(operation, ToolsetCallToolId)):
+        return
+    call = stored_call(own, ctx, ctx.tool_call_id)
+    if call is not None and (call.is_closed or (is_validation and call.is_finished(ctx))):
+        raise ToolFailed(_NOT_MADE)
 
 
 def _note_request(

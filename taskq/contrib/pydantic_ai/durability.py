@@ -7,10 +7,12 @@ from contextlib import aclosing, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Any, Self
 
 from pydantic import JsonValue
 from pydantic_ai import (
+    AbstractToolset,
     AgentRunResult,
     AgentStreamEvent,
     PartDeltaEvent,
@@ -20,16 +22,14 @@ from pydantic_ai import (
     TextPartDelta,
     UserError,
 )
-from pydantic_ai.agent import EventStreamHandler
-from pydantic_ai.capabilities import AbstractCapability, WrapRunHandler
+from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+from pydantic_ai.capabilities import AbstractCapability, CombinedCapability, WrapRunHandler
 from pydantic_ai.durable_exec import (
-    JSON_CODEC,
     BaseDurabilityCapability,
     DurabilityEngineSpec,
     ExternalEventError,
     ExternalEventWaiter,
     conversation_id_from_run_id,
-    is_non_retryable,
     replay_scope,
 )
 from pydantic_ai.exceptions import OutputRetriesExceeded
@@ -39,8 +39,13 @@ from pydantic_ai.tools import AgentDepsT
 from taskq.app.signals import Signal
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
+from taskq.contrib.pydantic_ai.failures import would_repeat
+from taskq.contrib.pydantic_ai.loop import closing_there
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, signal_name
 from taskq.contrib.pydantic_ai.order import check_order
+from taskq.contrib.pydantic_ai.outputs import OutputReplay
+from taskq.contrib.pydantic_ai.replay import CallReplay
+from taskq.contrib.pydantic_ai.results import ResultCodec
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.context import current_task
 from taskq.workflows.errors import CancelRequested, Suspended
@@ -69,7 +74,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         engine_name="taskq",
         durable_unit_noun="step",
         durable_container_noun="workflow",
-        codec=JSON_CODEC,
+        codec=ResultCodec(),
         serialization_failure=_not_storable,
         toolset_lifecycles={
             "function": "enter-always",
@@ -102,6 +107,19 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def get_durable_operation_backend(self) -> StepBackend:
         return StepBackend(self.name, streams=self._streams)
+
+    def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
+        bound, name = super().for_agent(agent), self.name or agent.name or ""
+        # Capabilities inside one wrapper cannot have different positions.
+        is_bare = any(one is self for one in agent.root_capability.capabilities)
+        return CombinedCapability([CallReplay(name, is_bare), OutputReplay(name, is_bare), bound])
+
+    def get_wrapper_toolset(
+        self, toolset: AbstractToolset[AgentDepsT]
+    ) -> AbstractToolset[AgentDepsT] | None:
+        if (run := current_workflow.get(None)) is not None and run.conductor is None:
+            toolset = toolset.visit_and_replace(partial(closing_there, run))
+        return super().get_wrapper_toolset(toolset)
 
     # --- a run ------------------------------------------------------------------------------------
 
@@ -137,7 +155,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
             with traced_once, in_turn if run.conductor is None else nullcontext():
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
-            if is_non_retryable(error) and not run.is_final(error):
+            if would_repeat(error) and not run.is_final(error):
                 # A retry would come to it again, from the same steps. A redrive asks anew for
                 # an answer that was rejected.
                 is_rejected = isinstance(error, OutputRetriesExceeded)
@@ -160,6 +178,9 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
 
     def external_event_waiter(self) -> ExternalEventWaiter:
         return _SignalWaiter()
+
+    def _returns_cancelled_stream_output(self) -> bool:
+        return True  # see `request_until_cancel`
 
     # --- text -------------------------------------------------------------------------------------
 

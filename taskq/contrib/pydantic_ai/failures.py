@@ -14,12 +14,22 @@ from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
 from taskq.functions.codec import JSON
 from taskq.functions.rules import Retry
-from taskq.workflows.errors import StepFailed
+from taskq.workflows.errors import StepFailed, leaves
 from taskq.workflows.run import Run
 
 # The hooks of capabilities answer with these.
 _ANSWERS = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)
 _KEPT = (exceptions.AgentRunError, exceptions.UserError, *_ANSWERS)
+_REJECTED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
+# These may pass, whatever their status says.
+_PASSING = (
+    exceptions.ModelRateLimitError,
+    exceptions.ModelUnavailableError,
+    exceptions.ModelServerError,
+    exceptions.ModelConnectionError,
+)
+# A time-out, a conflict, a failed dependency, too early, too many requests, a closed connection.
+_PASSING_STATUSES = frozenset({408, 409, 424, 425, 429, 499})
 _MARK = "Pydantic AI: "
 _NOTE = re.compile(rf"^{_MARK}(\{{.*\}})$", re.MULTILINE)
 # Characters. The note must stay in the part of a long error that is stored.
@@ -27,11 +37,32 @@ _TEXT_SIZE_MAX = 500
 _RETRY_AFTER_SECS_MAX = 3600
 
 
+def would_repeat(error: BaseException) -> bool:
+    """Whether a retry would come to the same error."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(would_repeat, error.exceptions))
+    if is_non_retryable(error):
+        return True
+    if not isinstance(error, exceptions.ModelAPIError):
+        return False
+    if (hint := getattr(error, "provider_retry_hint", None)) is not None:
+        return not hint
+    if error.retry_after is not None:
+        return False
+    if isinstance(error, _REJECTED):
+        return True
+    status = getattr(error, "status_code", 0)
+    return (
+        400 <= status < 500 and status not in _PASSING_STATUSES and not isinstance(error, _PASSING)
+    )
+
+
 def failure_of(run: Run, error: Exception) -> Exception:
     """What a step raises whose function has raised `error`."""
     note = _note(error, ("headers", "body") if run.codec.encryption else ("headers",))
-    if is_non_retryable(error) or isinstance(error, _ANSWERS):
-        run.final(error)
+    if would_repeat(error) or isinstance(error, _ANSWERS):
+        for leaf in leaves(error):
+            run.final(leaf)
     secs = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
     if secs > 0 and run.will_retry(error) and not isinstance(error, Retry):
         cause, error = error, Retry(str(error), after=secs, counts=True)

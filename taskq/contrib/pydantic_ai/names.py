@@ -16,7 +16,7 @@ import hashlib
 import logging
 import re
 from collections import Counter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import uuid5
 from weakref import WeakKeyDictionary
 
@@ -32,8 +32,15 @@ from taskq.workflows.steps import constant
 from taskq.workflows.values import Form
 from taskq.workflows.waits import Rest
 
+if TYPE_CHECKING:
+    from taskq.contrib.pydantic_ai.calls import Call
+
 _LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
 _IN_TASK = re.compile(r"(.*)#task(\d+)")
+# The label of a run, and what its step is about. A part of a large value is no step of its own.
+_OF_RUN = re.compile(
+    r"(.*): (model \d+(?=$| \()|(?:tool|validate|ask) \d+\.\d+(?= )|token(?= ))(?!.*, part \d+ )"
+)
 _CHANGED = (
     "Task %s %s: the run %r of an agent has another prompt than before, and gets the answers to "
     "the old one. If a run was added or removed, those are another run's answers. To rule that "
@@ -42,13 +49,31 @@ _CHANGED = (
 
 _log = logging.getLogger("taskq.worker")
 
+Names = dict[str, list[str]]
+
 
 class AgentRun:
     """Names the steps of one run of an agent. One that is known only by its place among the runs
     has the `digest` of its prompt."""
 
-    def __init__(self, label: str, digest: str | None) -> None:
+    def __init__(self, label: str, digest: str | None, steps: dict[str, Names]) -> None:
         self.label, self.digest = fitted(label, _LABEL_SIZE_MAX), digest
+        self._stored = steps.get(self.label, {})
+        # Whether it has waited for an external event.
+        self.has_tokens = "token" in self._stored
+        # What `calls.py` has read: calls by place and id, and refusals by turn.
+        self.calls: dict[tuple[str, str], Call] = {}
+        self.refusals: dict[int, dict[str, Any] | None] = {}
+        # By turn and tool, the kinds of deferred tools that are listed as functions.
+        self.kinds: dict[tuple[int, str], str] = {}
+        # The ids of the calls whose latest attempt a hook has answered.
+        self.answered: set[str] = set()
+        # Whether one of its steps has raised CancelRequested.
+        self.is_cancelled = False
+        # The steps that were replayed without their operations.
+        self.passed: set[str] = set()
+        # The notes that this run of the workflow has written.
+        self.notes: set[str] = set()
         # The steps of the model's latest response, and the turn that it belongs to.
         self.response: list[str] = []
         self.turn = 0
@@ -62,7 +87,12 @@ class AgentRun:
         self._counts[what] += 1
         count = self._counts[what]
         self.last_name = fitted(f"{self.label}: {what}" + ("" if count == 1 else f" ({count})"))
-        return self.last_name
+        return self.name(what) if self.last_name in self.passed else self.last_name
+
+    def stored(self, what: str) -> list[str]:
+        """The steps that earlier runs have stored for a request ("model 2") or a call ("tool 2.1"),
+        in order."""
+        return self._stored.get(what, [])
 
 
 class AgentRuns:
@@ -83,7 +113,13 @@ class AgentRuns:
         self.displaced: set[str] = set()
         # The number of the latest stored result that an agent has got.
         self._reached = 0
+        # By agent, id of the run and id of the call, the arguments that an approval is for.
+        self.shown: dict[tuple[str, str | None, str], dict[str, Any]] = {}
+        # By label, what `AgentRun.stored` returns.
+        self._steps: dict[str, Names] = {}
         for step in sorted(run.history.steps.values(), key=lambda one: one.number):
+            if step.kind == STEP and step.outcome and (found := _OF_RUN.match(step.name)):
+                self._steps.setdefault(found[1], {}).setdefault(found[2], []).append(step.name)
             if (step.kind, step.outcome) == (STEP, OK) and (found := _IN_TASK.fullmatch(step.name)):
                 digest = run.steps.value(step, Form(run.codec.plain))
                 self._stored.setdefault(found[1], {})[step.name] = step.number, digest
@@ -111,7 +147,7 @@ class AgentRuns:
         else:  # the mark keeps it from the names that are made here
             is_taken = re.fullmatch(r"(task)?\d+", ctx.run_id or "")
             label = self._numbered(f"{agent}#{'id ' if is_taken else ''}{ctx.run_id}")
-        self._runs[agent, ctx.run_id] = own = AgentRun(label, digest)
+        self._runs[agent, ctx.run_id] = own = AgentRun(label, digest, self._steps)
         return own
 
     async def _find(self, run: Run, agent: str, digest: str) -> str:

@@ -15,11 +15,12 @@ from functools import partial
 from typing import Any
 
 from taskq.app.signals import Signal
-from taskq.contrib.pydantic_ai.names import agent_runs, fitted
+from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, fitted
 from taskq.functions.codec import JSON
 from taskq.limits import KIB
-from taskq.messages.steps import VALUE_SIZE_MAX
-from taskq.workflows.history import STEP
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
+from taskq.workflows.attempts import OF_WORKFLOW, StepOptions
+from taskq.workflows.history import NOTE, OK, STEP
 from taskq.workflows.run import Run
 from taskq.workflows.steps import step_async, step_on_own_loop
 from taskq.workflows.values import Form
@@ -27,11 +28,14 @@ from taskq.workflows.values import Form
 # Bytes of JSON. A value of this size fits a step in any codec.
 _PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
 _PART_SIZE = VALUE_SIZE_MAX - 64 * KIB
+_SUBJECT_SIZE_MAX = 60
 
 Data = dict[str, Any]
 
 
-async def step(name: str, function: Callable[[], Awaitable[Data]]) -> Data:
+async def step(
+    name: str, function: Callable[[], Awaitable[Data]], options: StepOptions = OF_WORKFLOW
+) -> Data:
     """`taskq.step` for a coroutine function that returns data for JSON."""
     run, runs = agent_runs()
     made: dict[str, str] = {}
@@ -41,16 +45,47 @@ async def step(name: str, function: Callable[[], Awaitable[Data]]) -> Data:
         return _packed(run, name, await function(), made)
 
     try:
-        stored = await (step_on_own_loop if run.conductor is None else step_async)(name, call)
+        if run.conductor is None:
+            stored = await step_on_own_loop(name, call, options)
+        else:
+            stored = await step_async.options(**_keywords(options))(name, call)
     finally:
         runs.reach(0 if earlier is None else earlier.number)
     return unpacked(stored, lambda part: made.get(part) or _value(run, part))
 
 
+def _keywords(options: StepOptions) -> dict[str, Any]:
+    given = {name: value for name, value in options._asdict().items() if value is not None}
+    times = given.keys() & {"backoff", "backoff_max", "timeout"}
+    return given | {name: timedelta(milliseconds=given[name]) for name in times}
+
+
 def stored_data(run: Run, name: str) -> Data:
-    """What a step of an earlier run has returned; nothing, if that is no data of an agent."""
+    """What a step of an earlier run has returned; nothing, if it has failed or if that is no data
+    of an agent."""
+    if run.history.steps[name].outcome != OK:
+        return {}
     value = _value(run, name)
     return unpacked(value, partial(_value, run)) if isinstance(value, dict) else {}
+
+
+def write_note(own: AgentRun, subject: str, value: Data) -> None:
+    """Stores something for later runs of the workflow, before anything can depend on it."""
+    run, name = agent_runs()[0], _note_name(own, subject)
+    if name not in own.notes and name not in run.history.steps and not run.is_halted:
+        own.notes.add(name)
+        packed = Form(run.codec.plain).write(_packed(run, f"{own.label}: {subject}", value, {}))
+        run.exchange.store(run.codec.result(name, NOTE, packed))
+
+
+def read_note(own: AgentRun, subject: str) -> Data:
+    """What an earlier run has noted; nothing, if it has not."""
+    run, name = agent_runs()[0], _note_name(own, subject)
+    return stored_data(run, name) if name in run.history.steps and name not in own.notes else {}
+
+
+def _note_name(own: AgentRun, subject: str) -> str:
+    return f"{own.label}{SEPARATOR}({fitted(subject, _SUBJECT_SIZE_MAX)})"
 
 
 def _value(run: Run, name: str) -> Any:

@@ -12,14 +12,17 @@ from pydantic_ai import (
     DeferredToolRequests,
     DeferredToolResults,
     FunctionToolset,
+    ImageUrl,
     InstrumentationSettings,
     ModelMessagesTypeAdapter,
     ModelRequest,
     ModelResponse,
     ModelRetry,
+    RunCancelled,
     RunContext,
     TextPart,
     ToolCallPart,
+    ToolReturn,
     UsageLimits,
     capabilities,
     exceptions,
@@ -27,6 +30,7 @@ from pydantic_ai import (
 
 # Before any agent runs: the library cannot store an event whose class is defined later.
 from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
+from pydantic_ai.models.fallback import FallbackModel
 from pydantic_ai.models.function import DeltaToolCall, FunctionModel
 from pydantic_ai.models.test import TestModel
 from pydantic_ai.toolsets import DynamicToolset
