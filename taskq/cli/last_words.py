@@ -1,9 +1,12 @@
-"""The end of a program whose output cannot be written: the disk is full, or the pipe was closed."""
+"""The end of a program whose output cannot be written, or whose threads do not end."""
 
 from __future__ import annotations
 
 import os
 import sys
+
+# Set by a command that has given up on an app's code. At exit, Python might wait for its threads.
+has_stuck_threads = False
 
 
 def drop_unwritten() -> None:

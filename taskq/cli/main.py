@@ -12,9 +12,8 @@ from typing import Any
 
 import click
 
-from taskq.cli import exits
+from taskq.cli import exits, last_words
 from taskq.cli.command import report
-from taskq.cli.last_words import drop_unwritten
 from taskq.cli.terminal.output import debugging, note, print_json_line
 from taskq.cli.version import version_text
 
@@ -52,6 +51,7 @@ SECTIONS: dict[str, dict[str, str]] = {
     "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "backup.backup"},
     "Processes": {
         "worker": "workers.worker",
+        "check": "workers.check",
         "outbox": "outbox.outbox",
         "broker": "node.broker",
         "compile": "node.compile",
@@ -189,5 +189,7 @@ def main() -> None:
         if getattr(sys, name) is None:  # the program that started this one closed it
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - to the end
     code = run(sys.argv[1:])
-    drop_unwritten()
+    last_words.drop_unwritten()
+    if last_words.has_stuck_threads:
+        os._exit(code)
     sys.exit(code)

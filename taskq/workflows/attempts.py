@@ -141,7 +141,7 @@ class Attempts:
         run = self._run
         self.error = self.backoff = None
         running = RunningStep(self.name, run.history.generation, run, self)
-        run.steps.running[self.name] = running
+        run.steps.start(running)
         if run.context._output is not None:
             run.context._begin_again(self.name)
         self._tokens = current_workflow.set(None), current_step.set(running)

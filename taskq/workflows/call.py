@@ -26,6 +26,8 @@ class WorkflowCall(Call):
 
     __slots__ = ("_given", "_key", "_last", "_own", "_reading")
 
+    _RUN: Callable[..., Run] = Run
+
     def __init__(
         self,
         function: Callable[..., Any],
@@ -96,7 +98,7 @@ class WorkflowCall(Call):
             history = self._last.history
         elif self._key is not None:
             history = host.histories.take(self._key)
-        self._last = Run(self.run, self.rules.workflow, self._codec, host, history)
+        self._last = self._RUN(self.run, self.rules.workflow, self._codec, host, history)
         return self._last
 
     def returned(self, value: Any) -> Ended:

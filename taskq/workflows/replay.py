@@ -105,6 +105,10 @@ class Steps:
             raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
         return stored
 
+    def start(self, step: RunningStep) -> None:
+        """The function of a step is about to be called."""
+        self.running[step.name] = step
+
     def check_name(self, name: object) -> None:
         """Raises TypeError or ValueError unless a step may have this name."""
         if not isinstance(name, str):

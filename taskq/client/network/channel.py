@@ -13,7 +13,7 @@ import warnings
 import zlib
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, ClassVar
 from weakref import WeakSet
 
 from taskq.client.calls.belief import Earlier
@@ -39,6 +39,10 @@ _inherited: list[Link] = []
 class Channel:
     """Where to send, and the link in use. `timeout`: default deadline of a call, in seconds.
     `only`: send to this node alone, whichever node leads."""
+
+    # If set, it sees each command of the process first. It raises, returns a reply in place of the
+    # cluster's, or returns None to let the command pass.
+    guard: ClassVar[Callable[[Any], Any] | None] = None
 
     def __init__(
         self,
@@ -100,6 +104,10 @@ class Channel:
         `wait`: how many seconds the node may hold the request back. The deadline is that much
         later.
         """
+        if Channel.guard is not None and (reply := Channel.guard(command)) is not None:
+            answered = asyncio.get_running_loop().create_future()
+            answered.set_result(reply)
+            return answered
         link = self._link
         if link is None or link.loop is not asyncio.get_running_loop() or self._pid != os.getpid():
             link = self._new_link()
@@ -131,6 +139,8 @@ class Channel:
 
     def ask_directly(self, command: Any, seconds: float) -> Any:
         """For a blocking caller; see `Direct.ask`."""
+        if Channel.guard is not None and (reply := Channel.guard(command)) is not None:
+            return reply
         link = self._link
         if link is None or not loop_thread().runs_elsewhere(link.loop):
             return Miss.NOT_SENT

@@ -1,0 +1,380 @@
+"""`taskq check` tells what new code would do with waiting workflows, and changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+import taskq as library
+from taskq import gather, patched, sleep, sleep_async, step, step_async
+from taskq.cli import last_words
+from taskq.cli.workers import replayer
+from taskq.client.network.channel import Channel
+from taskq.testing import Broker
+from tests.unit.cli.documented import check
+
+go = library.Signal("go")
+KEY = library.Encrypted.create_key()
+
+
+class Shop:
+    """The versions of an app. Each has the workflow `flow`."""
+
+    def __init__(self, broker: Broker, taskq: Any, module: ModuleType) -> None:
+        self.broker, self.taskq, self._module = broker, taskq, module
+        self.apps: list[library.App] = []
+        self.effects: list[Any] = []
+
+    def deploy(self, function: Any, codec: Any = "json", **options: Any) -> Any:
+        self.app = self._module.app = library.App(self.broker.url, queue="shop", codec=codec)
+        self.apps.append(self.app)
+        self.pack = self.app.task(name="pack")(lambda item=0: item)
+        self.far = self.app.task(name="far", queue="far")(lambda: None)
+        self.app.on_failure(lambda *_: self.effects.append("failure"))
+        return function and self.app.workflow(name="flow", **options)(function)
+
+    def begin(self, function: Any, *args: Any, **options: Any) -> library.Handle:
+        handle = self.deploy(function, **options).submit(*args)
+        self.work()
+        return handle
+
+    def work(self) -> None:
+        self.app.client.pause_queue("far")
+        self.broker.run(self.app)
+
+    def do(self, what: Any = "done") -> Any:
+        self.effects.append(what)
+        return what
+
+    def check(self) -> dict[str, Any]:
+        before = self._state()
+        result = self.taskq("check", "checked_shop:app", "--json")
+        document = check("check", json.loads(result.stdout))
+        assert result.exit_code == bool(document["problems"])
+        assert self._state() == before
+        return document
+
+    def problems(self) -> list[str]:
+        document = self.check()
+        assert document["fine"] or document["findings"]
+        return [one["problem"] for one in document["findings"]]
+
+    def _state(self) -> Any:
+        client = self.app.client
+        tasks = list(client.search())
+        return list(self.effects), tasks, [client.steps.read(one.id).steps for one in tasks]
+
+
+@pytest.fixture
+def shop(broker: Broker, taskq: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    monkeypatch.setitem(sys.modules, "checked_shop", module := ModuleType("checked_shop"))
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    monkeypatch.setattr(Channel, "guard", None)
+    monkeypatch.setattr(last_words, "has_stuck_threads", False)
+    made = Shop(broker, taskq, module)
+    with broker.client() as client:
+        client.submit("far", name="other")
+    yield made
+    for app in made.apps:
+        app.close()
+
+
+def plain(shop: Shop, script: str) -> Any:
+    """A workflow that follows a script of names. The first letter of each is its kind."""
+
+    def flow() -> None:
+        for name in script.split():
+            if name.startswith("?") and not patched(name := name[1:]):
+                continue
+            match name[0]:
+                case "s":
+                    step(name, shop.do)
+                case "i":
+                    step(name, shop.do, 7, returns=int)
+                case "n":
+                    library.now(name)
+                case "c":
+                    shop.pack.options(step=name).submit().result()
+                case "f":
+                    shop.far.options(step=name).submit()
+                case "o":
+                    shop.far.options(step=name).submit().result()
+                case "g":
+                    gather(name, [shop.pack.spec(1), shop.pack.spec(2)])
+                case "t":
+                    sleep(name, 60)
+                case "w":
+                    go.wait(name=name)
+
+    return flow
+
+
+def coroutine(shop: Shop, script: str) -> Any:
+    """The same beside another asyncio task."""
+
+    async def other() -> None:
+        await step_async("other 1", shop.do)
+        await step_async("other 2", shop.do)
+        await library.Signal("never").wait_async()
+
+    async def flow() -> None:
+        beside = asyncio.create_task(other())
+        for name in script.split():
+            if name.startswith("?") and not patched(name := name[1:]):
+                continue
+            match name[0]:
+                case "s":
+                    await step_async(name, shop.do)
+                case "i":
+                    await step_async(name, shop.do, 7, returns=int)
+                case "n":
+                    library.now(name)
+                case "c":
+                    await (await shop.pack.options(step=name).submit_async()).result()
+                case "f":
+                    await shop.far.options(step=name).submit_async()
+                case "o":
+                    await (await shop.far.options(step=name).submit_async()).result()
+                case "g":
+                    await library.gather_async(name, [shop.pack.spec(1), shop.pack.spec(2)])
+                case "t":
+                    await sleep_async(name, 60)
+                case "w":
+                    await go.wait_async(name=name)
+        await beside
+
+    return flow
+
+
+@pytest.mark.parametrize("style", [plain, coroutine])
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("s1 n c g f t", "s1 n c g f t", None),
+        ("s1 s2 w", "s1 s2 w s3", None),
+        ("s1 s2 w", "s1 s2 s3 w", None),
+        ("s1 s2 t", "s2 t", None),
+        ("s1 s2 t", "s1 t s3", None),
+        ("s1 s2 w", "s1 w", None),
+        ("s1 s2 f w", "s1 f s3 w", None),
+        ("s1 s2 t", "s2 s1 t", None),
+        ("s1 s2 t", "s1 n s2 t", None),
+        ("s1 s2 t", "s1 ?s3 s2 t", None),
+        ("s1 s2 w", "s1 s3 w", "repeats"),
+        ("s1 s2 t", "s3 s4 t", "repeats"),
+        ("s1 s2 t", "n s3 s2 t", "repeats"),
+        ("s1 c1 t", "s1 c2 t", "repeats"),
+        ("s1 o1", "s1 o2", "repeats"),
+        ("f1 s1 t", "f2 s1 t", "repeats"),
+        ("g1 t", "g2 t", "repeats"),
+        ("s1 t", "c1 t", "repeats"),
+        ("s1 t1", "s1 t2", "repeats"),
+        ("s1 s2 t", "s1 s3 s2 t", "inserted"),
+        ("s1 w", "s2 s3 s1 w", "inserted"),
+        ("s1 w", "i1 s1 w", "inserted"),
+        ("s1 t", "s1 s2 t", "inserted"),
+        ("s1 t", "c s1 t", "inserted"),
+        ("s1 t", "f s1 t", "inserted"),
+        ("o1", "o2 o1", "inserted"),
+        ("s1 t1", "t2 s1 t1", "inserted"),
+        ("s1 t", "s1 s1 t", "dies"),
+    ],
+)
+def test_changes(shop: Shop, style: Any, old: str, new: str, problem: str | None) -> None:
+    shop.begin(style(shop, old))
+    shop.deploy(style(shop, new))
+    assert shop.problems() == ([problem] if problem else [])
+
+
+@pytest.mark.parametrize(
+    ("new", "problems"), [("s1 w1 s2 w2", []), ("s1 w3 s2 w2", ["repeats"]), ("s1 w1 w2", [])]
+)
+def test_waits_for_signals(shop: Shop, new: str, problems: list[str]) -> None:
+    go.send(shop.begin(plain(shop, "s1 w1 s2 w2")))
+    shop.work()
+    shop.deploy(plain(shop, new))
+    assert shop.problems() == problems
+
+
+@pytest.mark.parametrize("style", [plain, coroutine])
+def test_a_ready_workflow_goes_on_with_its_next_step(shop: Shop, style: Any) -> None:
+    go.send(shop.begin(style(shop, "s1 w f s2")))
+    assert shop.check() == {"fine": 1, "problems": 0, "unchecked": 0, "findings": []}
+
+
+def test_equal_findings_are_grouped(shop: Shop) -> None:
+    def version(word: str) -> Any:
+        def flow(number: int) -> None:
+            print("noise")  # noqa: T201
+            step(f"{word} {number}", shop.do)
+            go.wait()
+
+        return flow
+
+    handles = [shop.begin(version("charge"), number) for number in range(5)]
+    shop.deploy(version("pay"))
+    (finding,) = shop.check()["findings"]
+    newest = [str(one.id) for one in handles[:1:-1]]
+    assert (finding["count"], finding["examples"]) == (5, newest)
+    assert shop.taskq("check", "checked_shop:app").stdout.splitlines() == [
+        "flow: 5 workflows would repeat work",
+        "  It would make the step 'pay 4' in place of the stored step 'charge 4'.",
+        f"  {', '.join(newest)} and 2 more",
+        "",
+        "5 waiting workflows: 0 can go on, 5 cannot.",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("new", "text"),
+    [
+        (lambda number: sleep("a", 1), "is stored as a step, but is now a timer"),
+        (lambda number: step("a", str, returns=int), "cannot be decoded"),
+        (lambda number: 1 / 0, "ZeroDivisionError"),
+        (lambda: None, "takes 0 positional arguments"),
+    ],
+)
+def test_what_would_die(shop: Shop, new: Any, text: str) -> None:
+    shop.begin(lambda number: (step("a", shop.do), go.wait()), 1)
+    shop.deploy(new)
+    (finding,) = shop.check()["findings"]
+    assert (finding["problem"], text in finding["text"]) == ("dies", True)
+
+
+def test_a_failure_counts_only_if_the_old_code_has_got_past_it(shop: Shop) -> None:
+    def careless() -> None:
+        go.wait(timeout=1)
+
+    def careful() -> None:
+        with suppress(TimeoutError):
+            careless()
+        go.wait(name="again")
+
+    shop.begin(careful)
+    shop.broker.advance(1)
+    shop.deploy(careless)
+    assert shop.problems() == []
+    shop.deploy(careful)
+    shop.work()
+    shop.deploy(careless)
+    assert shop.problems() == ["dies"]
+
+
+def test_a_step_that_is_retried_is_not_run(shop: Shop) -> None:
+    shop.begin(lambda: (step("a", shop.do), step("b", lambda: shop.do(1) / 0)))
+    assert shop.problems() == []
+
+
+def test_workflows_that_the_app_lacks(shop: Shop) -> None:
+    shop.begin(plain(shop, "w"))
+    shop.begin(plain(shop, "w"), queue="elsewhere")
+    shop.deploy(None)
+    assert shop.problems() == ["unknown", "unchecked"]
+    shop.app.task(name="flow")(lambda: None)
+    assert shop.problems() == ["unknown", "unchecked"]
+
+
+def test_hidden_arguments_are_not_checked(shop: Shop) -> None:
+    shop.begin(plain(shop, "s w"), hide_args=True)
+    document = shop.check()
+    assert (document["problems"], document["unchecked"]) == (0, 1)
+    assert "hide_args" in document["findings"][0]["text"]
+
+
+def test_an_encrypted_app(shop: Shop) -> None:
+    codec = library.Encrypted([KEY])
+    shop.begin(plain(shop, "s1 c g w"), codec=codec)
+    assert shop.problems() == []
+    shop.deploy(plain(shop, "s2 c g w"), codec=codec)
+    assert shop.problems() == ["repeats"]
+    shop.deploy(plain(shop, "s1 c g w"), codec=library.Encrypted([library.Encrypted.create_key()]))
+    assert shop.problems() == ["dies"]
+
+
+def test_a_graph(shop: Shop) -> None:
+    shop.deploy(None)
+    library.chain(shop.pack.spec(1), shop.far.spec(), shop.pack.spec(2)).submit()
+    shop.work()
+    assert shop.problems() == []
+
+
+@pytest.mark.parametrize("at", ["wait", "step"])
+def test_a_workflow_in_the_middle_of_a_cancel(shop: Shop, at: str) -> None:
+    def version(undo: str) -> Any:
+        def flow() -> None:
+            try:
+                go.wait()
+                step("ship", shop.do)
+            except library.CancelRequested:
+                step(undo, shop.do)
+                with library.shield():
+                    sleep("settle", 60)
+                raise
+
+        return flow
+
+    handle = shop.begin(version("refund"))
+    if at == "step":
+        go.send(handle)
+    handle.cancel()
+    assert shop.problems() == []
+    shop.work()
+    assert shop.problems() == []
+    shop.deploy(version("pay back"))
+    assert shop.problems() == ["repeats"]
+
+
+def test_nothing_is_written(shop: Shop) -> None:
+    def cancels() -> None:
+        child = shop.far.submit()
+        go.wait()
+        child.status()
+        child.cancel()
+        go.send(child)
+
+    def in_a_thread() -> None:
+        thread = threading.Thread(target=submit_or_not)
+        thread.start()
+        thread.join()
+
+    def submit_or_not() -> None:
+        with suppress(library.TaskqError):
+            shop.pack.submit()
+
+    go.send(handle := shop.begin(cancels))
+    assert shop.problems() == []
+    shop.deploy(in_a_thread)
+    assert shop.problems() == []
+    shop.deploy(lambda: shop.app.client.steps.signal(handle.id, "go"))
+    assert shop.problems() == ["unchecked"]
+    assert Channel.guard is None
+
+
+def test_code_that_waits_outside_a_step_is_given_up(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    never = threading.Event()
+
+    async def awaits() -> None:
+        await asyncio.sleep(3600)
+
+    async def blocks() -> None:
+        never.wait()
+
+    monkeypatch.setattr(replayer, "STALL_SECS", 0.1)
+    for _ in range(5):
+        shop.begin(plain(shop, "s w"))
+    try:
+        for function in (lambda: never.wait(3600), awaits, blocks):
+            shop.deploy(function)
+            assert [one["count"] for one in shop.check()["findings"]] == [3, 2]
+    finally:
+        never.set()
