@@ -76,7 +76,9 @@ def _signals(outcome: Outcome) -> Iterator[str]:
     for text in accepted:
         if max(accepted[text], read[text]) > 1:
             yield f"W3 a key counts once: {text} is accepted {accepted[text]}, read {read[text]}"
-    if (left := accepted.total() - read.total()) != outcome.unread_count:
+    sent = sum(bool(one.value) for one in _of(outcome, "approval"))
+    taken = {one.what for one in _of(outcome, "saw") if one.what.startswith("approval ")}
+    if (left := accepted.total() + sent - read.total() - len(taken)) != outcome.unread_count:
         yield f"W3 a signal is read or shown: {left} unread, {outcome.unread_count} shown"
 
 

@@ -41,7 +41,7 @@ class Outcome(NamedTuple):
     state: str
     # What it has returned, or its error.
     result: Any = None
-    # How many notes its status shows as unread.
+    # How many signals its status shows as unread.
     unread_count: int = 0
 
 

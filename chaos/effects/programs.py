@@ -208,8 +208,8 @@ class _Writer:
         return f'await taskq.sleep_async("sleep {next(self._names)}", 90)'
 
     def approval(self) -> str:
-        timeout = self.random.choice([None, 30, 90])
-        return f'await approved.wait_async(name="approval {next(self._names)}", timeout={timeout})'
+        timeout, name = self.random.choice([None, 30, 90]), f"approval {next(self._names)}"
+        return f'saw("{name}", await approved.wait_async(name="{name}", timeout={timeout}))'
 
     def note(self) -> str:
         name = f"note {next(self._names)}"
