@@ -108,7 +108,11 @@ class _Player:
         declare = sender.workflow(name="order", max_retries=MAX_RETRIES, backoff=1)
         customers = [{"name": name} for name in ("ann", "bob", "cy")]
         basket = self._with_id(customers=customers)
-        return declare(lambda basket, laps: None).submit(basket, self._program.laps)
+        order = declare(lambda basket, laps: taskq.now("began").year)
+        # A cluster tells a workflow without steps from a task only if one of its name has had any.
+        order.submit(None, 0)
+        self._broker.run(sender)
+        return order.submit(basket, self._program.laps)
 
     def _with_id(self, **fields: object) -> dict[str, object]:
         return fields if self._program.omits_ids else {**fields, "id": str(uuid4())}
