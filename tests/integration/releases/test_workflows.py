@@ -1,0 +1,163 @@
+"""Workflows that 0.3.0 has begun finish on the present code without repeating a step, and the
+other way round. `workflows_program.py` has them: one for each kind of wait, and for cancels."""
+
+import asyncio
+import runpy
+import shutil
+from collections import defaultdict
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+import taskq
+from chaos.live.node import LiveNode
+from chaos.live.released import RELEASES, NoHistory
+from chaos.live.upgrade import environment
+from taskq.commands import GetCluster, UpgradeCluster
+from taskq.levels import LEVEL_MAX
+from tests.integration.app.conftest import until
+from tests.integration.app.lab import Lab
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = Path(__file__).with_name("workflows_program.py")
+RELEASE = RELEASES["0.3.0"]
+
+# By workflow: its last state, and its effects after "begin", sorted.
+ENDS = {
+    "sleep": "COMPLETED end",
+    "signal": "COMPLETED end",
+    "signal_in_time": "COMPLETED end",
+    "signal_too_late": "COMPLETED end",
+    "one_child": "COMPLETED a end",
+    "gather": "COMPLETED a b c end",
+    "first": "COMPLETED a end",
+    "retry": "COMPLETED a end",
+    "restart": "COMPLETED end",
+    "branches": "COMPLETED a b c d end",
+    "fallback": "COMPLETED a end",
+    "graph": "COMPLETED a end",
+    "cancel_unheard": "CANCELLED end undo-wait",
+    "cancel_at_wait": "CANCELLED end undo-sleep",
+    "cancel_in_branch": "CANCELLED end undo",
+}
+# The versions raise these cancels at different places. The one that has raised it decides.
+ENDS_IF_BEGUN_BY = {
+    "old": {
+        "cancel_in_except": "CANCELLED end undo-refund",
+        "cancel_at_now": "CANCELLED end undo-now",
+    },
+    "new": {
+        "cancel_in_except": "CANCELLED end refund undo-sleep",
+        "cancel_at_now": "CANCELLED end undo-step",
+    },
+}
+
+
+@pytest.fixture(scope="module")
+def versions(tmp_path_factory):
+    """The variables of a process of each version."""
+    try:
+        return {"old": environment(RELEASE.unpack(tmp_path_factory.mktemp("release"))), "new": {}}
+    except NoHistory as error:
+        pytest.skip(str(error))
+
+
+class Site:
+    """A node that 0.3.0 has founded, workers, and the workflows by their names."""
+
+    def __init__(self, folder, versions, stack):
+        self.folder, self.versions, self.handles = folder, versions, {}
+        self.node = LiveNode(folder / "node")
+        stack.callback(self.node.kill)
+        self.start_node("old")
+        self.lab = stack.enter_context(closing(Lab(folder, self.node.url)))
+        self.client = self.lab.client
+        shutil.copy(PROGRAM, folder / "flows.py")
+
+    def start_node(self, version):
+        self.node.environment = self.versions[version]
+        self.node.spawn()
+        asyncio.run(self.node.serving())
+
+    def upgrade(self, level):
+        self.node.kill()
+        self.start_node("new")
+        if level > RELEASE.level:
+            self.client.call(UpgradeCluster())
+        assert self.client.call(GetCluster()).level == level
+
+    def work(self, version, **variables):
+        variables |= {"VERSION": version, **self.versions[version]}
+        return self.lab.work("flows:app", "--executor=thread", *self.queues, **variables)
+
+    def begin(self, version, program):
+        """Lets a worker run each workflow up to its first wait."""
+        names = [*ENDS, *ENDS_IF_BEGUN_BY[version]]
+        self.queues = [f"--queue={name}" for name in ("open", *names)]
+        for name in names:
+            self.handles[name] = (program[name]() if name == "graph" else program[name]).submit()
+        worker = self.work(version)
+        until(
+            lambda: len(self.effects()) == len(names) and not self.client.stats().states["leased"]
+        )
+        worker.terminate()
+        assert worker.wait(30) == 0
+        self.handles["cancel_unheard"].cancel()
+        assert not [name for name, handle in self.handles.items() if handle.status().finished]
+
+    def finish(self, *versions):
+        for name, handle in self.handles.items():
+            taskq.Signal("go").send(handle)
+            self.client.resume_queue(name)
+        for version in versions:
+            self.work(version, **{"TAKES_TURNS": "1"} if len(versions) > 1 else {})
+        until(lambda: all(handle.status().finished for handle in self.handles.values()))
+
+    def effects(self):
+        """By workflow, the version and the name of each effect."""
+        found, file = defaultdict(list), self.folder / "effects"
+        for name, *effect in map(str.split, file.read_text().splitlines() if file.exists() else []):
+            found[name].append(effect)
+        return found
+
+    def ends(self):
+        ends = {}
+        for name, (_, *later) in self.effects().items():
+            status = self.handles[name].status()
+            error = [status.error] if status.state.name == "DEAD" else []
+            ends[name] = " ".join([status.state.name, *sorted(what for _, what in later), *error])
+        return ends
+
+
+@pytest.mark.parametrize(
+    ("begins", "level", "finish"),
+    [
+        ("old", LEVEL_MAX, "new"),
+        ("old", RELEASE.level, "new"),
+        ("old", LEVEL_MAX, "old and new"),
+        ("new", LEVEL_MAX, "old"),
+        ("new", RELEASE.level, "old and new"),
+    ],
+)
+def test_begun_workflows_finish_without_repeating_a_step(
+    tmp_path, monkeypatch, versions, begins, level, finish
+):
+    with ExitStack() as stack:
+        site = Site(tmp_path, versions, stack)
+        monkeypatch.setenv("TASKQ_URL", site.node.url)
+        program = runpy.run_path(str(PROGRAM))
+        stack.enter_context(program["app"])
+        if begins == "new":
+            site.upgrade(level)
+        site.begin(begins, program)
+        if begins == "old":
+            site.upgrade(level)
+        site.finish(*finish.split(" and "))
+
+        assert site.ends() == ENDS | ENDS_IF_BEGUN_BY[begins]
+        effects = site.effects().values()
+        assert all(one[0] == [begins, "begin"] for one in effects)
+        enders = {version for one in effects for version, what in one if what == "end"}
+        assert enders == set(finish.split(" and "))
