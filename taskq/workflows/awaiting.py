@@ -63,7 +63,12 @@ def is_in_group(task: asyncio.Task[Any] | None) -> bool:
     return _has_callback(task, "TaskGroup.")
 
 
-def _has_callback(future: Any, prefix: str) -> bool:
+def is_awaited(task: asyncio.Task[Any] | None) -> bool:
+    """Whether `gather`, `wait` or `as_completed` waits for a task that has not ended."""
+    return _has_callback(task, ("gather.", "_wait.", "as_completed.", "_AsCompletedIterator."))
+
+
+def _has_callback(future: Any, prefix: str | tuple[str, ...]) -> bool:
     callbacks = getattr(future, "_callbacks", None) or ()
     return any(getattr(one, "__qualname__", "").startswith(prefix) for one, _ in callbacks)
 

@@ -99,6 +99,7 @@ class WorkflowCall(Call):
         elif self._key is not None:
             history = host.histories.take(self._key)
         self._last = self._RUN(self.run, self.rules.workflow, self._codec, host, history)
+        self._last.find_loop = self.rules.hooks.loop
         return self._last
 
     def returned(self, value: Any) -> Ended:

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.workflows.branches import current_branch
 from taskq.workflows.errors import CancelRequested, causes
-from taskq.workflows.history import CANCEL_AGAIN, CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER
+from taskq.workflows.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER
 
 if TYPE_CHECKING:
     from taskq.workflows.run import Run
@@ -69,6 +69,13 @@ class Cancel:
         self._followed: CancelRequested | None = None
         # The exception that has ended an asyncio task, with its traceback at that moment.
         self._dropped: tuple[BaseException, TracebackType | None] | None = None
+        # Whether code has waited for that task. If not, the function may still complete its work.
+        self._has_cut_work = False
+
+    @property
+    def is_raised(self) -> bool:
+        """Whether this run has raised it."""
+        return bool(self._raised)
 
     # --- shields ----------------------------------------------------------------------------------
 
@@ -196,8 +203,7 @@ class Cancel:
                 self._await_children()
             run.steps.keep_interruptions()
             point = f"{name}{SEPARATOR}(cancel{f' {count + 1}' if count else ''})"
-            kind = CANCEL_AGAIN if count else CANCEL_POINT
-            run.exchange.store(StepResult(point, kind, json.dumps(place).encode()))
+            run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
         if not is_echo:
             self._followed, self._dropped = error, None
@@ -216,8 +222,9 @@ class Cancel:
         """Whether an exception is the cancel that must reach the main task, or follows from it."""
         return bool(self._raised) and any(one is self._followed for one in causes(error))
 
-    def drop(self, error: BaseException | None) -> None:
+    def drop(self, error: BaseException | None, *, is_awaited: bool = False) -> None:
         """An asyncio task has ended with the cancel. None: another one is about to get it."""
+        self._has_cut_work = is_awaited
         self._dropped = None if error is None else (error, error.__traceback__)
 
     def ends_task(self, errors: Sequence[BaseException], failed: Collection[str]) -> bool:
@@ -228,7 +235,7 @@ class Cancel:
         if not self.turn:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
-            return self.is_lost or self._point() is not None
+            return (self.is_lost and self._has_cut_work) or self._point() is not None
         undos = self._undos
         if any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in failed):
             return False

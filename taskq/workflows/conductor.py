@@ -16,11 +16,11 @@ from types import CoroutineType
 from typing import Any, NoReturn
 
 from taskq.client.current_run import current_workflow
-from taskq.messages.steps import Step
 from taskq.warning import warn_once
 from taskq.workflows.awaiting import (
     Waits,
     fire,
+    is_awaited,
     is_in_group,
     kind_of_wait,
     members_of,
@@ -84,8 +84,8 @@ class Conductor:
         self._lookout = Lookout(self)
         # The maker of a branch that has ended with the cancel since the last result, and when.
         self._cancel_leaves: tuple[Branch | None, int] | None = None
-        # The last branch outside of task groups that has ended with it.
-        self._has_cancel: asyncio.Task[Any] | None = None
+        # The last branch outside of task groups that has ended with it, and whether it was awaited.
+        self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Awaits the function of a workflow. Returns or raises what `outcome` does."""
@@ -147,8 +147,8 @@ class Conductor:
         del self._branches[task]
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
-        elif task is self._has_cancel:
-            self.run.cancel.drop(task.exception())
+        elif task is self._has_cancel[0]:
+            self.run.cancel.drop(task.exception(), is_awaited=self._has_cancel[1])
         self.poke()
 
     def failed(self, error: BaseException) -> None:
@@ -156,7 +156,7 @@ class Conductor:
         if self.run.cancel.is_in(error):
             self._cancel_leaves = current_branch.get().maker, next(self._order)
             if not is_in_group(task := asyncio.current_task()):
-                self._has_cancel = task
+                self._has_cancel = task, is_awaited(task)
 
     @property
     def is_beside_cancel(self) -> bool:
@@ -267,25 +267,24 @@ class Conductor:
     async def begin(self, name: str, *, is_shielded: bool) -> None:
         """Returns when an attempt of a step may begin. Raises CancelRequested."""
         run, exchange, cancel = self.run, self.run.exchange, self.run.cancel
-        may_have_begun = cancel.follows_lost_run
-        is_shielded = is_shielded or may_have_begun
+        if cancel.follows_lost_run:
+            is_shielded = True
+            self.gates.begin(name)
         is_due = False
-        with self.gates.passing(name) if may_have_begun else contextlib.nullcontext():
-            while True:
-                if is_due or not self.is_alone:
-                    await self.wait(Turn(name, LAST, is_shielded=is_shielded))
-                    if not is_shielded:
-                        await self.give_way()
-                run.steps.keep_interruptions()
-                run.leave_if_draining()
-                exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
-                exchange.wants_read = exchange.wants_read or exchange.is_outdated
-                await self.exchange()
-                if is_shielded or not cancel.turn:
-                    return
+        while True:
+            if is_due or not self.is_alone:
+                await self.wait(Turn(name, LAST, is_shielded=is_shielded))
+                if not (is_shielded or self.gates.awaits(name)):
+                    await self.give_way()
+            run.steps.keep_interruptions()
+            run.leave_if_draining()
+            exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
+            exchange.wants_read = exchange.wants_read or exchange.is_outdated
+            await self.exchange()
+            if not is_shielded and cancel.turn:
                 cancel.forget_point()  # all stored results have been handed out
-                if not (is_due := bool(cancel.turn)):
-                    return
+            if not (is_due := not is_shielded and bool(cancel.turn)):
+                return self.gates.begin(name)
 
     async def give_way(self) -> None:
         """Before a branch begins work: waits while its `gather` is being undone."""
@@ -297,29 +296,33 @@ class Conductor:
         """A branch is about to get an exception. Returns the gate to wait for first, if any."""
         if self.is_stopping or self.run.is_halted or not (futures := members_of(branch.awaited)):
             return None
-        gate = self.gates.close(branch, {*filter(None, map(self._branches.get, futures))})
-        if gate is not None and self.run.cancel.is_in(error):
+        members, is_cancel = (
+            {*filter(None, map(self._branches.get, futures))},
+            self.run.cancel.is_in(error),
+        )
+        gate = self.gates.close(branch, members, awaits_retries=not is_cancel)
+        if gate is not None and is_cancel:
             self.run.cancel.drop(None)
         self.poke()
         return gate
 
-    async def interrupt_again(self, name: str, interruption: Step) -> NoReturn:
+    async def interrupt_again(self, name: str) -> NoReturn:
         """An earlier run has cancelled a step, and gone on without it. So does this one: at the
         same point, or by the same time-out, whose timer need not wait for its time."""
-        with self.gates.passing(name):
-            await self.wait(Turn(name, interruption.made))
-            line: set[Branch | None] = set(current_branch.get().line())
-            self._awaits_interruption = True
-            try:
-                with self.working():
-                    for timer in timers_of(self.loop, lambda one: one.get(current_branch) in line):
-                        fire(self.loop, timer)
-                        for _ in range(INTERRUPTION_ROUNDS):
-                            await asyncio.sleep(0)
-                    taken_ms = interruption.ended_wall_ms - interruption.made_wall_ms
-                    await asyncio.sleep(taken_ms / 1000 + POLL_SECS_MAX)
-            finally:
-                self._awaits_interruption = False
+        interruption = self.run.history.interruptions[name]
+        await self.wait(Turn(name, interruption.made))
+        line: set[Branch | None] = set(current_branch.get().line())
+        self._awaits_interruption = True
+        try:
+            with self.working():
+                for timer in timers_of(self.loop, lambda one: one.get(current_branch) in line):
+                    fire(self.loop, timer)
+                    for _ in range(INTERRUPTION_ROUNDS):
+                        await asyncio.sleep(0)
+                taken_ms = interruption.ended_wall_ms - interruption.made_wall_ms
+                await asyncio.sleep(taken_ms / 1000 + POLL_SECS_MAX)
+        finally:
+            self._awaits_interruption = False
         error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
         raise self.run.final(error, (interruption.name,))
 
@@ -427,7 +430,7 @@ class Conductor:
         is_idle = bool(kinds) and Waits.OTHER not in kinds
         over = [one for one in rests if one.is_over and one.is_over()]
         if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            is_undoing = any(need.is_shielded for need in needs)
+            is_undoing = bool(rests) and self._is_undoing(needs)
             over = [one for one in rests if not (one.is_over and is_undoing)][:1]
         if over:
             for rest in over:
@@ -443,6 +446,13 @@ class Conductor:
         for need in needs:
             need.arm(run)
         return self._wait_in_place()
+
+    def _is_undoing(self, needs: list[Need]) -> bool:
+        """Whether a wait belongs to an undo: it is shielded, or in the handler of a cancel."""
+        if any(need.is_shielded for need in needs):
+            return True
+        waiting = (one for one in self._branches.values() if one.awaited in self._waiting)
+        return self.run.cancel.is_raised and any(one.is_handling() for one in waiting)
 
     def _wait_in_place(self) -> bool:
         """The run keeps its worker. Returns whether there are steps to store meanwhile."""

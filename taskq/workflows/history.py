@@ -27,8 +27,6 @@ GATHER: Final = "gather"
 # The value of these two names their winner, such as {"signal": "approved/click-5"}.
 WAIT: Final = "wait"
 FIRST: Final = "first"
-# A further place at which a cancel was raised, after an asyncio task had lost it.
-CANCEL_AGAIN: Final = "cancel_again"
 # Says that the workflow's own code has cancelled a step, and gone on.
 INTERRUPTION: Final = "interruption"
 # The error type of the step that `mark_of` names.
@@ -143,7 +141,7 @@ class History:
 
     def _add(self, step: Step) -> None:
         self.steps[step.name] = step
-        if step.kind in (CANCEL_POINT, CANCEL_AGAIN):
+        if step.kind == CANCEL_POINT:
             point = Point(step.made, json.loads(step.value or b'""'))
             if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
                 self.cancel_points.append(point)

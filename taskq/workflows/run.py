@@ -9,6 +9,7 @@ Any other run ends as its function does. `docs/internals/runs.md` explains a run
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
 from enum import Enum, auto
@@ -20,6 +21,7 @@ from taskq.errors import ErrorCode
 from taskq.functions.codec import Codec
 from taskq.functions.context import TaskContext, current_step
 from taskq.functions.failure import describe, first_line
+from taskq.functions.hooks.around import FindLoop
 from taskq.functions.rules import NoRetry, Rules
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
 from taskq.workflows.cancel import Cancel
@@ -103,6 +105,8 @@ class Run:
         # The thread of a plain function, or what drives the run of a coroutine.
         self.thread_id = 0
         self.conductor: Conductor | None = None
+        # Gives the loop on which the worker runs coroutines.
+        self.find_loop: FindLoop = asyncio.get_running_loop
         self.phase = Phase.GOING
         self.report: Report | None = None
         self.failure: BaseException | None = None

@@ -105,7 +105,7 @@ def _as_step(public: Function) -> StepFunction:
 
 
 def _as_async_step(public: Function) -> AsyncStepFunction:
-    return cast("AsyncStepFunction", _with_options(public, _step_async))
+    return cast("AsyncStepFunction", _with_options(public, step_in_branch))
 
 
 # --- in a plain function --------------------------------------------------------------------------
@@ -197,23 +197,30 @@ def _within(limit_ms: int, call: Callable[[], Any], interruption: Interruption |
 # --- in a coroutine -------------------------------------------------------------------------------
 
 
-async def _step_async(
+async def step_in_branch(
     name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
+    """`step_async` with these options."""
     conductor = conductor_of("step_async")
     run = conductor.run
     if run.is_halted:
         await conductor.check()
     stored, form = run.steps.use(name, STEP), _form(run, function, returns)
     is_shielded = run.cancel.spares(name)
-    if (interruption := run.history.interruptions.get(name)) is not None:
-        await conductor.interrupt_again(name, interruption)
-    if stored is None:
-        attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
-        return _result(run, await _new_step(conductor, attempts, function, args, kwargs), form)
-    if not conductor.is_alone:
-        with conductor.gates.passing(name):
+    interruption = run.history.interruptions.get(name)
+    if stored is not None and interruption is None and conductor.is_alone:
+        return _result(run, stored, form)
+    try:
+        if stored is None and interruption is None:
+            attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
+            stored = await _new_step(conductor, attempts, function, args, kwargs)
+        else:
+            conductor.gates.begin(name)
+            if stored is None or interruption is not None:
+                await conductor.interrupt_again(name)
             await conductor.wait(Turn(name, stored.number))
+    finally:
+        conductor.gates.end(name)
     return _result(run, stored, form)
 
 
@@ -222,7 +229,7 @@ async def step_async(
     name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any
 ) -> Any:
     """`step` for coroutines. A plain `function` runs in a thread."""
-    return await _step_async(name, function, args, kwargs, returns, OF_WORKFLOW)
+    return await step_in_branch(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
 async def _new_step(
@@ -232,17 +239,17 @@ async def _new_step(
     try:
         while True:
             if attempts.backoff is not None:
+                conductor.gates.rest(name)
                 await conductor.wait(attempts.backoff)
             await conductor.begin(name, is_shielded=attempts.is_shielded)
-            with conductor.gates.passing(name):
-                await _attempt(conductor, attempts, function, args, kwargs)
-                await conductor.exchange()
-                if attempts.backoff is None:
-                    stored = attempts.stored()
-                    await conductor.check()
-                    if not conductor.is_alone:
-                        await conductor.wait(Turn(name, stored.number))
-                    return stored
+            await _attempt(conductor, attempts, function, args, kwargs)
+            await conductor.exchange()
+            if attempts.backoff is None:
+                stored = attempts.stored()
+                await conductor.check()
+                if not conductor.is_alone:
+                    await conductor.wait(Turn(name, stored.number))
+                return stored
     except asyncio.CancelledError:
         if not conductor.is_stopping:
             attempts.interrupt()

@@ -7,7 +7,6 @@ Providers and tools keep theirs, for all workflows.
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
@@ -19,7 +18,6 @@ from pydantic_ai.toolsets import DynamicToolset
 
 from taskq.functions.hooks.around import Outcome, capture_async
 from taskq.typed.difference import field_names
-from taskq.workflows.call import WorkflowCall
 from taskq.workflows.run import Run
 
 T = TypeVar("T")
@@ -33,7 +31,7 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
     """Awaits a call there, with the caller's context variables. A cancellation is passed on, and
     the end of the call is waited for."""
     own = asyncio.get_running_loop()
-    shared = own if run.conductor is not None or run.is_direct else _shared_loop()
+    shared = own if run.conductor is not None else run.find_loop()
     if shared is own:
         return await function()
     ended: asyncio.Future[Outcome] = own.create_future()
@@ -61,17 +59,6 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
             raise  # it may be a SoftTimeout
     value: T = ended.result().unwrap()
     return value
-
-
-def _shared_loop() -> asyncio.AbstractEventLoop:
-    """Only the call of a plain workflow knows it, and that is further up in this thread."""
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code is not WorkflowCall._drive.__code__:
-        frame = frame.f_back
-    if frame is None:
-        return asyncio.get_running_loop()
-    call: WorkflowCall = frame.f_locals["self"]
-    return call.rules.hooks.loop()
 
 
 def is_data(deps: Any, depth: int = 0) -> bool:

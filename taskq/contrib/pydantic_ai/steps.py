@@ -22,8 +22,8 @@ from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
 from taskq.workflows.attempts import OF_WORKFLOW, StepOptions
 from taskq.workflows.history import NOTE, OK, STEP
 from taskq.workflows.run import Run
-from taskq.workflows.steps import step_async, step_on_own_loop
-from taskq.workflows.values import Form
+from taskq.workflows.steps import step_in_branch, step_on_own_loop
+from taskq.workflows.values import UNSET, Form
 
 # Bytes of JSON. A value of this size fits a step in any codec.
 _PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
@@ -48,16 +48,10 @@ async def step(
         if run.conductor is None:
             stored = await step_on_own_loop(name, call, options)
         else:
-            stored = await step_async.options(**_keywords(options))(name, call)
+            stored = await step_in_branch(name, call, (), {}, UNSET, options)
     finally:
         runs.reach(0 if earlier is None else earlier.number)
     return unpacked(stored, lambda part: made.get(part) or _value(run, part))
-
-
-def _keywords(options: StepOptions) -> dict[str, Any]:
-    given = {name: value for name, value in options._asdict().items() if value is not None}
-    times = given.keys() & {"backoff", "backoff_max", "timeout"}
-    return given | {name: timedelta(milliseconds=given[name]) for name in times}
 
 
 def stored_data(run: Run, name: str) -> Data:

@@ -23,7 +23,6 @@ from taskq.results import FINAL_STATES, TaskState
 from taskq.workflows.history import (
     BACKOFF,
     CANCEL,
-    CANCEL_AGAIN,
     CANCEL_POINT,
     CHILD,
     FIRST,
@@ -131,11 +130,7 @@ class _Outline:
             return
         if step.kind == SIGNAL:
             self._signals[step.name] = entry
-        elif (
-            step.kind in (CANCEL_POINT, CANCEL_AGAIN)
-            and owner is not None
-            and owner.state == WAITING
-        ):
+        elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
             owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
         if step.kind in (WAIT, FIRST):
             entry = self._wait(entry, step)
@@ -195,7 +190,7 @@ def _entry(step: StepStatus) -> Entry:
         kind = SLEEP
     elif kind == SIGNAL:
         name, state = name.partition(SEPARATOR)[0], _UNREAD
-    elif kind in (CANCEL_POINT, CANCEL_AGAIN):
+    elif kind == CANCEL_POINT:
         name, kind, state, text = name.rpartition(SEPARATOR)[0], CANCEL, "raised", "CancelRequested"
     elif kind == INTERRUPTION:
         name, kind, state = name.rpartition(SEPARATOR)[0], STEP, "interrupted"

@@ -273,6 +273,32 @@ def test_no_branch_makes_a_child_behind_the_cancel(app, broker, work, effects, j
     assert (state_of(handle), effects) == ("COMPLETED", ["charge"])
 
 
+@pytest.mark.parametrize("trouble", ["cancel", "error"])
+def test_no_retry_of_another_branch_comes_after_the_undo(app, broker, work, effects, trouble):
+    def charge():
+        effects.append("charge")
+        assert len(effects) > 1
+
+    @app.workflow(backoff=10)
+    async def order():
+        try:
+            await asyncio.gather(go.wait_async(timeout=5), taskq.step_async("charge", charge))
+        except Exception:
+            await taskq.step_async("refund", effects.append, "refund")
+            await taskq.sleep_async("pause", 600)
+            raise
+
+    handle = order.submit()
+    work()
+    if trouble == "cancel":
+        handle.cancel()
+    for secs in (0, 5, 60, 600):
+        broker.advance(secs)
+        work()
+    assert handle.status().finished
+    assert effects == ["charge"] * (1 if trouble == "cancel" else 2) + ["refund"]
+
+
 def test_a_handler_may_wait_for_the_rest_of_its_gather(app, work, effects):
     async def books():
         await go.wait_async()
@@ -388,6 +414,19 @@ def test_return_exceptions_does_not_swallow_a_cancel(app, work, effects, then, q
             await asyncio.Event().wait()
 
     assert (state_of(cancel_while_suspended(order, work)), effects) == ("CANCELLED", [])
+
+
+def test_a_cancel_during_the_last_step_comes_too_late_beside_a_listener_too(app, work):
+    @app.workflow
+    async def order():
+        listener = asyncio.create_task(listen())
+        await taskq.step_async("charge", int)
+        await taskq.step_async("ship", lambda: handle.cancel() and None)
+        listener.cancel()
+
+    handle = order.submit()
+    work()
+    assert state_of(handle) == "COMPLETED"
 
 
 def test_a_branch_that_undoes_is_not_cut_off(app, broker, work, effects):
