@@ -24,6 +24,7 @@ from taskq.worker.functions.workload import Runnable, Workload
 from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
+from taskq.worker.unread_signals import warn_of_unread
 from taskq.workflows.host import Done, Host
 
 if TYPE_CHECKING:
@@ -142,6 +143,7 @@ class Runner:
     def _report(self, task: ClaimedTask, report: Report | None) -> None:
         while report is not None:
             reply = self._ask(report)
+            warn_of_unread(task.task_id, getattr(reply, "unread_signals", 0))
             answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
             report = answered(Counter(), Holding(task, Phase.SENDING, None), report, answer)
 

@@ -82,6 +82,7 @@ class TaskSteps:
     - `hidden`: values are left out, because the task has `hide_args`.
     - `generation`: grows whenever steps are dropped.
     - `time`: the cluster's time at the answer.
+    - `unread`: the numbers of the signals that no wait has taken; empty below feature level 4.
     """
 
     id: UUID
@@ -94,6 +95,7 @@ class TaskSteps:
     hidden: bool
     generation: int
     time: datetime | None
+    unread: tuple[int, ...] = ()
 
 
 async def read_pages(
@@ -101,14 +103,16 @@ async def read_pages(
 ) -> TaskSteps:
     """Asks the question `first`, and then for the following pages."""
     found: dict[tuple[bool, str], Step] = {}
+    unread: list[int] = []
     after, seen = 0, None
     while True:
         count = first.limit if limit is None else min(first.limit, limit - len(found))
         page = await ask(first._replace(after=after, limit=count))
         if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
-            found, after, seen = {}, 0, None
+            found, unread, after, seen = {}, [], 0, None
             continue
         found.update(((step.kind in _NAMED_APART, step.name), step) for step in page.steps)
+        unread += page.unread
         if page.after is None or len(found) == limit:
             break
         after, seen = page.after, (page.origin, page.generation)
@@ -124,6 +128,7 @@ async def read_pages(
         hidden=page.hidden,
         generation=page.generation,
         time=datetime_of(page.wall_ms),
+        unread=tuple(unread),
     )
 
 

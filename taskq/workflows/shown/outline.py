@@ -113,12 +113,13 @@ class _Outline:
             is_stale = step.dropped and task.state != TaskState.DEAD
             if step.kind not in (OUTLINE_KIND, NOTE, BACKOFF) and not is_stale:
                 self._add(step)
+        unread = set(task.unread)
         for entry in self.entries:
             if entry.parts:
                 _sum_up(entry)
             elif entry.state == WAITING and task.state in FINAL_STATES:
                 entry.state = "unfinished"
-            elif entry.state == _UNREAD and not self._knows_winners:
+            elif entry.state == _UNREAD and not (self._knows_winners or entry.number in unread):
                 entry.state = "received"
         self.entries = [one for one in self.entries if one.state != _READ]
 
