@@ -41,6 +41,7 @@ ENDS = {
     "cancel_unheard": "CANCELLED end undo-wait",
     "cancel_at_wait": "CANCELLED end undo-sleep",
     "cancel_in_branch": "CANCELLED end undo",
+    "cancel_in_listener": "CANCELLED undo",
 }
 # The versions raise these cancels at different places. The one that has raised it decides.
 ENDS_IF_BEGUN_BY = {

@@ -275,3 +275,19 @@ async def cancel_in_branch():
 
     await taskq.step_async("begin", begin)
     await asyncio.gather(branch("a"), branch("b"), taskq.step_async("cancel", cancel))
+
+
+@workflow
+async def cancel_in_listener():
+    """0.3.0 loses the cancel with the listener. Once it was raised again, no version ships."""
+    await taskq.step_async("begin", begin)
+    listener = asyncio.create_task(never.wait_async())
+    await taskq.step_async("cancel", cancel)
+    try:
+        await go.wait_async()
+        await step_async("ship")
+    except taskq.CancelRequested:
+        await step_async("undo")
+        await taskq.sleep_async("sleep", 1)
+        raise
+    listener.cancel()
