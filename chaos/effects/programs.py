@@ -129,8 +129,10 @@ class _Writer:
         body = [self.part() for _ in range(self.random.randint(1, 3))]
         if self.chance(0.3):
             body.append(f"await {self.declined()}")
-        # If the listener has ended with a cancel, these steps are where the `try` gets it.
-        body += ["listener.cancel()" if listens else "", self.work("pack"), self.work("ship")]
+        last = [self.work("pack"), self.work("ship")]
+        if listens:
+            last.insert(self.random.randint(0, 2), "listener.cancel()")
+        body += last
         saga = _lines(*start, _block("try", *body, "return owed"), self.undo())
         source = ORDER.format(body=indent(saga, "    "))
         return source if self.is_async else re.sub(r"await |async |_async", "", source)
