@@ -10,14 +10,13 @@ import importlib
 import inspect
 import json
 import threading
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from taskq.typed.difference import differences, field_names, is_equal, judge
+from taskq.typed.difference import differences, is_equal, judge
 from taskq.typed.order import sets_sorted
-from taskq.typed.reading import Reading, current, filled, lacking
+from taskq.typed.reading import Additions, Reading, changes, current, filled, lacking, parts_of
 from taskq.typed.scalars import textual
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
 
@@ -70,31 +69,44 @@ class _Model(ClassShape):
         if reading is None:
             return value
         reading.is_timed |= self._traits.is_timed
-        if self._traits.generated and all(self._lacking(data, value)):
-            return self._with_defaults(reading, data, value)
-        return value
-
-    def _lacking(self, data: Any, value: Any) -> Iterator[dict[str, Any]]:
-        """For each form, the generated defaults that a value has and its data has not."""
-        with contextlib.suppress(TypeError, ValueError):  # a class may be for reading only
-            for form in self._WHOLE_FORMS:
-                yield lacking(data, self.unchecked(value, **form), self._traits.generated)
+        return self._with_defaults(reading, data, value) if self._traits.generated else value
 
     def _with_defaults(self, reading: Reading, data: Any, fresh: Any) -> Any:
         """The value with the defaults that the reading has. It learns those that it lacks."""
-        key, value, whole = reading.key_of(data), fresh, data
-        if key in reading.defaults:
-            value = self._read(whole := filled(data, reading.defaults[key]))
+        key = reading.key_of(data)
+        known = reading.defaults.get(key)
+        first = self._read(data := filled(data, known)) if known else fresh
+        if more := self._learned(data, first):
+            data, reading.defaults[key] = filled(data, more), filled(known or {}, more)
+        value = self._read(data)  # writing the first one has used up its iterators
+        if not is_equal(first, value) and any(changes(first, value)):
+            reading.unstable = self.title
+        if known or more:
             _keep_unset(fresh, value)
-        for more in filter(None, self._lacking(whole, value)):
-            with contextlib.suppress(Mismatch):
-                if self._sorted(self._read(filled(whole, more))) == self._sorted(value):
-                    reading.defaults[key] = filled(reading.defaults.get(key, {}), more)
-                    break
         return value
 
-    def _sorted(self, value: Any) -> Any:
-        return sets_sorted(self.unchecked(value), value)
+    def _learned(self, data: Any, value: Any) -> Additions:
+        """The generated defaults that a value has and its data has not, if they come back as they
+        are. All are tried together, and then field by field."""
+        try:
+            forms = [self.unchecked(value, **form) for form in self._WHOLE_FORMS]
+        except (TypeError, ValueError):  # a class may be for reading only
+            return {}
+        found: Additions = {}
+        for keys in (self._traits.generated, *([one] for one in sorted(self._traits.generated))):
+            whole = filled(data, found) if found else data
+            if not all(lacking(whole, one, self._traits.generated) for one in forms):
+                break
+            fitting = []
+            for more in filter(None, (lacking(whole, one, keys) for one in forms)):
+                with contextlib.suppress(Mismatch):
+                    came, again = (self._read(filled(whole, more)) for _ in range(2))
+                    varying = set(changes(came, again))
+                    if varying.issuperset(changes(value, came)):
+                        fitting.append((len(varying), more))
+            if fitting:
+                found = filled(found, min(fitting, key=lambda pair: pair[0])[1])
+        return found
 
     def _read(self, data: Any) -> Any:
         # By way of JSON: a strict model takes a date as text only from there.
@@ -171,7 +183,7 @@ class _Struct(_Model):
             if id(node) not in seen:  # a class may hold itself
                 seen.add(id(node))
                 nodes += [
-                    one for one in _parts(node) if isinstance(one, tuple | info.Type | info.Field)
+                    one for one in parts_of(node) if isinstance(one, tuple | info.Type | info.Field)
                 ]
         fields = [one for one in nodes if isinstance(one, info.Field)]
         return _Traits(
@@ -302,21 +314,12 @@ def _timeless(schema: Any) -> Any:
     return type(schema)(map(_timeless, schema)) if type(schema) in (list, tuple) else schema
 
 
-def _parts(value: Any) -> Iterable[Any]:
-    """The members or fields of a value."""
-    if isinstance(value, Mapping):
-        return value.values()
-    if isinstance(value, list | tuple | deque):
-        return value
-    return [getattr(value, name, None) for name in field_names(value) or ()]
-
-
 def _keep_unset(fresh: Any, value: Any) -> None:
     """A default that was filled in does not count as set, for example for `exclude_unset`."""
     if type(fresh) is type(value):
         if (given := getattr(fresh, "__pydantic_fields_set__", None)) is not None:
             object.__setattr__(value, "__pydantic_fields_set__", given)
-        for pair in zip(_parts(fresh), _parts(value), strict=False):
+        for pair in zip(parts_of(fresh), parts_of(value), strict=False):
             _keep_unset(*pair)
 
 

@@ -7,12 +7,14 @@ are new and all constraints are checked.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from contextvars import ContextVar
+from datetime import datetime
 from typing import Any, TypeVar
 from zlib import crc32
 
-from taskq.typed.difference import MASK
+from taskq.typed.difference import MASK, field_names, is_equal
 
 R = TypeVar("R")
 
@@ -23,7 +25,7 @@ Additions = dict[str, Any]
 class Reading:
     """One read of a value. `defaults` are those of an earlier reading of the same data."""
 
-    __slots__ = ("_counts", "checks_time", "defaults", "is_timed")
+    __slots__ = ("_counts", "checks_time", "defaults", "is_timed", "unstable")
 
     def __init__(self, *, checks_time: bool, defaults: dict[str, Additions] | None = None) -> None:
         self.checks_time = checks_time
@@ -31,6 +33,8 @@ class Reading:
         self.is_timed = False
         # For each record that lacks a generated default, the data of these defaults.
         self.defaults = defaults or {}
+        # The title of a class with a generated default that no data brings back.
+        self.unstable = ""
         self._counts: dict[int, int] = {}
 
     def __call__(self, convert: Callable[..., R], *args: Any) -> R:
@@ -62,6 +66,35 @@ current: ContextVar[Reading | None] = ContextVar("taskq_reading", default=None)
 def is_generated(data: Any) -> bool:
     """Whether the data of a default is worth keeping. A masked secret is not its value."""
     return data not in (None, [], {}) and MASK not in repr(data)
+
+
+def parts_of(value: Any) -> Iterable[Any]:
+    """The members or fields of a value."""
+    if isinstance(value, Mapping):
+        return value.values()
+    if isinstance(value, list | tuple | deque):
+        return value
+    return [getattr(value, name, None) for name in field_names(value) or ()]
+
+
+def changes(one: Any, other: Any, place: str = "value") -> Iterator[str]:
+    """The places at which two values differ, if only in a type or a time zone."""
+    if one is other:
+        return
+    ours, theirs = _compared(one), _compared(other)
+    if type(one) is not type(other) or len(ours) != len(theirs):
+        yield place
+    elif ours:
+        for index, pair in enumerate(zip(ours, theirs, strict=True)):
+            yield from changes(*pair, f"{place}.{index}")
+    elif not is_equal(one, other) or (isinstance(one, datetime) and one.tzinfo != other.tzinfo):
+        yield place
+
+
+def _compared(value: Any) -> list[Any]:
+    if isinstance(value, Set):
+        return sorted(value, key=repr)
+    return [*parts_of(value), *(value if isinstance(value, Mapping) else ())]
 
 
 def lacking(data: Any, written: Any, keys: Container[str]) -> Additions:

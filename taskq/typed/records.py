@@ -16,7 +16,7 @@ from typing import Any
 from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
-from taskq.typed.reading import Reading, current, is_generated
+from taskq.typed.reading import Reading, changes, current, is_generated
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
@@ -130,31 +130,33 @@ class Dataclass(RecordShape):
         key = reading.key_of(data)
         known = reading.defaults.get(key, {})
         made = self._build(self._read_fields(known) | fields)
-        if more := self._generated(made, known | data):
+        data = known | data
+        lacked = {name: getattr(made, name, None) for name in self._fields if name not in data}
+        generated = {name: one for name, one in lacked.items() if one is not self._defaults[name]}
+        if more := self._kept(generated, data):
             reading.defaults[key] = known | more
+        if len(more) < len(generated) and self._changed(generated, data | more):
+            reading.unstable = self.title
         return made
 
-    def _generated(self, made: Any, data: dict[str, Any]) -> dict[str, Any]:
-        """The data of those defaults of an object that were made for it, and can be read again."""
+    def _kept(self, generated: dict[str, Any], data: dict[str, Any]) -> dict[str, Any]:
+        """The data of those defaults that come back as they are."""
         found = {}
-        for name, shape in self._fields.items():
-            if name in data or (value := getattr(made, name, None)) is self._defaults[name]:
-                continue
+        for name, value in generated.items():
             with contextlib.suppress(Mismatch, TypeError, ValueError):  # such as a lock
-                json.dumps(written := shape.write(value), default=bytes.hex)
+                json.dumps(written := self._fields[name].write(value), default=bytes.hex)
                 if is_generated(written):
                     found[name] = written
-        if not found:
-            return found
+        changed = self._changed(generated, data | found) if found else ()
+        return {name: one for name, one in found.items() if name not in changed}
+
+    def _changed(self, values: dict[str, Any], data: dict[str, Any]) -> list[str]:
+        """The names of the fields that get other values than these from the data."""
         try:
-            again = self._build(Reading(checks_time=False)(self._read_fields, data | found))
+            again = self._build(Reading(checks_time=False)(self._read_fields, data))
         except Mismatch:
-            return {}
-        return {
-            name: written
-            for name, written in found.items()
-            if not any(differences(getattr(made, name), getattr(again, name)))
-        }
+            return list(values)
+        return [name for name in values if any(changes(values[name], getattr(again, name, None)))]
 
     def _build(self, fields: dict[str, Any]) -> Any:
         taken = {key: fields.pop(name) for name, key in self._parameters.items() if name in fields}

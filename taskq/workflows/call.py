@@ -51,7 +51,7 @@ class WorkflowCall(Call):
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """See `Call`."""
         args, kwargs = self._reading(super().arguments)
-        if self._reading.defaults:
+        if self._reading.defaults or self._reading.unstable:
             self._given = args.copy(), kwargs.copy()  # hooks may replace some
         return args, kwargs
 
@@ -59,7 +59,7 @@ class WorkflowCall(Call):
         """Calls the function, once the run has read its steps."""
         if self._reading.is_timed:
             run.exchange.wait_in_place()  # so it has begun even if its first step is retried
-        if self._reading.defaults:
+        if self._reading.defaults or self._reading.unstable:
             args, kwargs = self.run.args, self.run.kwargs = self._settled(run, args, kwargs)
         return self._own(*args, **kwargs)
 
@@ -75,8 +75,7 @@ class WorkflowCall(Call):
             first = dict(zip(map(id, fresh), _values(*self._given), strict=True))
             args = [first.get(id(one), one) for one in args]
             kwargs = {key: first.get(id(one), one) for key, one in kwargs.items()}
-        if self._reading.defaults != defaults:
-            store_defaults(run, name, self._codec, self._reading.defaults)
+        store_defaults(run, name, self._codec, self._reading, defaults)
         return args, kwargs
 
     def _drive(self, /, *args: Any, **kwargs: Any) -> Any:

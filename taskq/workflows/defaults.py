@@ -57,8 +57,7 @@ def _settled(run: Run, owner: str, form: Form, read: Callable[..., Any], *args: 
     name, defaults = stored_defaults(run, owner, form.codec)
     reading = Reading(checks_time=False, defaults=dict(defaults))
     value = reading(read, *args)
-    if reading.defaults != defaults:
-        store_defaults(run, name, form.codec, reading.defaults)
+    store_defaults(run, name, form.codec, reading, defaults)
     return value
 
 
@@ -73,15 +72,22 @@ def stored_defaults(run: Run, owner: str, codec: Codec) -> tuple[str, dict[str, 
     return name, run.steps.defaults.get(name, defaults)
 
 
-def store_defaults(run: Run, name: str, codec: Codec, defaults: dict[str, Any]) -> None:
-    """Stores a note before any further step runs."""
-    run.steps.defaults[name] = defaults
-    packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
-    if 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
-        run.exchange.store(run.codec.result(name, NOTE, packed))
-    else:
+def store_defaults(
+    run: Run, name: str, codec: Codec, reading: Reading, stored: dict[str, Any]
+) -> None:
+    """If the reading has further defaults, stores a note before any further step runs. Warns of
+    those that cannot be stored."""
+    unstable = reading.unstable
+    if reading.defaults != stored:
+        defaults = run.steps.defaults[name] = reading.defaults
+        packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
+        if 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
+            run.exchange.store(run.codec.result(name, NOTE, packed))
+        else:
+            unstable = "a value"
+    if unstable:
         text = (
-            f"The workflow {run.context.name} cannot store the generated defaults of a value, so "
-            "they will differ in each run. Send the value with all its fields."
+            f"The workflow {run.context.name} cannot store a generated default of {unstable}, so "
+            "it will differ in each run. Send the value with all its fields."
         )
         warn_once(_log, text)

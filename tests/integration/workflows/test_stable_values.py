@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import enum
 import json
 import os
 import subprocess
 import sys
 import time
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, timedelta
 from threading import Lock
 from typing import Annotated, Any
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import attrs
 import msgspec
@@ -170,6 +174,107 @@ def test_defaults_stay_in_other_codecs_and_for_hooks(broker, codec):
         steps = app.client.steps.read(handle.id).steps
     assert seen == [(seen[0][0], seen[0][1], "hooked", seen[0][0])] * 2
     assert (str(seen[0][0]).encode() in steps[0].value) == (codec == "msgpack")
+
+
+class Level(enum.StrEnum):
+    GOLD = "gold"
+
+
+@pytest.mark.parametrize("base", ["pydantic", "msgspec", "dataclass"])
+@pytest.mark.parametrize(
+    ("kind", "make"),
+    [
+        (dict, lambda: {"grace": timedelta(days=3)}),
+        (dict, lambda: {"level": Level.GOLD}),
+        (dict, lambda: Counter("aab")),
+        (list, lambda: [(1, 2)]),
+        (str, lambda: UUID(int=1)),
+        (datetime, lambda: datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin"))),
+    ],
+)
+def test_a_default_keeps_its_type_beside_one_that_is_stored(
+    app, broker, work, caplog, base, kind, make
+):
+    fields, seen = [("id", UUID, uuid4), ("terms", kind, make)], []
+    if base == "pydantic":
+        named = {name: (one, Field(default_factory=by)) for name, one, by in fields}
+        model = pydantic.create_model("Deal", **named)
+    else:
+        define, default = (
+            (msgspec.defstruct, msgspec.field) if base == "msgspec" else (make_dataclass, field)
+        )
+        model = define(
+            "Deal", [(name, one, default(default_factory=by)) for name, one, by in fields]
+        )
+
+    def flow(deal):
+        sleep_twice(seen, (deal.terms, deal.id))
+
+    flow.__annotations__ = {"deal": model}
+    app.workflow(name="flow")(flow)
+    submit_json(app, {})
+    wake_twice(broker, work)
+    assert (len(seen) >= 3, len(set(seen))) == (True, 1)
+    assert seen[0].startswith(f"({make()!r}, UUID(")
+    assert "cannot store" not in caplog.text
+
+
+class Enveloped(BaseModel):
+    id: UUID = Field(default_factory=uuid4)
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def unwrap(cls, data):
+        return data["data"]
+
+
+class Stamped(BaseModel):
+    id: int = Field(default_factory=lambda: uuid4().int / 2**128)
+
+
+class Serialized(BaseModel):
+    id: UUID = Field(default_factory=uuid4)
+
+    @pydantic.model_serializer
+    def as_text(self):
+        return str(self.id)
+
+
+@dataclass
+class Misannotated:
+    id: int = field(default_factory=uuid4)
+
+
+@pytest.mark.parametrize("kind", [Enveloped, Stamped, Serialized, Misannotated])
+@pytest.mark.parametrize("is_signal", [False, True])
+def test_a_default_that_cannot_be_stored_is_warned_of(
+    app, work, caplog, monkeypatch, kind, is_signal
+):
+    def flow(value):
+        taskq.Signal("in", kind).wait()
+
+    monkeypatch.setattr("taskq.warning._warned", set())
+    flow.__annotations__ = {} if is_signal else {"value": kind}
+    app.workflow(name="flow")(flow)
+    handle = submit_json(app, data := {"data": {}})
+    if is_signal:
+        app.client.steps.signal(handle.id, "in", json.dumps(data).encode())
+    work()
+    assert f"cannot store a generated default of {kind.__name__}," in caplog.text
+
+
+def test_storing_a_default_uses_up_no_iterator(app, broker, work):
+    class Batch(Message):
+        numbers: Iterable[int]
+
+    def flow(batch):
+        sleep_twice(seen, (list(batch.numbers), batch.id))
+
+    seen, flow.__annotations__ = [], {"batch": Batch}
+    app.workflow(name="flow")(flow)
+    submit_json(app, {"text": "a", "numbers": [1, 2]})
+    wake_twice(broker, work)
+    assert (seen[0].startswith("([1, 2], "), len(set(seen))) == (True, 1)
 
 
 def test_defaults_do_not_count_as_set(app, broker, work):
