@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from contextlib import suppress
 from types import GenericAlias
 from typing import Any
@@ -16,12 +16,19 @@ from typing import Any
 from pydantic import BaseModel, PydanticUserError, RootModel, TypeAdapter
 from pydantic_core import PydanticSerializationError, to_jsonable_python
 
+from taskq.typed.reading import parts_of
+
 _NONE = object()
 
 
 def data_of(value: Any) -> Any:
     """A value as JSON data, as the one who approves it sees it."""
     return to_jsonable_python(value, serialize_unknown=True, bytes_mode="base64")
+
+
+def holds_iterator(value: Any) -> bool:
+    """Whether `data_of` would use up a part of a value, such as a field that is an `Iterable`."""
+    return isinstance(value, Iterator) or any(map(holds_iterator, parts_of(value)))
 
 
 def restored_arguments(args: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
@@ -33,6 +40,8 @@ def restored_arguments(args: dict[str, Any], shown: dict[str, Any]) -> dict[str,
 
 def restored(value: Any, data: Any, annotation: Any = None) -> Any:
     """The value, or a copy that has this data. Raises ValueError if there can be none."""
+    if isinstance(value, Iterator):
+        return iter(restored(list(value), data))
     if (found := _patched(value, data)) is not _NONE:
         return found
     if data is None:
@@ -49,24 +58,25 @@ def restored(value: Any, data: Any, annotation: Any = None) -> Any:
 
 def _patched(value: Any, data: Any) -> Any:
     """The same if the value has the form of the data; otherwise _NONE."""
-    now = data_of(value)
-    if now == data:
+    is_lazy = holds_iterator(value)  # then only its parts can be compared
+    now = data if is_lazy else data_of(value)
+    if now == data and not is_lazy:
         return value
     if isinstance(value, RootModel):
         root = restored(value.root, data, type(value).model_fields["root"].annotation)
         return value.model_copy(update={"root": root})
     if isinstance(now, dict) and isinstance(data, dict):
         if fields := _fields_of(value):
-            return _record(value, fields, now, data)
+            return _record(value, fields, None if is_lazy else now, data)
         if type(value) is dict and now.keys() == data.keys():
             pairs = zip(value.items(), now, strict=True)
             return {key: restored(one, data[text]) for (key, one), text in pairs}
     if isinstance(now, list) and isinstance(data, list) and len(now) == len(data):
-        if type(value) in (list, tuple):
+        if type(value) in (list, tuple) and len(value) == len(data):
             return type(value)(map(restored, value, data))
         if isinstance(value, Set) and all(one in data for one in now):
             return value  # each process has its own order
-    return value if isinstance(data, str) and _is_opaque(value) else _NONE
+    return value if isinstance(data, str) and not is_lazy and _is_opaque(value) else _NONE
 
 
 def _is_opaque(value: Any) -> bool:
@@ -90,10 +100,14 @@ def _fields_of(value: Any) -> dict[str, tuple[str, Any]]:
 
 
 def _record(
-    value: Any, fields: dict[str, tuple[str, Any]], now: dict[str, Any], data: dict[str, Any]
+    value: Any, fields: dict[str, tuple[str, Any]], now: dict[str, Any] | None, data: dict[str, Any]
 ) -> Any:
-    """Fields that a deploy has added or removed are left alone."""
-    changed = [key for key in now if key in data and now[key] != data[key]]
+    """Fields that a deploy has added or removed are left alone, and so are computed ones: they are
+    code, like any property. `now` is the data of the value, if that can be had."""
+    decorators = getattr(value, "__pydantic_decorators__", None)
+    computed = decorators.computed_fields if decorators else {}
+    keys = data.keys() - {one.info.alias or name for name, one in computed.items()}
+    changed = [key for key in keys if now is None or now.get(key, data[key]) != data[key]]
     parts = {}
     for key in filter(fields.__contains__, changed):
         name, annotation = fields[key]
@@ -104,8 +118,10 @@ def _record(
         value = copy.copy(value)
         for name, part in parts.items():
             object.__setattr__(value, name, part)
+    if now is None:
+        return value
     now = data_of(value)
-    for key in changed:  # a field may be computed, or have a serializer of its own
+    for key in changed:  # a field or the class may have a serializer of its own
         if now.get(key) != data[key] and not (
             key in fields and now.get(key) == data_of(parts[fields[key][0]])
         ):

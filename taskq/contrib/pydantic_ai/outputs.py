@@ -18,7 +18,7 @@ from pydantic_ai.capabilities import (
 from pydantic_ai.output import OutputContext
 
 from taskq.client.current_run import current_workflow
-from taskq.contrib.pydantic_ai.arguments import data_of, restored
+from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored
 from taskq.contrib.pydantic_ai.calls import RESPONSE, refusals
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.replay import Companion
@@ -76,8 +76,9 @@ class OutputReplay(Companion):
         own = agent_runs()[1].of(self.agent, ctx)
         accepted = read_note(own, _subject(ctx))
         note: Data = {"is_same": True}
-        if is_noted := not accepted and _may_vary(ctx, output_context):
-            note |= {} if isinstance(output, str) else {"given": data_of(output)}
+        is_noted = not accepted and _may_vary(ctx, output_context)
+        if is_noted and not (isinstance(output, str) or holds_iterator(output)):
+            note["given"] = data_of(output)
         try:
             result = await handler(output)
         except (ValidationError, ModelRetry) as error:
@@ -89,7 +90,7 @@ class OutputReplay(Companion):
         if rejection := _rejection(own, ctx):
             raise _again(rejection)
         if is_noted:
-            if result is not output or data_of(output) != note.get("given", output):
+            if result is not output or ("given" in note and data_of(output) != note["given"]):
                 note |= {"is_same": False} | ({} if JSON.flaw(result, "") else {"result": result})
             write_note(own, _subject(ctx), note)
         return result

@@ -40,7 +40,7 @@ from pydantic_ai.exceptions import (
 from pydantic_core import SchemaValidator, core_schema
 
 from taskq.client.current_run import current_workflow
-from taskq.contrib.pydantic_ai.arguments import data_of, restored_arguments
+from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored_arguments
 from taskq.contrib.pydantic_ai.backend import replay_step
 from taskq.contrib.pydantic_ai.calls import (
     Call,
@@ -51,7 +51,7 @@ from taskq.contrib.pydantic_ai.calls import (
 )
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.results import returned_by
-from taskq.contrib.pydantic_ai.steps import Data, stored_data, write_note
+from taskq.contrib.pydantic_ai.steps import Data, read_note, stored_data, write_note
 from taskq.workflows.errors import CancelRequested
 
 _CHANGED = (
@@ -123,7 +123,7 @@ class CallReplay(Companion):
             with suppress(ValueError):
                 return restored_arguments(valid, shown or {})
         elif ctx.tool_call_approved and not stored.is_closed:
-            return _approved(self.agent, ctx, call, valid)
+            return _approved(self.agent, own, ctx, call, valid)
         return valid
 
     async def wrap_tool_execute(
@@ -237,16 +237,25 @@ def shown_of(requests: DeferredToolRequests, part: ToolCallPart) -> Data:
 
 
 def _approved(
-    agent: str, ctx: RunContext[Any], call: ToolCallPart, args: dict[str, Any]
+    agent: str, own: AgentRun, ctx: RunContext[Any], call: ToolCallPart, args: dict[str, Any]
 ) -> dict[str, Any]:
+    """The validated arguments of an approved call, with the values that were approved."""
     response = last_response(ctx.messages)
     assert response is not None
     shown = agent_runs()[1].shown.get((agent, response.run_id, call.tool_call_id))
     asked = next(one for one in response.tool_calls if one.tool_call_id == call.tool_call_id)
-    if shown is None or call.args not in (asked.args, shown):  # the answer has brought others
+    if shown is None:
         return args
     try:
-        return restored_arguments(args, shown)
+        if call.args in (asked.args, shown):
+            return restored_arguments(args, shown)
+        # The answer has brought others. Those that it has only sent back are validated already.
+        given, subject = call.args_as_dict(), f"approved {place_of(ctx, call.tool_call_id)}"
+        same = {name: one for name, one in shown.items() if name in given and given[name] == one}
+        args = restored_arguments(args, same | read_note(own, subject).get("args", {}))
+        kept = {name: one for name, one in args.items() if not holds_iterator(one)}
+        write_note(own, subject, {"args": data_of(kept)})  # for its retries
+        return args
     except ValueError:
         raise ToolFailed(_CHANGED) from None
 

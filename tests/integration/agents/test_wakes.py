@@ -2,6 +2,7 @@
 
 import dataclasses
 import itertools
+from collections.abc import Iterable
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Any
@@ -332,9 +333,9 @@ def test_arguments_that_cannot_be_restored_are_not_used(ai, app, broker):
     class Price(pydantic.BaseModel):
         dollars: int
 
-        @pydantic.computed_field
-        def euros(self) -> int:
-            return self.dollars * rates[0]
+        @pydantic.model_serializer
+        def in_euros(self):
+            return {"euros": self.dollars * rates[0]}
 
     agent, paid = ai.agent(ai.Script([("pay", {"dollars": 1})], "{}"), ai.Approvals()), []
 
@@ -348,6 +349,86 @@ def test_arguments_that_cannot_be_restored_are_not_used(ai, app, broker):
     ai.pending_calls(handle)[0].signal.send(handle, True)
     broker.run(app)
     assert ("a new approval" in handle.result(0), paid) == (True, [])
+
+
+def approve(ai, app, broker, tool, args, answer=lambda shown: True):
+    """Approves a call after the rate has changed, and lets it be retried."""
+    agent = ai.agent(ai.Script([(tool.__name__, args)], "{}"), ai.Approvals())
+    agent.tool_plain(requires_approval=True)(tool)
+    rates[0] = 2
+    handle = asking(app, agent, options={"max_retries": 1}).submit()
+    broker.run(app)
+    (call,) = ai.pending_calls(handle)
+    call.signal.send(handle, answer(call.args))
+    for _ in range(2):
+        rates[0] += 1
+        broker.run(app)
+        broker.advance(60)
+    return handle.result(0)
+
+
+Converted = Annotated[int, pydantic.AfterValidator(lambda n: n * rates[0])]
+
+
+def test_a_computed_field_may_change_before_the_approval(ai, app, broker):
+    class Invoice(pydantic.BaseModel, alias_generator=str.upper):
+        amount: Converted
+
+        @pydantic.computed_field
+        def days_left(self) -> int:
+            return 10 - rates[0]
+
+    def pay(invoices: list[Invoice]):
+        return f"paid {invoices[0].amount}"
+
+    assert approve(ai, app, broker, pay, {"invoices": [{"AMOUNT": 100}]}) == "paid 200"
+
+
+class Batch(pydantic.BaseModel):
+    amounts: Iterable[Converted]
+    fee: Converted = 0
+
+
+def test_an_approved_iterable_has_its_members(ai, app, broker):
+    def pay(amounts: Iterable[Converted], batches: list[Batch]):
+        return str([*amounts, *batches[0].amounts, batches[0].fee])
+
+    args = {"amounts": [1, 2], "batches": [{"amounts": [3], "fee": 4}]}
+    assert approve(ai, app, broker, pay, args) == "[2, 4, 6, 8]"
+
+
+def test_so_has_an_iterable_in_an_output(ai, app, broker):
+    agent = ai.agent(ai.Script([("final_result", {"amounts": [1]})]), output_type=Batch)
+    seen, rates[0] = [], 2
+
+    @app.workflow
+    async def ask():
+        seen.append(list((await agent.run("go")).output.amounts))
+        await go.wait_async()
+
+    handle = ask.submit()
+    broker.run(app)
+    go.send(handle)
+    broker.run(app)
+    assert seen == [[2], [2]]
+
+
+def test_an_answer_that_changes_one_argument_keeps_the_others(ai, app, broker):
+    paid = []
+
+    def pay(
+        euros: Converted,
+        fee: Converted,
+        key: Annotated[UUID, pydantic.Field(default_factory=uuid4)],
+    ):
+        paid.append((euros, fee, key))
+        assert len(paid) > 1
+
+    def answer(shown):
+        return ai.Decision(True, args={"euros": shown["euros"], "fee": 5})
+
+    approve(ai, app, broker, pay, {"euros": 100, "fee": 1}, answer)
+    assert paid == [(200, 15, paid[0][2])] * 2
 
 
 def test_values_are_restored_with_their_types(ai):
