@@ -6,7 +6,7 @@ import logging
 import time
 from typing import TYPE_CHECKING, cast
 
-from taskq.client.current_run import current_run
+from taskq.client.current_run import current_run, current_workflow
 from taskq.functions.output import is_repeated
 from taskq.primitives.exact import exact
 
@@ -46,15 +46,18 @@ class _ToTask(logging.Handler):
         # Our event loops serve all runs, in whichever context they were last woken.
         if record.name in ("taskq.worker", "taskq.client"):
             return False
-        if is_repeated():
-            return False
         try:
             text = self.format(record)
         except Exception:  # noqa: BLE001 - as other handlers: a bad record breaks no task
             self.handleError(record)
-        else:
-            outputs = run._outputs()
-            for output in outputs:
+            return True
+        outputs, workflow = run._outputs(), current_workflow.get(None)
+        for output in outputs:
+            if workflow is not None and is_repeated():
+                output.withhold(text, len(workflow.steps.used))
+                if record.levelno >= logging.ERROR:
+                    output.release(len(workflow.steps.used))
+            else:
                 output.log(text, len(outputs))
         return True
 

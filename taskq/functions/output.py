@@ -12,6 +12,7 @@ import asyncio
 import numbers
 import os
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -32,6 +33,8 @@ AGAIN = 1  # None; the step begins anew within the run
 LINE = 2  # bytes
 PROGRESS = 3  # (done, of)
 
+# So many lines of a replay can explain its error.
+_WITHHELD_COUNT_MAX = 100
 # Bytes of text in one piece or line.
 TEXT_SIZE_MAX = PIECE_SIZE_MAX - sealed.OVERHEAD
 # A writer waits while so much of its output is not stored, and asks after each part of that.
@@ -67,6 +70,8 @@ class Output:
         self._weight = self._asked = self._stored = 0
         self._progress: tuple[float, float | None] | None = None
         self._log_weight = 0
+        # Lines that a workflow seems to repeat, each with the number of steps before it.
+        self._withheld: deque[tuple[str, int]] = deque(maxlen=_WITHHELD_COUNT_MAX)
 
     def write(self, step: str, text: str) -> None:
         """Puts the pieces of a text. Unless an event loop would stop, it waits for room."""
@@ -128,6 +133,18 @@ class Output:
         is_kept = self._log_weight <= BATCH_LOG_WEIGHT_MAX
         line = self._sealed(line, sealed.LOG) if is_kept else LOST
         self._outlet.put(self._context.token, LINE, "", line)
+
+    def withhold(self, text: str, place: int) -> None:
+        """Sets a line aside that a replay has logged after so many steps."""
+        self._withheld.append((text, place))
+
+    def release(self, place: int) -> None:
+        """A replay has met an error after so many steps, so its lines since the last one may be
+        new. Puts them."""
+        while self._withheld:
+            text, at = self._withheld.popleft()
+            if at == place:
+                self.log(text, 1)
 
     def _sealed(self, data: bytes, purpose: bytes) -> bytes:
         """A piece or line as the cluster gets it."""

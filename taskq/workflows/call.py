@@ -110,6 +110,8 @@ class WorkflowCall(Call):
         if reported := self._reported():
             return reported
         ended = super().raised(error)
+        if self._last is not None and self.run._output is not None:
+            self.run._output.release(len(self._last.steps.used))
         if self._last is None or not self._last.is_final(error):
             return ended
         self.run.retries_left = 0

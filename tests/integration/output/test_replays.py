@@ -62,6 +62,30 @@ def test_each_line_is_kept_once(broker: Broker, app: taskq.App, replay: bool) ->
     ]
 
 
+@pytest.mark.parametrize("dies", [False, True])
+def test_the_lines_of_an_error_in_a_replay_are_kept(
+    broker: Broker, app: taskq.App, dies: bool
+) -> None:
+    regions = ["eu"]
+
+    @app.workflow(name="flow", keep_logs=True, max_retries=0)
+    def flow() -> None:
+        log.warning("top")
+        taskq.step("charge", int)
+        if not regions:
+            log.warning("no region")
+            assert not dies
+            log.error("using the default")
+        taskq.sleep("nap", 10)
+
+    handle = flow.submit()
+    broker.run(app)
+    regions.clear()
+    broker.advance(11)
+    broker.run(app)
+    assert lines(handle) == ["top", "no region", *["using the default"] * (not dies)]
+
+
 def test_each_line_of_a_branch_is_kept_once(broker: Broker, app: taskq.App) -> None:
     async def branch(name: str, secs: int) -> None:
         for turn in range(2):
