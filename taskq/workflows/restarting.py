@@ -15,7 +15,8 @@ from taskq.workflows.run import Run
 def restart(*args: Any, **kwargs: Any) -> NoReturn:
     """Ends the run, and starts the workflow anew with these arguments and without steps. It keeps
     its id, its output, and the signals that it has not read. Children that have not ended go on.
-    If the app encrypts, the workflow uses its first key from then on.
+    If the app encrypts, the workflow uses its first key from then on, except for a child that was
+    submitted in clear.
 
     Raises TypeError if the function does not take the arguments. If they are larger than a payload
     may be, the task becomes a dead letter with all its steps.
@@ -34,11 +35,12 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
 
 def _sealed(run: Run, payload: bytes) -> bytes:
     """The payload with the app's first key. Workers go by a task's header, so a task that is not
-    encrypted stays so unless the cluster will change that header."""
+    encrypted stays so unless the cluster will change that header. So does a child: its parent may
+    have no key for the result."""
     encryption, headers, page = run.codec.encryption, run.context.headers, run.exchange.page
     if encryption is None:
         return payload
-    if page is not None and page.level >= sealed.RESTART_LEVEL:
+    if page and page.level >= sealed.RESTART_LEVEL and (run.codec.key or not page.parent):
         headers = sealed.with_key(headers, encryption.first.id)
     if not sealed.is_encrypted(headers):
         return payload

@@ -131,7 +131,7 @@ class StepCodec(NamedTuple):
         value, name = stored.value, stored.name
         if stored.kind == CHILD:
             place = sealed.RESULT, stored.child_id or b""
-            return None if value is None else opened(self._keys_of(stored, form), value, *place)
+            return None if value is None else opened(form.encryption, value, *place)
         if stored.kind == SIGNAL:
             return opened_signal(self.encryption, value or b"", self.task_id, name)
         if self.key is None:
@@ -140,13 +140,9 @@ class StepCodec(NamedTuple):
 
     def lack_of_key(self, stored: Step, form: Form) -> str:
         """If the app lacks the key of a value, the words that say so after its name; else ""."""
-        encryption = self._keys_of(stored, form) if stored.kind == CHILD else self.encryption
+        encryption = form.encryption if stored.kind == CHILD else self.encryption
         key_id = lacked_key(encryption, stored.value)
         return key_id and lacks(encryption, key_id)
-
-    def _keys_of(self, child: Step, form: Form) -> Encrypted | None:
-        """A child that was submitted in clear has an encrypted result if it has restarted."""
-        return form.encryption or (self.encryption if sealed.key_id_of(child.value) else None)
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:

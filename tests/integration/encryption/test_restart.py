@@ -85,7 +85,7 @@ def test_a_clear_parent_reads_a_child_that_has_restarted(
     broker.run(app)
     assert handle.result(0) == SECRET
     (child,) = app.client.search(name="child")
-    assert sealed.key_id_of(app.client.result(child.id)) == NEW_ID
+    assert json.loads(app.client.result(child.id)) == SECRET
 
 
 @pytest.mark.parametrize("hide_args", [False, True])
