@@ -9,6 +9,7 @@ under another name.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
@@ -16,6 +17,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from taskq.functions.context import RunningStep
+from taskq.functions.failure import describe, first_line
 from taskq.functions.function import Ended
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import SEPARATOR, LoadSteps, PutSteps, Step, StepPage, StepsStored, Wait
@@ -60,6 +62,8 @@ class _New(NamedTuple):
     name: str
     kind: str
     after: int
+    # The exception that the code was handling, unless a step or a cancel has raised it.
+    error: BaseException | None
 
 
 class Replay(Host):
@@ -124,12 +128,18 @@ class _CheckedSteps(Steps):
             self.overtaken.update(dict.fromkeys(self._children, stored))
             self._children.clear()
         elif name not in self._history.dropped and not (kind == TIMER and is_checked):
-            self.new.append(_New(name, kind, max(self.position, _passed.get())))
+            error = sys.exception()
+            if not isinstance(error, Exception) or self._is_expected(error):
+                error = None
+            self.new.append(_New(name, kind, max(self.position, _passed.get()), error))
             if kind == CHILD:
                 self._children.append(name)
             if self._stand_ins and kind in (STEP, CHILD, TIMER):
                 return self._stand_in(name, kind, self._stand_ins.pop())
         return stored
+
+    def _is_expected(self, error: BaseException) -> bool:
+        return any(self._run.is_final(one) or self._run.cancel.is_in(one) for one in causes(error))
 
     def _stand_in(self, name: str, kind: str, old: Step) -> Step:
         if not (old.number and old.kind.endswith(kind)):
@@ -199,18 +209,26 @@ def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool
     if run is None:  # a hook has not called the function
         return None
     made = _made(run, replay, ahead)
-    if departure := _departure(made, ahead):
+    departure = _departure(made, ahead)
+    # A wait without a time-out has no step, but is ahead all the same.
+    early = [one for one in made if run.steps.awaited and one.kind not in (WAIT, FIRST)]
+    for new in departure[:1] if departure else early:
+        if new.error is not None:
+            error = first_line(describe(new.error))
+            return Finding(Problem.DIES, f"It would make the {_title(new)} because of {error}")
+    if departure:
         new, old = departure
         stand_ins = [one for one in ahead if one.made >= old.made and _may_replace(new, one)]
         old = stand_ins[0] if stand_ins else old
         if _is_renamed(page, play, new, old, stand_ins):
             text = f"It would make the {_title(new)} in place of the stored {_title(old)}."
             return Finding(Problem.REPEATS, text)
-        return _inserted(*departure)
+        return _inserted(new, f"the {_title(departure[1])}")
+    if early:
+        return _inserted(early[0], f"the wait for {run.steps.awaited}")
     overtaken = run.steps.overtaken
-    return next(
-        (_inserted(one, overtaken[one.name]) for one in made if one.name in overtaken), None
-    )
+    late = next((one for one in made if one.name in overtaken), None)
+    return late and _inserted(late, f"the {_title(overtaken[late.name])}")
 
 
 def _is_failure(ended: Ended) -> bool:
@@ -269,9 +287,9 @@ def _is_renamed(
     return not (is_stuck or new.name in run.steps.misread)
 
 
-def _inserted(new: _New, old: Step) -> Finding:
+def _inserted(new: _New, old: str) -> Finding:
     text = (
-        f"It would make the new {_title(new)} after the {_title(old)}, which comes later in the "
+        f"It would make the new {_title(new)} after {old}, which comes later in the "
         "code. Put the new one under taskq.patched()."
     )
     return Finding(Problem.INSERTED, text)

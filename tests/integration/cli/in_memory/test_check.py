@@ -160,11 +160,11 @@ def coroutine(shop: Shop, script: str) -> Any:
     [
         ("s1 n c g f t", "s1 n c g f t", None),
         ("s1 s2 w", "s1 s2 w s3", None),
-        ("s1 s2 w", "s1 s2 s3 w", None),
+        ("s1 s2 w", "s1 s2 ?s3 w", None),
         ("s1 s2 t", "s2 t", None),
         ("s1 s2 t", "s1 t s3", None),
         ("s1 s2 w", "s1 w", None),
-        ("s1 s2 f w", "s1 f s3 w", None),
+        ("s1 s2 f w", "s1 f w s3", None),
         ("s1 s2 t", "s2 s1 t", None),
         ("s1 s2 t", "s1 n s2 t", None),
         ("s1 s2 t", "s1 ?s3 s2 t", None),
@@ -195,7 +195,13 @@ def test_changes(shop: Shop, style: Any, old: str, new: str, problem: str | None
 
 
 @pytest.mark.parametrize(
-    ("new", "problems"), [("s1 w1 s2 w2", []), ("s1 w3 s2 w2", ["repeats"]), ("s1 w1 w2", [])]
+    ("new", "problems"),
+    [
+        ("s1 w1 s2 w2", []),
+        ("s1 w3 s2 w2", ["repeats"]),
+        ("s1 w1 w2", []),
+        ("s1 w1 s2 s3 w2", ["inserted"]),
+    ],
 )
 def test_waits_for_signals(shop: Shop, new: str, problems: list[str]) -> None:
     go.send(shop.begin(plain(shop, "s1 w1 s2 w2")))
@@ -247,6 +253,27 @@ def test_what_would_die(shop: Shop, new: Any, text: str) -> None:
     shop.deploy(new)
     (finding,) = shop.check()["findings"]
     assert (finding["problem"], text in finding["text"]) == ("dies", True)
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+def test_an_exception_that_would_begin_an_undo(shop: Shop, timeout: int | None) -> None:
+    def version(divisor: int) -> Any:
+        def flow() -> None:
+            step("charge", shop.do)
+            try:
+                divmod(1, divisor)
+                go.wait(timeout=timeout)
+            except Exception:
+                step("refund", shop.do)
+                raise
+
+        return flow
+
+    shop.begin(version(1))
+    shop.deploy(version(0))
+    (finding,) = shop.check()["findings"]
+    assert finding["problem"] == "dies"
+    assert "the step 'refund' because of ZeroDivisionError" in finding["text"]
 
 
 def test_a_failure_counts_only_if_the_old_code_has_got_past_it(shop: Shop) -> None:
