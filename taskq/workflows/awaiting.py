@@ -37,11 +37,24 @@ def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> Waits:
     frames = _frames_of(coroutine)
     module = frames[-1].f_globals.get("__name__") if frames else None
     name = frames[-1].f_code.co_qualname if frames else ""
+    if module == "asyncio.locks" and name == "Event.wait" and _is_own_event(frames, awaited):
+        return Waits.KNOWN
     if module in ("asyncio.locks", "asyncio.queues") or (module == _ANYIO and name in _OF_LOCKS):
         return Waits.LOCK
     is_for_tasks = module == "asyncio.tasks" and name in _FOR_TASKS
     is_for_group = module == "asyncio.taskgroups" or (module == _ANYIO and name in _OF_GROUPS)
     return Waits.KNOWN if is_for_tasks or is_for_group else Waits.OTHER
+
+
+def _is_own_event(frames: list[FrameType], awaited: Any) -> bool:
+    """Whether an event is one by which the tasks of an agent wake each other. Pydantic AI awaits
+    some itself, and gives others to `asyncio.wait` as tasks of their own."""
+    if len(frames) == 1:
+        tasks = [getattr(one, "__self__", None) for one, _ in awaited._callbacks or ()]
+        return any(_has_callback(task, "_wait.") for task in tasks)
+    modules = [one.f_globals.get("__name__", "") for one in frames[:-1]]
+    callers = [one for one in modules if not one.startswith("anyio.")]
+    return bool(callers) and callers[-1].startswith(("pydantic_ai.", "pydantic_graph."))
 
 
 def _is_among(future: Any, known: Container[Any]) -> bool:

@@ -120,10 +120,10 @@ def _record(
             object.__setattr__(value, name, part)
     if now is None:
         return value
-    now = data_of(value)
+    came = data_of(value)
     for key in changed:  # a field or the class may have a serializer of its own
-        if now.get(key) != data[key] and not (
-            key in fields and now.get(key) == data_of(parts[fields[key][0]])
+        if came.get(key) != data[key] and not (
+            key in fields and came.get(key) == data_of(parts[fields[key][0]])
         ):
             raise ValueError(f"{key} has another value")
     return value

@@ -216,6 +216,26 @@ def test_a_handler_that_changes_its_mind(ai, app, broker, first, has_approvals):
     assert (state_of(handle), bank.paid, seen[0]) == ("COMPLETED", [1] * first, seen[1])
 
 
+@BOTH_KINDS
+@pytest.mark.parametrize("streams", [False, True])
+def test_an_agent_that_waits_does_not_wake_by_itself(ai, app, broker, kind, streams):
+    model = ai.Script([("pay", {}), ("pay", {}), ("rest", {})], "{}")
+    agent = ai.agent(model, ai.Approvals(), stream=streams)
+    agent.tool_plain(name="pay", requires_approval=True)(lambda: "paid")
+
+    @agent.tool_plain(durable=False)
+    async def rest():
+        if kind == "async":
+            await go.wait_async()
+
+    handle = asking(app, agent, kind).submit()
+    for _ in range(2):
+        assert broker.run(app) == 1
+        broker.advance(3600)
+        assert (broker.run(app), handle.status().suspended) == (0, True)
+        go.send(handle)
+
+
 def test_a_handler_cannot_approve_what_a_person_was_asked(ai, app, broker):
     is_lax = []
 
