@@ -25,6 +25,9 @@ from taskq.contrib.pydantic_ai.replay import Companion
 from taskq.contrib.pydantic_ai.steps import Data, read_note, write_note
 from taskq.functions.codec import JSON
 from taskq.functions.rules import NoRetry
+from taskq.typed.reading import Reading
+from taskq.typed.shape import Mismatch
+from taskq.workflows.values import form_of_type
 
 # In the core schema of a type: a validator, a generated default, a comparison with the clock.
 _VARIES = re.compile(r"'function-(before|after|wrap|plain)'|'default_factory'|'now_op'")
@@ -52,9 +55,9 @@ class OutputReplay(Companion):
         try:
             valid = await handler(output)
         except (ValidationError, ModelRetry) as error:
-            if accepted:
-                raise _now_rejected(own, error) from None
-            raise
+            if not accepted:
+                raise
+            valid = _with_past_dates(own, error, output_context, accepted)
         rejection = _rejection(own, ctx)
         if rejection and (rejection.get("retry") or {}).get("cause") == "validation_error":
             raise _again(rejection)
@@ -107,6 +110,17 @@ def _rejection(own: AgentRun, ctx: RunContext[Any]) -> Data | None:
 def _again(rejection: Data) -> ModelRetry:
     content = rejection["content"]
     return ModelRetry(content if isinstance(content, str) else JSON.encode(content).decode())
+
+
+def _with_past_dates(own: AgentRun, error: Exception, output: OutputContext, accepted: Data) -> Any:
+    """An accepted answer that is now invalid, if only because its dates have come."""
+    kinds = {one["type"] for one in error.errors()} if isinstance(error, ValidationError) else ()
+    is_late = "date_future" in kinds or "datetime_future" in kinds
+    if is_late and output.output_type and not output.has_function and "given" in accepted:
+        with suppress(Mismatch):
+            shape = form_of_type(JSON, output.output_type).shape
+            return Reading(checks_time=False)(shape.read, accepted["given"])
+    raise _now_rejected(own, error) from None
 
 
 def _now_rejected(own: AgentRun, error: Exception) -> BaseException:

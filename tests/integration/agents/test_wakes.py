@@ -2,8 +2,9 @@
 
 import dataclasses
 import itertools
+import time
 from collections.abc import Iterable
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Annotated, Any
 from uuid import UUID, uuid4
@@ -500,6 +501,25 @@ def test_an_answer_stays_accepted_or_rejected(ai, app, broker, is_structured, ch
     broker.run(app)
     assert (state_of(handle), len(model.requests), seen[0]) == ("COMPLETED", 2, seen[1])
     assert "".join(seen[0][0]) == change("good")
+
+
+@pytest.mark.parametrize("is_list", [False, True])
+def test_the_date_in_an_answer_may_pass(ai, app, broker, is_list):
+    class Reminder(pydantic.BaseModel):
+        at: pydantic.FutureDatetime
+        key: UUID = pydantic.Field(default_factory=uuid4)
+
+    def answer():
+        data = {"at": (datetime.now(UTC) + timedelta(seconds=1)).isoformat()}
+        return [("final_result", {"response": [data]} if is_list else data)]
+
+    agent = ai.agent(ai.Script(answer), output_type=list[Reminder] if is_list else Reminder)
+    handle = sleeper(app, agent, seen := []).submit()
+    broker.run(app)
+    time.sleep(1)
+    go.send(handle)
+    broker.run(app)
+    assert (state_of(handle), len(agent.model.requests), seen[0]) == ("COMPLETED", 1, seen[1])
 
 
 def test_an_answer_keeps_its_generated_values_or_says_why_it_cannot(ai, app, broker):
