@@ -15,6 +15,7 @@ from taskq.client.submission import TaskSpec
 from taskq.functions.codec import Codec, codec_of
 from taskq.functions.encryption import find_key
 from taskq.functions.function import is_raw
+from taskq.functions.hooks.around import is_coroutine
 from taskq.workflows.values import Form, form_of_task
 
 if TYPE_CHECKING:
@@ -47,6 +48,11 @@ class Workflow(Task[P, R]):
     def find_task(self, name: str) -> Task[..., Any] | None:
         """The task of this name, if an app of this process has it."""
         return find_task(self._app, name)
+
+    def async_workflows(self) -> list[Any]:
+        """The functions of the app's workflows that are coroutine functions."""
+        workflows = [one for one in self._app._tasks.values() if isinstance(one, Workflow)]
+        return [one.function for one in workflows if is_coroutine(one.function)]
 
     def has_replaced(self, new: str, old: str) -> bool:
         """Whether the app of the task `new` has no other function under the name `old`."""

@@ -64,6 +64,9 @@ class Definition(Protocol):
     def find_task(self, name: str) -> KnownTask | None:
         """The task of this name, if an app of this process has it."""
 
+    def async_workflows(self) -> list[Any]:
+        """The functions of the app's workflows that are coroutine functions."""
+
     def has_replaced(self, new: str, old: str) -> bool:
         """Whether the app of the task `new` has no other function under the name `old`."""
 

@@ -30,7 +30,7 @@ from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
-from taskq.contrib.pydantic_ai.loop import on_shared_loop
+from taskq.contrib.pydantic_ai.loop import is_shared, on_shared_loop
 from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
 from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
@@ -127,7 +127,8 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
             calls[part.tool_call_id] = call
             note_shown(durability.name, ctx, part.tool_call_id, call.args)
             if self.notify is not None:
-                await step(names.name(f"notify {place}"), partial(_notify, run, self.notify, call))
+                notify = partial(_notify, run, ctx.agent, self.notify, call)
+                await step(names.name(f"notify {place}"), notify)
         results = DeferredToolResults()
         for call_id, call in calls.items():
             await _answer(results, call_id, call)
@@ -148,10 +149,12 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
         }
 
 
-async def _notify(run: Run, notify: Callable[[PendingCall], object], call: PendingCall) -> Data:
+async def _notify(
+    run: Run, agent: Any, notify: Callable[[PendingCall], object], call: PendingCall
+) -> Data:
     result = notify(call) if is_coroutine(notify) else await asyncio.to_thread(notify, call)
     if inspect.iscoroutine(result):
-        await on_shared_loop(run, lambda: result)
+        await (on_shared_loop(run, lambda: result) if is_shared(run, agent) else result)
     return {}
 
 

@@ -44,7 +44,7 @@ from taskq.contrib.pydantic_ai.ending import (
     request_until_cancel,
 )
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
-from taskq.contrib.pydantic_ai.loop import is_data, on_shared_loop
+from taskq.contrib.pydantic_ai.loop import is_data, is_shared, on_shared_loop
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
@@ -171,7 +171,8 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         handler = partial(operation.handler, params)
         if limit_ms:
             handler = partial(call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
-        if operation.config_role == "model" or (not is_in_thread and is_data(ctx.deps)):
+        may_move = operation.config_role == "model" or (not is_in_thread and is_data(ctx.deps))
+        if may_move and is_shared(run, ctx.agent):
             handler = partial(on_shared_loop, run, handler)
         if is_tool:
             handler = partial(call_to_its_end, run, own, handler, is_in_thread=is_in_thread)

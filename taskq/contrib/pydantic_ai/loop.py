@@ -1,17 +1,20 @@
 """Runs the calls of a plain workflow's agent on the event loop of the process's coroutines.
 
 `run_sync` uses a loop of its thread, but a connection works only on the loop that has opened it.
-Providers and tools keep theirs, for all workflows.
+Providers and tools keep theirs, for all workflows. The calls of an agent that no `async` workflow
+uses stay where they are: tasks and steps may share its provider, and tools may need their thread.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from pydantic_ai import AbstractToolset, RunContext, WrapperToolset
 from pydantic_ai.toolsets import DynamicToolset
@@ -25,6 +28,29 @@ T = TypeVar("T")
 # Classes of these modules hold no connections.
 _OF_DATA = frozenset({"builtins", "datetime", "decimal", "uuid", "pathlib", "pathlib._local"})
 _DEPTH_MAX = 5
+# By id, the agents that `async` workflows use.
+_shared: WeakValueDictionary[int, Any] = WeakValueDictionary()
+_answers: WeakKeyDictionary[Run, dict[int, bool]] = WeakKeyDictionary()
+
+
+def is_shared(run: Run, agent: Any) -> bool:
+    """Whether the calls of an agent belong on the shared loop: an `async` workflow has run it in
+    this process, or names it. The answer stays for the rest of the run."""
+    answers = _answers.setdefault(run, {})
+    if id(agent) not in answers:
+        is_async = run.conductor is not None
+        if is_async or any(_names(one, agent) for one in run.definition.async_workflows()):
+            _shared[id(agent)] = agent
+        answers[id(agent)] = id(agent) in _shared
+    return answers[id(agent)]
+
+
+def _names(function: Any, agent: Any) -> bool:
+    try:
+        found = inspect.getclosurevars(inspect.unwrap(function))
+    except (TypeError, ValueError):  # no plain function, or a variable without a value
+        return False
+    return any(one is agent for one in (*found.globals.values(), *found.nonlocals.values()))
 
 
 async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
@@ -86,7 +112,8 @@ class _Closing(WrapperToolset[Any]):
     is_there: bool = False
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractToolset[Any]:
-        return _Closing(await self.wrapped.for_run(ctx), self.run, is_data(ctx.deps))
+        is_there = is_shared(self.run, ctx.agent) and is_data(ctx.deps)
+        return _Closing(await self.wrapped.for_run(ctx), self.run, is_there)
 
     async def __aexit__(self, *args: Any) -> bool | None:
         closing = partial(self.wrapped.__aexit__, *args)

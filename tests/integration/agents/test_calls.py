@@ -58,6 +58,31 @@ def test_plain_and_async_workflows_use_one_loop(ai, app, broker, deps):
     assert (len(loops), len(set(loops))) == (10, 1)
 
 
+def test_an_agent_that_no_async_workflow_uses_stays_in_its_thread(ai, app, broker):
+    threads = []
+
+    async def note():
+        threads.append(threading.get_ident())
+
+    async def respond(messages, info):
+        await note()
+        yield {0: ai.DeltaToolCall("note", "{}")} if len(messages) == 1 else "done"
+
+    agent = ai.agent(ai.FunctionModel(stream_function=respond))
+    agent.tool_plain(note)
+    asking(app, ai.agent(ai.Script("other")), "async").submit()
+    broker.run(app)
+
+    @app.workflow
+    def plain():
+        threads.append(threading.get_ident())
+        return agent.run_sync("go").output
+
+    handle = plain.submit()
+    broker.run(app)
+    assert (handle.result(0), threads) == ("done", threads[:1] * 4)
+
+
 def test_a_tool_stays_on_the_loop_of_its_deps(ai, app, broker):
     agent = ai.agent(ai.Script([("look", {})], "{}"))
 
