@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskq import sealed
 from taskq.functions.codec import Codec
-from taskq.messages.steps import VALUE_SIZE_MAX, Step
+from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step
 from taskq.typed.reading import Reading
 from taskq.warning import warn_once
 from taskq.workflows.history import NOTE, note_of
@@ -81,7 +81,9 @@ def store_defaults(
     if reading.defaults != stored:
         defaults = run.steps.defaults[name] = reading.defaults
         packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
-        if 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
+        if _count_steps(run) >= STEP_COUNT_MAX // 2:  # the rest is for the code's own
+            unstable = f"a value after {STEP_COUNT_MAX // 2:,} steps"
+        elif 0 < len(packed) <= VALUE_SIZE_MAX - sealed.OVERHEAD:
             run.exchange.store(run.codec.result(name, NOTE, packed))
         else:
             unstable = "a value"
@@ -91,3 +93,8 @@ def store_defaults(
             "it will differ in each run. Send the value with all its fields."
         )
         warn_once(_log, text)
+
+
+def _count_steps(run: Run) -> int:
+    """About how many steps the task has. Its history lacks those that the run has not read back."""
+    return max(len(run.history.steps), len(run.steps.used)) + len(run.steps.defaults)

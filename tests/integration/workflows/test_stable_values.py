@@ -263,6 +263,25 @@ def test_a_default_that_cannot_be_stored_is_warned_of(
     assert f"cannot store a generated default of {kind.__name__}," in caplog.text
 
 
+def test_defaults_take_only_the_first_half_of_the_steps(app, work, caplog, monkeypatch):
+    monkeypatch.setattr("taskq.workflows.defaults.STEP_COUNT_MAX", 40)
+    monkeypatch.setattr("taskq.warning._warned", set())
+    signal = taskq.Signal("in", Line)
+
+    @app.workflow
+    def inbox():
+        for number in range(15):
+            signal.wait(name=str(number))
+
+    handle = inbox.submit()
+    for _ in range(15):
+        app.client.steps.signal(handle.id, "in", b"{}")
+    work()
+    handle.result(0)
+    assert 30 < len(names_of(app, handle)) <= 40
+    assert "default of a value after 20 steps" in caplog.text
+
+
 def test_storing_a_default_uses_up_no_iterator(app, broker, work):
     class Batch(Message):
         numbers: Iterable[int]
