@@ -138,6 +138,8 @@ class _Interpreter(Player):
         return ended[0]
 
     async def restart(self, name: str, block: Block) -> None:
+        if name == self._place:
+            self._heed_cancel(name, is_work=False)
         raise Contradiction("it has ended instead of restarting")
 
 

@@ -97,6 +97,8 @@ class StepKind(StrEnum):
     # Results of waits. With the value {"signal": "name/key"}, they have read that signal.
     WAIT = "wait"
     FIRST = "first"
+    # What a run notes for later runs. From level 4 on, it gives the task no retries back.
+    NOTE = "note"
 
 
 class StepOutcome(StrEnum):

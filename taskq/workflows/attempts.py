@@ -139,6 +139,7 @@ class Attempts:
 
     def __enter__(self) -> Attempts:
         run = self._run
+        run.steps.check_patches(self.name)
         self.error = self.backoff = None
         running = RunningStep(self.name, run.history.generation, run, self)
         run.steps.start(running)
@@ -219,6 +220,11 @@ class Attempts:
         if (note := f"(in the step {self.name!r})") not in getattr(error, "__notes__", ()):
             error.add_note(note)
         if not self._has_timers() or (isinstance(error, Retry) and not error.counts):
+            # A timer tells `patched` that the step has begun. A result would give it retries back.
+            trace = retry_timer(self.name, run.history.generation, 0)
+            has_room = len(run.history.steps) < STEP_COUNT_MAX // 2
+            if run.exchange.has_begun and has_room and trace not in run.history.steps:
+                run.exchange.pending.add_timer(Timer(trace))
             run.fail(error)
             return
         timer, delay_ms = self._next_timer(), self._delay_ms(error)

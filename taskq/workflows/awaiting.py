@@ -60,18 +60,13 @@ def _is_own_event(frames: list[FrameType], awaited: Any) -> bool:
 def _is_among(future: Any, known: Container[Any]) -> bool:
     if future in known:
         return True
-    if members := members_of(future):
+    if members := getattr(future, "_children", None):  # of `asyncio.gather`
         left = [one for one in members if not one.done()]
         return bool(left) and all(_is_among(one, known) for one in left)
     return _has_callback(future, "shield.")
 
 
-def members_of(future: Any) -> list[asyncio.Future[Any]]:
-    """The futures that `asyncio.gather` has joined into this one; none for any other."""
-    return getattr(future, "_children", None) or []
-
-
-def is_in_group(task: asyncio.Task[Any] | None) -> bool:
+def is_in_group(task: asyncio.Future[Any] | None) -> bool:
     """Whether a task group of asyncio or anyio waits for a task that has not ended."""
     return _has_callback(task, "TaskGroup.")
 

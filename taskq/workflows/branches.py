@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Generator, Iterator
 from contextvars import ContextVar
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
@@ -23,6 +24,14 @@ current_branch: ContextVar[Branch] = ContextVar("taskq_current_branch")
 _watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
+class Stepping(Enum):
+    """How far the step of a branch has come, in this run or an earlier one."""
+
+    NOT_BEGUN = auto()
+    BEGUN = auto()
+    RESTING = auto()  # it waits for a retry
+
+
 class Branch(Coroutine[Any, Any, Any]):
     """A coroutine that tells its conductor whenever it has run, and knows what it awaits."""
 
@@ -30,32 +39,31 @@ class Branch(Coroutine[Any, Any, Any]):
         self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
         self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
         self.awaited: Any = None
-        self.has_begun = False
-        self.order = 0  # of its making
-        # The branch that has got the exception of a `gather` while this member went on.
-        self.left_by: Branch | None = None
-        # What it gets when its wait ends, in place of that wait's outcome.
-        self._due: BaseException | None = None
-        # Its coroutines that handle an exception. `sys.exception()` misses them after a `throw`.
-        self._handlers: list[Any] = []
+        self.has_begun = self.has_had_cancel = self._has_failed = False
+        # The step that it has called, if any.
+        self.step, self.stepping = "", Stepping.NOT_BEGUN
+        # When it was made, and when one of its own tasks last failed; see `undoing.py`.
+        self.made_at, self.failed_at = next(conductor.undoing.clock), 0
+        # How many of its tasks hold back an exception.
+        self.leaving_count = 0
+        # What it gets in place of the CancelledError that ends its wait.
+        self._instead: BaseException | None = None
+        # Its coroutines that handle an exception; None if that is not known.
+        self._handlers: list[Any] | None = None
 
     def send(self, value: Any) -> Any:
         self._handlers = []
-        return self.throw(self._due) if self._due else self._resume(self.coroutine.send, value)
+        return self._resume(self.coroutine.send, value)
 
     def throw(self, error: Any, *_: Any) -> Any:
-        if self._due and not self._conductor.is_stopping:
-            error = self._due
-        self._due = None
-        if (gate := self._conductor.hold(self, error)) is not None:
-            self.awaited, self._due = gate, error
-            return next(gate.__await__())
-        self._handlers = [one for one in chain_of(self.coroutine) if is_handling(one)]
+        if self._instead is not None and not self._conductor.is_stopping:
+            error, self._instead = self._instead, None
+        self.is_handling()  # until it waits again, `sys.exception()` misses the outer handlers
         return self._resume(self.coroutine.throw, error)
 
     def interrupt(self, error: BaseException) -> None:
         """Ends its wait with an exception."""
-        self._due = error
+        self._instead = error
         self.awaited.cancel()
 
     def _resume(self, how: Any, argument: Any) -> Any:
@@ -63,20 +71,33 @@ class Branch(Coroutine[Any, Any, Any]):
         token = current_branch.set(self)
         try:
             self.awaited = how(argument)
-            return self.awaited
-        except Exception as error:
-            self._conductor.failed(error)
+        except StopIteration:
             raise
+        except Exception as error:
+            held = None if self._has_failed else self._conductor.undoing.hold(self, error)
+            self._has_failed = True
+            if held is None:
+                self._conductor.failed(error)
+                raise
+            self.coroutine = held
+        else:
+            return self.awaited
         finally:
+            self._handlers = None
             current_branch.reset(token)
             self._conductor.moved()
+        return self.send(None)
 
     def is_handling(self) -> bool:
-        """Whether it is about to get an exception, or stands in a handler of one."""
-        if self._due is not None:
-            return True
-        waiting = self._handlers if self.awaited is None else chain_of(self.coroutine)
-        return any(map(is_handling, waiting))
+        """Whether it has waited in a handler of an exception, and has not left that since."""
+        if self._handlers is None:
+            self._handlers = [one for one in chain_of(self.coroutine) if is_handling(one)]
+        return any(map(is_handling, self._handlers))
+
+    @property
+    def has_failed_sibling(self) -> bool:
+        """Whether a task of its maker has failed since it was made."""
+        return self.maker is not None and self.made_at < self.maker.failed_at
 
     def line(self) -> Iterator[Branch]:
         """The branch, its maker, and so on."""

@@ -63,7 +63,7 @@ class Cancel:
         # What the run's caller is handling, which shields nothing.
         self._outer = sys.exception()
         # The shielded steps and children.
-        self._undos: set[str] = set()
+        self.undos: set[str] = set()
         self._raised: list[CancelRequested] = []
         # The one that must reach the main task.
         self._followed: CancelRequested | None = None
@@ -108,7 +108,7 @@ class Cancel:
     def spares(self, name: str) -> bool:
         """Whether the step or child `name`, which the caller begins or replays, is shielded."""
         if is_shielded := bool(self.shield()):
-            self._undos.add(name)
+            self.undos.add(name)
         return is_shielded
 
     @property
@@ -163,11 +163,14 @@ class Cancel:
             is_echo = conductor is not None and conductor.is_beside_cancel
             is_new_echo = is_echo and not is_shielded and self._point() is None
             if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):
+                if conductor is not None:
+                    conductor.undoing.got_cancel()
                 raise self.raised(name, name, is_echo=is_echo)
 
     def check_restart(self) -> None:
-        """A restart keeps a request that has not been raised, but would forget a lost one."""
-        if self._raised:
+        """A restart keeps a request that has not been raised. But it would forget a lost one, and
+        one that has passed over shields might do so for ever."""
+        if self._raised or (self.undos and self.shield() is not Shield.ALL):
             self.check(RESTART)
 
     def ends_outside(self) -> bool:
@@ -204,10 +207,14 @@ class Cancel:
             run.steps.keep_interruptions()
             point = f"{name}{SEPARATOR}(cancel{f' {count + 1}' if count else ''})"
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
-        self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
+        self._raised.append(error := self.echo())
         if not is_echo:
             self._followed, self._dropped = error, None
         return error
+
+    def echo(self) -> CancelRequested:
+        """A further exception for the request."""
+        return CancelRequested(f"task {self._run.context.id} was cancelled")
 
     def _await_children(self) -> None:
         """An undo must not overtake a child that still runs. If the run does not know whether one
@@ -222,10 +229,10 @@ class Cancel:
         """Whether an exception is the cancel that must reach the main task, or follows from it."""
         return bool(self._raised) and any(one is self._followed for one in causes(error))
 
-    def drop(self, error: BaseException | None, *, is_awaited: bool = False) -> None:
-        """An asyncio task has ended with the cancel. None: another one is about to get it."""
+    def drop(self, error: BaseException, *, is_awaited: bool) -> None:
+        """An asyncio task has ended with the cancel."""
         self._has_cut_work = is_awaited
-        self._dropped = None if error is None else (error, error.__traceback__)
+        self._dropped = error, error.__traceback__
 
     def ends_task(self, errors: Sequence[BaseException], failed: Collection[str]) -> bool:
         """Whether the task ends as cancelled, now that its function has ended with these errors
@@ -236,7 +243,9 @@ class Cancel:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
-        undos = self._undos
-        if any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in failed):
-            return False
-        return self.is_lost or bool(undos)
+        return (self.is_lost or bool(self.undos)) and not self.is_undo_among(failed)
+
+    def is_undo_among(self, names: Collection[str]) -> bool:
+        """Whether one of these steps is shielded, or is a part of one."""
+        undos = self.undos
+        return any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in names)

@@ -40,8 +40,8 @@ from taskq.workflows.run import Run
 from taskq.workflows.values import Form
 from taskq.workflows.waits import Children, Choice
 
-# Bytes of the digest of a child's arguments.
-_DIGEST_SIZE = 8
+# Bytes of the digest of a child: of its arguments, and with its options.
+_CALL_SIZE, _DIGEST_SIZE = 8, 12
 
 _log = logging.getLogger("taskq.worker")
 
@@ -52,6 +52,8 @@ H = TypeVar("H", bound=BaseHandle[Any])
 def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = False) -> list[bytes]:
     """Makes children under these names, which the run has taken. Returns their ids. They are
     submitted with the run's next command."""
+    if run.conductor is None or run.conductor.is_alone:  # else a branch may yet reach the patch
+        run.steps.check_patches(next(iter(specs)))
     try:
         commands = [_repeatable(run, name, spec).command() for name, spec in specs.items()]
     except (TypeError, ValueError, InvalidRequest) as error:
@@ -259,26 +261,35 @@ class _Gathering:
 
 
 def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
-    """That of an encrypted child depends on the key, so it tells nothing of the arguments."""
-    payload = _repeatable(run, "", spec).payload
-    return blake2b(
-        _function_of(spec.name).encode() + b"\0" + payload, digest_size=_DIGEST_SIZE
-    ).digest()
+    """That of the arguments, and then of the options that may tell equal calls apart. The digest of
+    an encrypted child depends on the key, so it tells nothing of the arguments."""
+    call = _function_of(spec.name).encode() + b"\0" + _repeatable(run, "", spec).payload
+    options = repr((spec.queue, spec.headers, spec.lane, spec.unique)).encode()
+    return blake2b(call, digest_size=_CALL_SIZE).digest() + crc32(options).to_bytes(4)
 
 
 def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
     """For each spec of a stored `gather`, the place of its child; None if that is its own place.
+
     The order of specs may differ between runs, for example if they come from a set. Specs take the
-    children with the same arguments, equal ones in order, and the rest take those that are left."""
+    children with the same arguments and options, then those with the same arguments, and then
+    those that are left. Equal ones do so in order.
+    """
     note = run.history.steps.get(note_of(name, "arguments"))
     packed = b"" if note is None else run.steps.value(note, Form(None))
     if packed == b"".join(digests) or (note is None and len(set(digests)) < 2):
         return None
-    free: dict[bytes, list[int]] = {}
-    for place in reversed(range(len(digests))):
-        free.setdefault(packed[place * _DIGEST_SIZE : (place + 1) * _DIGEST_SIZE], []).append(place)
-    found = [free[digest].pop() if free.get(digest) else None for digest in digests]
-    left = sorted((place for places in free.values() for place in places), reverse=True)
+    found: list[int | None] = [None] * len(digests)
+    left = list(reversed(range(len(digests))))
+    for size in (_DIGEST_SIZE, _CALL_SIZE):
+        free: dict[bytes, list[int]] = {}
+        for place in left:
+            start = place * _DIGEST_SIZE
+            free.setdefault(packed[start : start + size], []).append(place)
+        for index, digest in enumerate(digests):
+            if found[index] is None and (places := free.get(digest[:size])):
+                found[index] = places.pop()
+        left = sorted((place for places in free.values() for place in places), reverse=True)
     if any(f"{name}{SEPARATOR}{place}" in run.history.steps for place in left):
         why = "were made by an earlier version" if note is None else "had other arguments"
         text = (

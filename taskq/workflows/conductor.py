@@ -11,7 +11,7 @@ import contextlib
 import heapq
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, ValuesView
 from types import CoroutineType
 from typing import Any, NoReturn
 
@@ -23,16 +23,15 @@ from taskq.workflows.awaiting import (
     is_awaited,
     is_in_group,
     kind_of_wait,
-    members_of,
     timers_of,
 )
 from taskq.workflows.blocking import outcome, workflow_run
-from taskq.workflows.branches import Branch, current_branch, watch
-from taskq.workflows.errors import Suspended
-from taskq.workflows.gates import Gates, is_being_undone
+from taskq.workflows.branches import Branch, Stepping, current_branch, watch
+from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import LAST
 from taskq.workflows.lookout import POLL_SECS_MAX, Lookout
 from taskq.workflows.run import Run
+from taskq.workflows.undoing import Undoing
 from taskq.workflows.waits import Need, Rest, Turn
 
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
@@ -72,7 +71,9 @@ class Conductor:
         self._order = itertools.count()
         # Branches that wait for the cluster's answers.
         self._exchanging: list[Waiter] = []
-        self.gates = Gates()
+        # The waits that end as soon as their condition holds.
+        self._firm: dict[Waiter, Rest] = {}
+        self.undoing = Undoing(self)
         # Whether a replay waits for the code to interrupt a step, as it did in an earlier run.
         self._awaits_interruption = False
         self._starting_count = 0
@@ -133,7 +134,6 @@ class Conductor:
         """Makes a task of the run."""
         self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self._branches.get(self._main))
-        branch.order = next(self._order)
         self._starting_count += 1  # an eager task runs before it is known
         try:
             task = make(branch)
@@ -147,14 +147,14 @@ class Conductor:
         del self._branches[task]
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
-        elif task is self._has_cancel[0]:
-            self.run.cancel.drop(task.exception(), is_awaited=self._has_cancel[1])
+        elif task is self._has_cancel[0] and (error := task.exception()):
+            self.run.cancel.drop(error, is_awaited=self._has_cancel[1])
         self.poke()
 
     def failed(self, error: BaseException) -> None:
         """The caller's branch is ending with an exception. A task group passes that on."""
         if self.run.cancel.is_in(error):
-            self._cancel_leaves = current_branch.get().maker, next(self._order)
+            self._cancel_leaves = current_branch.get().maker, next(self.undoing.clock)
             if not is_in_group(task := asyncio.current_task()):
                 self._has_cancel = task, is_awaited(task)
 
@@ -165,7 +165,9 @@ class Conductor:
         if self._cancel_leaves is None:
             return False
         maker, order = self._cancel_leaves
-        return any(one.maker is maker and one.order < order for one in current_branch.get().line())
+        return any(
+            one.maker is maker and one.made_at < order for one in current_branch.get().line()
+        )
 
     @property
     def is_stopping(self) -> bool:
@@ -192,6 +194,25 @@ class Conductor:
         """Whether a branch waits for a result."""
         return bool(self._waiting)
 
+    @property
+    def branches(self) -> ValuesView[Branch]:
+        """Those that have not ended, in the order of their making."""
+        return self._branches.values()
+
+    def in_groups(self) -> list[Branch]:
+        """Those that belong to a task group."""
+        return [branch for task, branch in self._branches.items() if is_in_group(task)]
+
+    def need_of(self, branch: Branch) -> Need | None:
+        """What a branch waits for in taskq."""
+        found = self._waiting.get(branch.awaited)
+        return None if found is None or branch.awaited.done() else found[1]
+
+    def end_wait(self, branch: Branch, error: Exception) -> None:
+        """Raises an exception at that wait."""
+        del self._waiting[branch.awaited]
+        branch.awaited.set_result((None, error))
+
     async def wait(self, need: Need) -> Any:
         """What a wait returns or raises."""
         run = self.run
@@ -202,12 +223,18 @@ class Conductor:
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
         self._enter(waiter)
+        if isinstance(need, Rest) and need.is_firm:
+            self._firm[waiter] = need
         self.poke()
         try:
             value, error = await waiter
         finally:
             self._waiting.pop(waiter, None)
+            self._firm.pop(waiter, None)
         if error is not None:
+            if isinstance(error, CancelRequested):
+                self.undoing.got_cancel()
+                await self.undoing.spare_group()
             raise error
         return value
 
@@ -267,15 +294,15 @@ class Conductor:
     async def begin(self, name: str, *, is_shielded: bool) -> None:
         """Returns when an attempt of a step may begin. Raises CancelRequested."""
         run, exchange, cancel = self.run, self.run.exchange, self.run.cancel
+        branch, is_undo = current_branch.get(), is_shielded
         if cancel.follows_lost_run:
-            is_shielded = True
-            self.gates.begin(name)
+            is_shielded, branch.stepping = True, Stepping.BEGUN
         is_due = False
         while True:
             if is_due or not self.is_alone:
                 await self.wait(Turn(name, LAST, is_shielded=is_shielded))
-                if not (is_shielded or self.gates.awaits(name)):
-                    await self.give_way()
+                if is_undo or not is_shielded:
+                    await self.undoing.give_way(is_shielded=is_undo)
             run.steps.keep_interruptions()
             run.leave_if_draining()
             exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
@@ -284,27 +311,14 @@ class Conductor:
             if not is_shielded and cancel.turn:
                 cancel.forget_point()  # all stored results have been handed out
             if not (is_due := not is_shielded and bool(cancel.turn)):
-                return self.gates.begin(name)
+                branch.stepping = Stepping.BEGUN
+                return
 
     async def give_way(self) -> None:
-        """Before a branch begins work: waits while its `gather` is being undone."""
+        """Returns when the caller may make children; see `undoing.py`."""
         await self.check()
-        if is_being_undone(branch := current_branch.get()) and not self.run.cancel.shield():
-            await self.wait(Rest(lambda: not is_being_undone(branch)))
-
-    def hold(self, branch: Branch, error: BaseException) -> Waiter | None:
-        """A branch is about to get an exception. Returns the gate to wait for first, if any."""
-        if self.is_stopping or self.run.is_halted or not (futures := members_of(branch.awaited)):
-            return None
-        members, is_cancel = (
-            {*filter(None, map(self._branches.get, futures))},
-            self.run.cancel.is_in(error),
-        )
-        gate = self.gates.close(branch, members, awaits_retries=not is_cancel)
-        if gate is not None and is_cancel:
-            self.run.cancel.drop(None)
-        self.poke()
-        return gate
+        if not self.is_alone:
+            await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()))
 
     async def interrupt_again(self, name: str) -> NoReturn:
         """An earlier run has cancelled a step, and gone on without it. So does this one: at the
@@ -367,9 +381,18 @@ class Conductor:
         run = self.run
         if run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
-        elif not self._hand_out() and not self._block():
+        elif not (self._release() or self._hand_out() or self._block()):
             return
         self.poke()
+
+    def _release(self) -> bool:
+        """Ends the firm rests that are over. Returns whether any branch moves."""
+        count = len(self._waiting)
+        for waiter, rest in list(self._firm.items()):
+            if not waiter.done() and rest.is_over and rest.is_over():
+                del self._waiting[waiter]
+                waiter.set_result((None, None))
+        return len(self._waiting) < count
 
     def _enter(self, waiter: Waiter) -> None:
         order, need = self._waiting[waiter]
@@ -424,13 +447,13 @@ class Conductor:
     def _block(self) -> bool:
         """No wait can end now. Returns whether there is more to do."""
         run, needs = self.run, [need for _, need in self._waiting.values()]
-        rests = [need for need in needs if isinstance(need, Rest)]
+        rests = [need for need in needs if isinstance(need, Rest) and not need.is_firm]
         needs = [need for need in needs if not isinstance(need, Rest)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         is_idle = bool(kinds) and Waits.OTHER not in kinds
         over = [one for one in rests if one.is_over and one.is_over()]
         if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            is_undoing = bool(rests) and self._is_undoing(needs)
+            is_undoing = bool(rests) and any(map(self.undoing.undoes, self.branches))
             over = [one for one in rests if not (one.is_over and is_undoing)][:1]
         if over:
             for rest in over:
@@ -447,13 +470,6 @@ class Conductor:
             need.arm(run)
         return self._wait_in_place()
 
-    def _is_undoing(self, needs: list[Need]) -> bool:
-        """Whether a wait belongs to an undo: it is shielded, or in the handler of a cancel."""
-        if any(need.is_shielded for need in needs):
-            return True
-        waiting = (one for one in self._branches.values() if one.awaited in self._waiting)
-        return self.run.cancel.is_raised and any(one.is_handling() for one in waiting)
-
     def _wait_in_place(self) -> bool:
         """The run keeps its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
@@ -468,7 +484,7 @@ class Conductor:
 
     def kinds_of_waits(self) -> dict[Branch, Waits]:
         """What each branch waits for."""
-        known = {*self._waiting, *self._branches, *self.gates.closed}
+        known = {*self._waiting, *self._branches}
         branches = self._branches.values()
         return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
 

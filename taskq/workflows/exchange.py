@@ -20,6 +20,7 @@ from taskq.messages.steps import (
     LoadSteps,
     PutSteps,
     StepKind,
+    StepKind,
     StepPage,
     StepResult,
     StepsStored,
@@ -75,7 +76,8 @@ class Exchange:
         self._pages: list[StepPage] = []  # of the read that is under way
         self._counts = (0, 0)  # `ended` and `told` at the last read
         self._may_have_refusals = False  # of children, since that read
-        self._has_begun = has_begun
+        # Whether the cluster knows the task as a workflow.
+        self.has_begun = has_begun
         self._has_stored = False
         self._is_concluded = False
         self._is_closed = False
@@ -84,7 +86,7 @@ class Exchange:
     @property
     def is_outdated(self) -> bool:
         """Whether a cancel may have come while the code has waited outside of steps."""
-        return self._has_begun and self._run.host.clock() - self._heard_at > _FRESH_SECS
+        return self.has_begun and self._run.host.clock() - self._heard_at > _FRESH_SECS
 
     @property
     def has_progress(self) -> bool:
@@ -106,13 +108,13 @@ class Exchange:
         self.pending.add_result(result)
         self.has_urgent = True
         context = self._run.context
-        if context.retries_left == 0 and context.attempt > 1:
+        if context.retries_left == 0 and context.attempt > 1 and result.kind != StepKind.NOTE:
             context.retries_left = 1  # a result gives them back; the reply tells how many
 
     def wait_in_place(self) -> None:
         """The run waits, and keeps its lease. A cancel becomes a result only once the task has
         begun its steps, so it does that now, if need be with none."""
-        if not (self._has_begun or self.pending):
+        if not (self.has_begun or self.pending):
             self.pending.append(Batch())
 
     def wait(self, children: int = 0, /, **more: Any) -> Wait:
@@ -194,7 +196,7 @@ class Exchange:
             self._run.fail_if_refused()
 
     def _stored(self, command: PutSteps, reply: StepsStored) -> None:
-        self._has_begun = self._has_stored = True
+        self.has_begun = self._has_stored = True
         for result, number in zip(command.results, reply.numbers, strict=True):
             self.numbers[result.name] = number
         self.is_behind = (reply.ended, reply.told) != self._counts

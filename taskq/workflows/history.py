@@ -32,13 +32,15 @@ INTERRUPTION: Final = "interruption"
 # The error type of the step that `mark_of` names.
 MARK_ERROR: Final = "TypeError"
 # What a run notes about a step for later runs, under the name `step/(subject)`. It is not shown.
-NOTE: Final = "note"
+NOTE: Final = StepKind.NOTE.value
+
+PATCHED: Final = f"{SEPARATOR}(patched)"
 
 # Later than the number of any result: the turn of a step that has not run yet.
 LAST: Final = sys.maxsize
 
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
-_PART = re.compile(rf"{RETRY_TIMER.pattern}|{SEPARATOR}invalid \d+$")
+_MARK = re.compile(rf"{SEPARATOR}invalid \d+$")
 _OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
 # Memory of a step beside its value, in bytes.
 _STEP_SIZE = 500
@@ -60,9 +62,11 @@ def retry_timer(name: str, generation: int, retry: int) -> str:
     return f"{name}{SEPARATOR}retry {generation}.{retry}"
 
 
-def is_of_code(step: Step) -> bool:
-    """Whether a call in the workflow's code stands for a step."""
-    return step.kind in _OF_CODE and not _PART.search(step.name)
+def as_in_code(step: Step) -> Step | None:
+    """The step that a call in the workflow's code stands for, if this is one or its retry."""
+    if step.kind == TIMER and (retry := RETRY_TIMER.search(step.name)):
+        return step._replace(name=step.name[: retry.start()], kind=STEP, number=0, outcome="")
+    return step if step.kind in _OF_CODE and not _MARK.search(step.name) else None
 
 
 class Point(NamedTuple):
@@ -96,6 +100,8 @@ class History:
         self.winners: dict[str, tuple[str, str]] = {}
         # In order.
         self.cancel_points: list[Point] = []
+        # The notes by which `patched` has answered True.
+        self.patches: dict[str, Step] = {}
         # By the names of their steps.
         self.interruptions: dict[str, Step] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
@@ -145,6 +151,8 @@ class History:
             point = Point(step.made, json.loads(step.value or b'""'))
             if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
                 self.cancel_points.append(point)
+        elif step.kind == NOTE and step.value == b"true" and step.name.endswith(PATCHED):
+            self.patches[step.name] = step
         elif step.kind == INTERRUPTION:
             self.interruptions[step.name.rpartition(SEPARATOR)[0]] = step
         elif step.kind in (WAIT, FIRST):

@@ -19,9 +19,10 @@ from taskq.workflows.history import (
     INTERRUPTION,
     LAST,
     MARK_ERROR,
+    PATCHED,
     STEP,
     UNTYPED_STEP,
-    is_of_code,
+    as_in_code,
     mark_of,
     note_of,
 )
@@ -137,9 +138,27 @@ class Steps:
 
     def unreached(self) -> list[Step]:
         """The stored steps that the run has not used, in the order in which they were made."""
-        steps = self._history.steps.values()
-        found = [one for one in steps if one.name not in self.used and is_of_code(one)]
-        return sorted(found, key=lambda one: one.made)
+        steps, found = self._history.steps, {}
+        for stored in steps.values():
+            one = None if stored.name in self.used else as_in_code(stored)
+            if one and one.name not in self.used and (one is stored or one.name not in steps):
+                found[one.name] = one
+        return sorted(found.values(), key=lambda one: one.made)
+
+    def check_patches(self, name: str) -> None:
+        """Before the new step `name` has effects: gives the task back if newer code has taken
+        another way here. Its steps may do the same work under other names."""
+        for note in self._history.patches.values():
+            if note.name not in self.used and note.made > self.position and self.is_replaying:
+                run, context = self._run, self._run.context
+                patch = note.name.removesuffix(PATCHED)
+                text = (
+                    f"has taken the way of patched({patch!r}), but this code goes on with {name!r}"
+                )
+                if run.exchange.is_last_release:
+                    raise run.fail(NoRetry(f"The workflow {text}. Deploy that patch, and redrive."))
+                _log.warning("Task %s %s is released: it %s.", context.name, context.id, text)
+                raise run.halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
 
     @property
     def is_replaying(self) -> bool:

@@ -132,6 +132,14 @@ class Run:
         """Whether an exception, or one in a group, was marked by `final`."""
         return any(id(leaf) in self._final for leaf in leaves(error))
 
+    def failed_steps(self, error: BaseException | None) -> list[str]:
+        """The steps whose stored errors have led to an exception."""
+        return [name for names in self._holders_of(error) for name in names]
+
+    def _holders_of(self, error: BaseException | None) -> list[Sequence[str]]:
+        behind = [] if error is None else causes(error)
+        return [self._final[id(one)][1] for one in behind if id(one) in self._final]
+
     def will_retry(self, error: BaseException) -> bool:
         """Inside a step: whether it runs again if its function raises this exception."""
         step = current_step.get(None)
@@ -195,13 +203,12 @@ class Run:
         errors = [] if error is None else list(leaves(error))
         if isinstance(error, BaseExceptionGroup):  # its own text names no step
             error.add_note(f"(the first is {first_line(describe(errors[0]))})")
-        behind = [] if error is None else causes(error)
-        held = [self._final[id(one)][1] for one in behind if id(one) in self._final]
         if not all(isinstance(one, Exception) for one in errors):
             self.exchange.close()  # the run was stopped, and must end soon
-        elif self.cancel.ends_task(errors, [name for names in held for name in names]):
+        elif self.cancel.ends_task(errors, self.failed_steps(error)):
             self.report = self.exchange.wait(cancelled=True)
         else:
+            held = self._holders_of(error)
             last = [one for one in held if one and self._raised_at[one[0]] == len(self.steps.used)]
             for name in dict.fromkeys(name for names in last for name in names):
                 self.exchange.pending.add_drop(name)

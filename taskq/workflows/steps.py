@@ -24,10 +24,11 @@ from taskq.functions.soft_limit import SoftTimeout, await_within, call_within
 from taskq.messages.steps import Step, StepResult
 from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run
+from taskq.workflows.branches import Stepping, current_branch
 from taskq.workflows.conductor import Conductor, conductor_of
 from taskq.workflows.defaults import corrected_value, result_value
 from taskq.workflows.errors import step_failed
-from taskq.workflows.history import NOTE, OK, STEP, note_of
+from taskq.workflows.history import NOTE, OK, PATCHED, STEP
 from taskq.workflows.lookout import POLL_SECS_MAX
 from taskq.workflows.run import Run
 from taskq.workflows.values import UNSET, Form, form_of_result, form_of_type
@@ -210,17 +211,19 @@ async def step_in_branch(
     interruption = run.history.interruptions.get(name)
     if stored is not None and interruption is None and conductor.is_alone:
         return _result(run, stored, form)
+    branch = current_branch.get()
+    branch.step = name
     try:
         if stored is None and interruption is None:
             attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
             stored = await _new_step(conductor, attempts, function, args, kwargs)
         else:
-            conductor.gates.begin(name)
+            branch.stepping = Stepping.BEGUN
             if stored is None or interruption is not None:
                 await conductor.interrupt_again(name)
             await conductor.wait(Turn(name, stored.number))
     finally:
-        conductor.gates.end(name)
+        branch.step, branch.stepping = "", Stepping.NOT_BEGUN
     return _result(run, stored, form)
 
 
@@ -239,7 +242,7 @@ async def _new_step(
     try:
         while True:
             if attempts.backoff is not None:
-                conductor.gates.rest(name)
+                current_branch.get().stepping = Stepping.RESTING
                 await conductor.wait(attempts.backoff)
             await conductor.begin(name, is_shielded=attempts.is_shielded)
             await _attempt(conductor, attempts, function, args, kwargs)
@@ -400,7 +403,7 @@ def patched(name: str) -> bool:
     answers = run.steps.patches
     run.steps.check_name(name)
     if name not in answers:
-        note = note_of(name, "patched")
+        note = name + PATCHED
         if (stored := run.steps.use(note, NOTE, True)) is not None:
             answers[name] = stored.value == b"true"
         else:

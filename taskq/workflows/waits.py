@@ -29,6 +29,8 @@ class Need:
     place: str
     # Whether no cancel ends it, except where an earlier run has raised one.
     is_shielded: bool
+    # Whether an earlier run has stored how it ends, with the same effect.
+    is_decided = False
     # The least shield that covers it.
     shield = Shield.WORK
     # The name of the timer that ends it at the latest.
@@ -50,7 +52,7 @@ class Need:
         """Whether the cancel ends it."""
         cancel = run.cancel
         return bool(cancel.number) and cancel.ends(
-            self.place, self.number(run), is_shielded=self.is_shielded
+            self.place, self.number(run), is_shielded=self.is_shielded or self.is_decided
         )
 
     def end(self, run: Run, number: int) -> Any:
@@ -93,13 +95,14 @@ class Turn(Need):
 
 
 class Rest(Turn):
-    """A branch waits until no other one can move, or until a condition holds."""
+    """A branch waits until a condition holds. Unless it `is_firm`, it also goes on when no other
+    branch can move."""
 
-    __slots__ = ("is_over",)
+    __slots__ = ("is_firm", "is_over")
 
-    def __init__(self, is_over: Callable[[], bool] | None = None) -> None:
+    def __init__(self, is_over: Callable[[], bool] | None = None, *, is_firm: bool = False) -> None:
         super().__init__("", 0)
-        self.is_over = is_over
+        self.is_over, self.is_firm = is_over, is_firm
 
     def release(self) -> None:
         """It has its turn after all results."""
@@ -193,7 +196,7 @@ class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
     Returns the kind of the winner, and the name of the child or the value of the signal."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored", "shield")
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "is_decided", "shield")
 
     def __init__(
         self,
@@ -210,6 +213,7 @@ class Choice(_Timed):
         if signal is not None:
             run.steps.signal_forms[signal[0]] = signal[1]
         self._stored = run.steps.use(name, kind, is_checked)
+        self.is_decided = self._stored is not None
         self.shield = Shield.WORK if signal is None else Shield.ALL
         self.timer, self._unstarted = "", None
         if timeout is not None:
@@ -218,11 +222,10 @@ class Choice(_Timed):
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
     def begin(self, run: Run) -> None:
-        stored, page = self._stored, run.exchange.page
-        if stored is None or (page is not None and stored.ended_wall_ms > page.waited_wall_ms):
-            super().begin(run)
-        if stored is not None:  # an earlier run has decided how it ends
-            self.is_shielded = True
+        awaited, stored, page = run.steps.awaited, self._stored, run.exchange.page
+        super().begin(run)
+        if stored is not None and page is not None and stored.ended_wall_ms <= page.waited_wall_ms:
+            run.steps.awaited = awaited  # it has ended before that suspension
 
     def number(self, run: Run) -> int:
         if self._stored is None:

@@ -1,7 +1,7 @@
 """Cancelling: waiting tasks at once, running ones by asking their worker, or by force.
 
 A task that has begun its steps is only told, and ends by itself, unless it is cancelled by force.
-So is a workflow that has lost a lease before it began: its first step may have had its effect.
+So is a workflow whose run has failed or was lost: its first step may have had its effect.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from taskq.machine.rules.outcome import end_lease
 from taskq.machine.store.task import (
     BEGUN,
     COMPLETED,
+    DID_FAIL,
     LEASED,
     WAITING_STATES,
     WAS_TAKEN,
@@ -42,7 +43,11 @@ def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
 
 def cancel(state: State, task: Task, *, force: bool) -> None:
     """As `cancel_task`, for a task that was loaded."""
-    if not force and task.state < COMPLETED and (task.expiries or task.outcome == WAS_TAKEN):
+    if (
+        not force
+        and task.state < COMPLETED
+        and (task.expiries or task.outcome in (WAS_TAKEN, DID_FAIL))
+    ):
         begin_if_workflow(state, task)
     has_begun = bool(task.steps & BEGUN)
     if has_begun and not force and task.state < COMPLETED:
@@ -54,7 +59,7 @@ def cancel(state: State, task: Task, *, force: bool) -> None:
 
 
 def begin_if_workflow(state: State, task: Task) -> None:
-    """A task that has lost a lease, or is losing one, is to be cancelled. If it has the name of a
+    """A task whose run has failed or is lost is to be cancelled. If it has the name of a
     workflow, it counts as begun, so that it runs again and can undo its first step."""
     if state.runs(_UNDO_LEVEL) and not task.steps & BEGUN and state.steps.is_workflow(state, task):
         state.steps.begin(state, task)

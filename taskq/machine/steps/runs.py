@@ -120,7 +120,8 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
         return refusal
     is_first = not task.steps & BEGUN
     head = _store(state, task, wanted)
-    if (bool(wanted.results) and _reset_failures(task)) or is_first:
+    has_progress = any(one.kind != StepKind.NOTE or not state.runs(4) for one in wanted.results)
+    if (has_progress and _reset_failures(task)) or is_first:
         state.tasks.save_progress(task)
     if wanted.results and state.runs(4):
         head.waited_wall = 0  # the steps now tell how far the task has come

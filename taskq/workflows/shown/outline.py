@@ -111,7 +111,9 @@ class _Outline:
         for step in task.steps:
             # The error that has killed the task is stale once that is redriven.
             is_stale = step.dropped and task.state != TaskState.DEAD
-            if step.kind not in (OUTLINE_KIND, NOTE, BACKOFF) and not is_stale:
+            retry = RETRY_TIMER.search(step.name) if step.kind == TIMER else None
+            is_note = step.kind in (OUTLINE_KIND, NOTE, BACKOFF) or (retry and retry[1] == "0")
+            if not (is_note or is_stale):
                 self._add(step)
         unread = set(task.unread)
         for entry in self.entries:

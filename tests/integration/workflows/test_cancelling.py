@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 import taskq
-from taskq.workflows import lookout
+from taskq.workflows import lookout, undoing
 from tests.integration.workflows.conftest import error_of, state_of
 
 go, moved = taskq.Signal("go", str), taskq.Signal("moved", str)
@@ -297,6 +297,150 @@ def test_no_retry_of_another_branch_comes_after_the_undo(app, broker, work, effe
         work()
     assert handle.status().finished
     assert effects == ["charge"] * (1 if trouble == "cancel" else 2) + ["refund"]
+
+
+async def in_body(saga, other):
+    async with asyncio.TaskGroup() as group:
+        listener = group.create_task(other)
+        await saga
+        listener.cancel()
+        await taskq.step_async("ship", pytest.fail)
+
+
+async def beside_body(saga, other):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(saga)
+        await other
+
+
+@pytest.mark.parametrize("join", [in_task_group, asyncio.gather, in_body, beside_body])
+def test_a_cancel_in_one_branch_lets_another_finish_its_undo(app, broker, work, effects, join):
+    async def saga():
+        with taskq.shield():
+            await taskq.sleep_async("settle", 60)
+            await taskq.step_async("refund", effects.append, "refund")
+
+    @app.workflow
+    async def order():
+        await join(saga(), go.wait_async())
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(60)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+@pytest.mark.parametrize("join", [in_task_group, asyncio.gather])
+def test_an_error_in_one_branch_lets_another_finish_its_undo(app, broker, work, effects, join):
+    refund = app.task(name="refund")(lambda name: effects.append(name))  # noqa: PLW0108
+
+    async def leg(name, delay):
+        try:
+            await go.wait_async(name=name, timeout=5)
+        except TimeoutError:
+            await taskq.sleep_async(f"both have failed, {name}", 0)
+            await (await refund.options(step=f"refund {name}", delay=delay).submit_async(name))
+            await taskq.step_async(f"mail {name}", effects.append, f"mail {name}")
+            raise
+
+    @app.workflow
+    async def trip():
+        await join(leg("car", 1), leg("hotel", 9))
+
+    handle = trip.submit()
+    for secs in (0, 5, 1, 9):
+        broker.advance(secs)
+        work()
+    assert (state_of(handle), effects) == ("DEAD", ["car", "mail car", "hotel", "mail hotel"])
+
+
+@pytest.mark.parametrize("fails", ["", "hotel"])
+def test_each_member_of_a_gather_may_undo_its_own_work(app, broker, work, effects, fails):
+    def refund(name):
+        assert name != fails
+        effects.append(name)
+
+    async def leg(name):
+        try:
+            await go.wait_async(name=name)
+        except Exception:
+            await taskq.sleep_async(f"pause {name}", 5)
+            await taskq.step_async(f"refund {name}", refund, name)
+            raise
+
+    @app.workflow(max_retries=0)
+    async def trip():
+        await asyncio.gather(leg("car"), leg("hotel"), leg("train"))
+
+    handle = cancel_while_suspended(trip, work)
+    for _ in range(2):
+        broker.advance(5)
+        work()
+    assert effects == [name for name in ("car", "hotel", "train") if name != fails]
+    assert state_of(handle) == ("DEAD" if fails else "CANCELLED")
+
+
+@pytest.mark.parametrize("how", ["cancel", "step"])
+def test_a_handler_may_stop_the_other_steps(app, broker, monkeypatch, caplog, how):
+    if how == "step":
+        monkeypatch.setattr(undoing, "OVERTAKE_SECS", 0)
+
+    @app.workflow(max_retries=0)
+    async def job():
+        stop = asyncio.Event()
+
+        async def fail():
+            await asyncio.sleep(0.01)
+            raise ValueError
+
+        async def abort():
+            stop.set()
+
+        alive = asyncio.create_task(taskq.step_async("keep alive", stop.wait))
+        try:
+            await asyncio.gather(alive, taskq.step_async("convert", fail))
+        except taskq.StepFailed:
+            if how == "cancel":
+                alive.cancel()
+            await taskq.step_async("abort", abort)
+
+    handle = job.submit()
+    broker.run(app)
+    assert state_of(handle) == "COMPLETED"
+    assert ("so the undo goes first" in caplog.text) == (how == "step")
+
+
+def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):
+    @app.workflow
+    def subscription(month):
+        with taskq.shield():
+            taskq.step("charge", effects.append, month)
+            taskq.sleep("settle", 60)
+        taskq.restart(month + 1)
+
+    handle = subscription.submit(1)
+    work()
+    handle.cancel()
+    broker.advance(60)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", [1])
+
+
+def test_a_cancel_during_the_retry_of_a_first_step_runs_the_undo(app, work, effects):
+    @app.workflow
+    def order(divisor):
+        try:
+            taskq.step("charge", lambda: 1 / divisor)
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    order.submit(1)  # so the cluster knows the name as that of a workflow
+    handle = order.submit(0)
+    work()
+    handle.cancel()
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
 def test_a_handler_may_wait_for_the_rest_of_its_gather(app, work, effects):

@@ -36,6 +36,19 @@ def test_gather_gives_each_spec_its_own_result(broker, is_encrypted, caplog):
     assert "by position" not in caplog.text
 
 
+def test_specs_that_differ_only_in_options_are_told_apart(app, broker):
+    region = app.task(name="region")(lambda: taskq.current_task().headers["region"])
+    orders = iter([["eu", "us", "asia"], ["asia", "eu", "us"]])
+
+    @app.workflow
+    def report():
+        return taskq.gather("all", [region.options(headers={"region": one}).spec() for one in next(orders)])
+
+    handle = report.submit()
+    broker.run(app)
+    assert handle.result(0) == ["asia", "eu", "us"]
+
+
 def test_specs_with_other_arguments_take_the_children_that_are_left(app, broker, caplog):
     echo, runs = app.task(name="echo")(lambda value: value), iter([[1, 2, 3], [9, 1, 8]])
 
@@ -284,6 +297,42 @@ def test_patched_is_false_only_behind_the_place(app, broker, work, wait):
         work()
     assert behind.result(0) == [False, False, True]
     assert before.result(0) == new.result(0) == [True, True, True]
+
+
+def providers(paid, is_new):
+    def pay(name):
+        paid.append(name)
+        assert name == "adyen" or len(paid) > 1
+
+    def order():
+        taskq.step("reserve", int)
+        name = "adyen" if is_new and taskq.patched("adyen") else "stripe"
+        taskq.step(name, pay, name)
+        taskq.sleep("cool off", 5)
+
+    return order
+
+
+def test_a_step_that_awaits_its_retry_is_behind_the_place(app, broker):
+    paid = []
+    app.workflow(name="order")(providers(paid, False)).submit()
+    broker.run(app)
+    deploy(app, "order")(providers(paid, True))
+    broker.advance(60)
+    broker.run(app)
+    assert paid == ["stripe", "stripe"]
+
+
+def test_old_code_gives_a_patched_workflow_back(app, broker, caplog):
+    paid = []
+    handle = app.workflow(name="order")(providers(paid, True)).submit()
+    broker.run(app)
+    for is_new in (False, True):
+        deploy(app, "order")(providers(paid, is_new))
+        broker.advance(60)
+        broker.run(app)
+    assert (state_of(handle), paid) == ("COMPLETED", ["adyen"])
+    assert "has taken the way of patched('adyen'), but this code goes on with 'stripe'" in caplog.text
 
 
 def test_patched_in_a_branch_looks_at_that_branch_s_past(app, broker, work):
