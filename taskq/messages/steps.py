@@ -67,6 +67,8 @@ STEP_COUNT_MAX: Final = 20_000
 STEPS_SIZE_MAX: Final = 32 * limits.MIB
 # Generations of children below a task that has no parent.
 DEPTH_MAX: Final = 32
+# What a task waits for whose children found no room.
+ROOM_NOTE: Final = "room for its children"
 # The built-in workflow whose payload is a plan of other tasks.
 GRAPH_NAME: Final = "taskq.graph"
 # A node sets this header on a graph from a limited key. Its children must match that pattern.
@@ -347,8 +349,9 @@ class Wait(NamedTuple):
 
 def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
     """The wait of a task whose children found no room. Its next run makes them again."""
-    note = "room for its children"
-    return wait._replace(ended=0, children=[], timers=[], until="", note=note, pause_ms=pause_ms)
+    return wait._replace(
+        ended=0, children=[], timers=[], until="", note=ROOM_NOTE, pause_ms=pause_ms
+    )
 
 
 @route("POST /v1/tasks/{task_id}/signals/{name}", "Send a signal to a workflow")

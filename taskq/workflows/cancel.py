@@ -71,6 +71,8 @@ class Cancel:
         self._dropped: tuple[BaseException, TracebackType | None] | None = None
         # Whether code has waited for that task. If not, the function may still complete its work.
         self._has_cut_work = False
+        # How many branches hold it back, because another one undoes.
+        self.held_count = 0
 
     @property
     def is_raised(self) -> bool:
@@ -239,6 +241,8 @@ class Cancel:
         of the steps `failed`. If an undo has failed, it dies, so that it can be redriven."""
         if any(one is raised for one in errors for raised in reversed(self._raised)):
             return True
+        if errors and self.held_count:
+            return not self.is_undo_among(failed)
         if not self.turn:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo

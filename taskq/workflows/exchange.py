@@ -20,7 +20,6 @@ from taskq.messages.steps import (
     LoadSteps,
     PutSteps,
     StepKind,
-    StepKind,
     StepPage,
     StepResult,
     StepsStored,

@@ -135,7 +135,10 @@ class Undoing:
             is_told = self._is_ending and self._tell_others()
             return not (is_told or self._is_awaiting_undo(branch, maker))
 
+        cancel = self._run.cancel
+        is_cancel = cancel.is_in(error)
         maker.leaving_count += 1
+        cancel.held_count += is_cancel
         try:
             await self._conductor.wait(Rest(is_over, is_firm=True))
         except asyncio.CancelledError:
@@ -143,6 +146,7 @@ class Undoing:
                 raise
         finally:
             maker.leaving_count -= 1
+            cancel.held_count -= is_cancel
         raise self._failed_undo if self._failed_undo and maker is branch else error
 
     async def spare_group(self) -> None:

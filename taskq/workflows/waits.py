@@ -115,7 +115,7 @@ class Backoff(Need):
     __slots__ = ("due_wall_ms", "timer")
 
     def __init__(self, name: str, is_shielded: bool, timer: str, due_wall_ms: int) -> None:
-        self.name = self.place = name
+        self.name, self.place = name, timer
         self.is_shielded, self.timer, self.due_wall_ms = is_shielded, timer, due_wall_ms
 
     def begin(self, run: Run) -> None:

@@ -20,6 +20,7 @@ from taskq.machine.steps.unread import is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
     BACKLOG_LEVEL,
+    ROOM_NOTE,
     FindKey,
     KeyHolder,
     LoadSteps,
@@ -204,11 +205,13 @@ def why_suspended(state: State, task: Task) -> Cause | None:
         return None
     head = _head_of(state, task)
     timer = state.memory(Workflows).step_at(task.id, head.until) if head.until else None
+    # After any other pause the task only looks whether it can go on.
+    pause_wall_ms = due_wall_ms(state, task) if head.note == ROOM_NOTE else 0
     return Cause(
         WaitCode.SUSPENDED.value,
         task.queue,
         since_wall_ms=task.moved_wall,
-        until_wall_ms=due_wall_ms(state, task) or _due_wall_ms(state, timer),
+        until_wall_ms=pause_wall_ms or _due_wall_ms(state, timer),
         used=head.open_children,
         note=head.note,
     )

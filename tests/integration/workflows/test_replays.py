@@ -42,7 +42,9 @@ def test_specs_that_differ_only_in_options_are_told_apart(app, broker):
 
     @app.workflow
     def report():
-        return taskq.gather("all", [region.options(headers={"region": one}).spec() for one in next(orders)])
+        return taskq.gather(
+            "all", [region.options(headers={"region": one}).spec() for one in next(orders)]
+        )
 
     handle = report.submit()
     broker.run(app)
@@ -332,7 +334,9 @@ def test_old_code_gives_a_patched_workflow_back(app, broker, caplog):
         broker.advance(60)
         broker.run(app)
     assert (state_of(handle), paid) == ("COMPLETED", ["adyen"])
-    assert "has taken the way of patched('adyen'), but this code goes on with 'stripe'" in caplog.text
+    assert (
+        "has taken the way of patched('adyen'), but this code goes on with 'stripe'" in caplog.text
+    )
 
 
 def test_patched_in_a_branch_looks_at_that_branch_s_past(app, broker, work):
