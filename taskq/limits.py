@@ -58,6 +58,8 @@ DURATION_MS_MAX: Final = 10 * 365 * 86_400_000
 WALL_MS_MAX: Final = 253_402_300_799_999
 # A task that no worker of its queue knows by name ends after so many releases.
 UNKNOWN_RELEASES_MAX: Final = 10
+# The first word of the reason of such a task.
+UNKNOWN_TASK: Final = "UNKNOWN_TASK"
 # Each of these delays is twice the one before, up to the last; 1 s to 64 s are four minutes in all:
 # longer than a rolling deploy stays between two versions.
 UNKNOWN_DELAY_MS_DEFAULT: Final = 1_000

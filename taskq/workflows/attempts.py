@@ -223,7 +223,8 @@ class Attempts:
             # A timer tells `patched` that the step has begun. A result would give it retries back.
             trace = retry_timer(self.name, run.history.generation, 0)
             has_room = len(run.history.steps) < STEP_COUNT_MAX // 2
-            if run.exchange.has_begun and has_room and trace not in run.history.steps:
+            is_begun = run.exchange.has_begun or self.is_shielded  # so a cancel lets it go on
+            if is_begun and has_room and trace not in run.history.steps:
                 run.exchange.pending.add_timer(Timer(trace))
             run.fail(error)
             return

@@ -241,13 +241,20 @@ class Cancel:
         of the steps `failed`. If an undo has failed, it dies, so that it can be redriven."""
         if any(one is raised for one in errors for raised in reversed(self._raised)):
             return True
+        if self.is_undo_among(failed) or any(map(self._is_error_of_handler, errors)):
+            return False
         if errors and self.held_count:
-            return not self.is_undo_among(failed)
+            return True
         if not self.turn:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
-        return (self.is_lost or bool(self.undos)) and not self.is_undo_among(failed)
+        return self.is_lost or bool(self.undos)
+
+    def _is_error_of_handler(self, error: BaseException) -> bool:
+        """Whether an exception has occurred while another was being handled, and not `from` it."""
+        is_during = error.__context__ not in (None, self._outer) and not error.__suppress_context__
+        return is_during and not self._run.is_final(error)
 
     def is_undo_among(self, names: Collection[str]) -> bool:
         """Whether one of these steps is shielded, or is a part of one."""

@@ -18,7 +18,7 @@ from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.functions.encryption import resealed
-from taskq.limits import HEADER_COUNT_MAX
+from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
     SEPARATOR,
@@ -91,19 +91,25 @@ def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
 
 def step_of(run: Run, task: str) -> str:
     """The step of a child that is named after its task. If that has moved to another module since
-    the child was made, it is the old name."""
+    the child was made at this place, it is the old name, unless no worker knew that any more."""
     if task not in run.history.steps:
         for stored in run.steps.unreached():
-            if stored.name == stored.child_name and _has_moved(run, stored.name, task):
+            has_run = not stored.error.startswith(UNKNOWN_TASK)
+            is_here = stored.made > run.steps.position
+            if (
+                stored.name == stored.child_name
+                and has_run
+                and _has_moved(run, stored.name, task, is_here)
+            ):
                 return stored.name
     return task
 
 
-def _has_moved(run: Run, old: str, new: str) -> bool:
+def _has_moved(run: Run, old: str, new: str, is_here: bool = True) -> bool:
     """Whether a child of the task `old` stands for one of `new`. Warns if their names are alike."""
     if _function_of(old) != _function_of(new):
         return False
-    has_moved = run.definition.has_replaced(new, old)
+    has_moved = is_here and run.definition.has_replaced(new, old)
     text = f"The workflow {run.context.name} submits {new} where it has submitted {old}."
     if has_moved:
         warn_once(_log, f"{text} The task has moved, so its child is not made again.")

@@ -13,9 +13,10 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, ValuesView
 from types import CoroutineType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from taskq.client.current_run import current_workflow
+from taskq.messages.steps import Step
 from taskq.warning import warn_once
 from taskq.workflows.awaiting import (
     Waits,
@@ -74,6 +75,8 @@ class Conductor:
         # The waits that end as soon as their condition holds.
         self._firm: dict[Waiter, Rest] = {}
         self.undoing = Undoing(self)
+        # For each timer of the code, the seconds that its replayed steps took when they ran.
+        self._spent: dict[Any, float] = {}
         # Whether a replay waits for the code to interrupt a step, as it did in an earlier run.
         self._awaits_interruption = False
         self._starting_count = 0
@@ -109,6 +112,7 @@ class Conductor:
             main.uncancel()
         try:
             run.conclude(error)
+            self._warn_of_steps(error)
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
             if self._branches:
@@ -325,20 +329,32 @@ class Conductor:
         same point, or by the same time-out, whose timer need not wait for its time."""
         interruption = self.run.history.interruptions[name]
         await self.wait(Turn(name, interruption.made))
-        line: set[Branch | None] = set(current_branch.get().line())
+        # Of nested time-outs, it was the one that had as much time left as the step then took.
+        ends_at = self.loop.time() + (secs := _secs_of(interruption))
+        timers = self._timers()
+        timers.sort(key=lambda one: abs(one.when() - self._spent.get(one, 0) - ends_at))
+        self.pass_time(interruption)
         self._awaits_interruption = True
         try:
             with self.working():
-                for timer in timers_of(self.loop, lambda one: one.get(current_branch) in line):
+                for timer in timers:
                     fire(self.loop, timer)
                     for _ in range(INTERRUPTION_ROUNDS):
                         await asyncio.sleep(0)
-                taken_ms = interruption.ended_wall_ms - interruption.made_wall_ms
-                await asyncio.sleep(taken_ms / 1000 + POLL_SECS_MAX)
+                await asyncio.sleep(secs + POLL_SECS_MAX)
         finally:
             self._awaits_interruption = False
         error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
         raise self.run.final(error, (interruption.name,))
+
+    def pass_time(self, step: Step) -> None:
+        """The caller replays a step, which has used some of the time of its time-outs."""
+        for timer in self._timers():
+            self._spent[timer] = self._spent.get(timer, 0) + _secs_of(step)
+
+    def _timers(self) -> list[Any]:
+        line: set[Branch | None] = set(current_branch.get().line())
+        return timers_of(self.loop, lambda one: one.get(current_branch) in line)
 
     # --- deciding ---------------------------------------------------------------------------------
 
@@ -488,6 +504,16 @@ class Conductor:
         branches = self._branches.values()
         return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
 
+    def _warn_of_steps(self, error: BaseException | None) -> None:
+        """The function has ended. A branch may have taken a signal, and not acted on it yet."""
+        run = self.run
+        if run.is_last and (error is None or run.report is not None):
+            for task, branch in self._branches.items():
+                is_left = branch.step and branch.stepping is not Stepping.BEGUN
+                if is_left and not cast("asyncio.Task[Any]", task).cancelling():
+                    text = "Task %s %s has ended without its step %r. Await the task that calls it."
+                    _log.warning(text, run.context.name, run.context.id, branch.step)
+
     def _warn_of_timers(self) -> None:
         run = self.run
         if not run.is_direct and timers_of(self.loop, lambda one: one.get(current_workflow) is run):
@@ -530,3 +556,7 @@ class Conductor:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
         self.poke()
+
+
+def _secs_of(step: Step) -> float:
+    return (step.ended_wall_ms - step.made_wall_ms) / 1000

@@ -209,8 +209,11 @@ async def step_in_branch(
     stored, form = run.steps.use(name, STEP), _form(run, function, returns)
     is_shielded = run.cancel.spares(name)
     interruption = run.history.interruptions.get(name)
-    if stored is not None and interruption is None and conductor.is_alone:
-        return _result(run, stored, form)
+    if stored is not None and interruption is None:
+        if run.history.interruptions:
+            conductor.pass_time(stored)
+        if conductor.is_alone:
+            return _result(run, stored, form)
     branch = current_branch.get()
     branch.step = name
     try:
@@ -294,7 +297,7 @@ async def _in_thread(
     conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
 ) -> tuple[Outcome, asyncio.CancelledError | None]:
     """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
-    meanwhile. A thread cannot be stopped, and what follows a cancel must not overtake it."""
+    meanwhile. A thread cannot be stopped, so what follows a cancel waits for it a while."""
     loop, ended, outcomes = conductor.loop, asyncio.Event(), []
 
     def work() -> None:
@@ -305,16 +308,23 @@ async def _in_thread(
 
     # Not of a pool: its size would limit how many steps run at a time.
     threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
-    cancelled = None
-    while not ended.is_set():
-        try:
-            await ended.wait()
-        except asyncio.CancelledError as error:
-            if conductor.is_stopping or isinstance(error, SoftTimeout):
-                raise
-            attempts.interrupt()
-            cancelled = error
-    return outcomes[0], cancelled
+    cancelled, timer = None, None
+    try:
+        while not ended.is_set():
+            try:
+                await ended.wait()
+            except asyncio.CancelledError as error:
+                if conductor.is_stopping or isinstance(error, SoftTimeout):
+                    raise
+                attempts.interrupt()
+                cancelled = error
+                timer = timer or loop.call_later(conductor.undoing.wait_secs(), ended.set)
+    finally:
+        if timer is not None:
+            timer.cancel()
+    if not outcomes:
+        conductor.undoing.overtake(attempts.name)
+    return outcomes[0] if outcomes else Outcome(error=cancelled), cancelled
 
 
 async def cancel_requested() -> None:

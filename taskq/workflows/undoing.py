@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import time
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -85,7 +86,7 @@ class Undoing:
             if branch.stepping is not Stepping.NOT_BEGUN and branch.step not in undos
             if any(one.maker in handlers and one.has_failed_sibling for one in branch.line())
         ]
-        limit = run.host.clock() + OVERTAKE_SECS
+        limit = run.host.clock() + self.wait_secs()
 
         def is_over() -> bool:
             while steps and self._is_over(*steps[-1], limit):
@@ -102,10 +103,18 @@ class Undoing:
         if branch.stepping is Stepping.RESTING:
             return run.cancel.is_raised
         if name in run.steps.running and run.host.clock() > limit:
-            self._overtaken.add(name)
-            text = "Task %s %s: its step %r is still running after %d s, so the undo goes first."
-            _log.warning(text, run.context.name, run.context.id, name, OVERTAKE_SECS)
+            self.overtake(name)
         return name in self._overtaken
+
+    def wait_secs(self) -> float:
+        """How many seconds to wait for a running step. The run keeps half of its time limit."""
+        return max(min(OVERTAKE_SECS, self._run.context.room_until - time.time()), 0)
+
+    def overtake(self, name: str) -> None:
+        """The run goes on, although this step has not ended."""
+        self._overtaken.add(name)
+        text = "Task %s %s goes on, although its step %r is still running."
+        _log.warning(text, self._run.context.name, self._run.context.id, name)
 
     # --- at the end of a branch -------------------------------------------------------------------
 

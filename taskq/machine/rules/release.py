@@ -11,7 +11,12 @@ from __future__ import annotations
 
 from taskq.commands import Nack
 from taskq.errors import Refusal
-from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_DELAY_MS_MAX, UNKNOWN_RELEASES_MAX
+from taskq.limits import (
+    UNKNOWN_DELAY_MS_DEFAULT,
+    UNKNOWN_DELAY_MS_MAX,
+    UNKNOWN_RELEASES_MAX,
+    UNKNOWN_TASK,
+)
 from taskq.machine.live.state import State
 from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.ending import (
@@ -28,8 +33,6 @@ from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, T
 from taskq.results import OutcomeReply
 from taskq.sealed import task_key_id
 
-# First word of the reason of a task that nobody knew.
-UNKNOWN_TASK = "UNKNOWN_TASK"
 _KEYS_SINCE_LEVEL = 3
 
 

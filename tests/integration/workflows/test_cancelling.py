@@ -160,6 +160,57 @@ def test_a_failed_undo_is_a_dead_letter_in_spite_of_a_cancel(app, broker, work):
     assert "step 'refund' failed" in error_of(time_out_and_cancel(order, broker, work))
 
 
+@pytest.mark.parametrize(("is_wrapped", "state"), [(False, "DEAD"), (True, "CANCELLED")])
+def test_an_error_of_the_handler_itself_is_not_hidden(app, broker, work, is_wrapped, state):
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            go.wait(timeout=5)
+        except TimeoutError as error:
+            taskq.step("refund", str, "declined")
+            if is_wrapped:
+                raise LookupError("nobody has approved") from error
+            raise RuntimeError("the refund was declined")  # noqa: B904
+
+    assert state_of(time_out_and_cancel(order, broker, work)) == state
+
+
+def test_a_shield_covers_the_retry_of_a_first_step(app, work, effects):
+    def charge():
+        effects.append("charge")
+        assert len(effects) > 1
+
+    @app.workflow
+    def trial():
+        with taskq.shield():
+            taskq.step("charge", charge)
+            taskq.step("refund", effects.append, "refund")
+
+    handle = trial.submit()
+    work()
+    handle.cancel()
+    work()
+    assert effects == ["charge", "charge", "refund"]
+
+
+def test_a_thread_that_hangs_is_waited_for_only_a_while(app, broker, monkeypatch, caplog):
+    monkeypatch.setattr(undoing, "OVERTAKE_SECS", 0.01)
+    answers = threading.Event()
+
+    @app.workflow
+    async def order():
+        try:
+            await asyncio.wait_for(taskq.step_async("bank", answers.wait), 0.1)
+        except TimeoutError:
+            return await taskq.step_async("fallback", str, "invoice")
+
+    handle = order.submit()
+    broker.run(app)
+    answers.set()
+    assert handle.result(0) == "invoice"
+    assert "its step 'bank' is still running" in caplog.text
+
+
 def test_what_the_test_handles_shields_nothing(app, broker, effects):
     @app.workflow
     def order():
@@ -407,7 +458,7 @@ def test_a_handler_may_stop_the_other_steps(app, broker, monkeypatch, caplog, ho
     handle = job.submit()
     broker.run(app)
     assert state_of(handle) == "COMPLETED"
-    assert ("so the undo goes first" in caplog.text) == (how == "step")
+    assert ("is still running" in caplog.text) == (how == "step")
 
 
 def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):

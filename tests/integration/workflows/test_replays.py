@@ -108,6 +108,56 @@ def test_another_task_with_the_same_last_name_runs_with_a_warning(app, broker, c
     assert "submits sms.send where it has submitted mail.send" in caplog.text
 
 
+@pytest.mark.parametrize("change", ["elsewhere", "not run"])
+def test_a_child_is_made_anew_unless_the_old_one_did_its_work_here(app, broker, change):
+    sent = []
+    name = "survey.send" if change == "elsewhere" else "unknown.send"
+    app.task(name="survey.send")(lambda: sent.append("old"))
+    tasks = [app.by_name(name)]
+
+    @app.workflow
+    def trial():
+        if change == "not run":
+            tasks[-1].options(delay=50).submit().result()
+        elif len(tasks) == 1:
+            tasks[0].submit()
+        taskq.sleep("trial", 50)
+        if change == "elsewhere":
+            tasks[-1].submit().result()
+
+    handle = trial.submit()
+    broker.run(app)
+    del app._tasks["survey.send"]
+    tasks.append(app.task(name="invoices.send")(lambda: sent.append("new")))
+    for _ in range(15):
+        broker.advance(100)
+        broker.run(app)
+    assert (state_of(handle), sent) == ("COMPLETED", ["old", "new"][change == "not run" :])
+
+
+def test_a_replay_ends_the_same_one_of_nested_time_outs(app, broker):
+    tried = []
+
+    async def hang(bank):
+        tried.append(bank)
+        await asyncio.sleep(600)
+
+    @app.workflow
+    async def order():
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(0.9):
+                for bank in range(9):
+                    await by_wait_for(taskq.step_async(f"bank {bank}", hang, bank), 0.6)
+        await taskq.sleep_async("ship tomorrow", 60)
+
+    handle = order.submit()
+    broker.run(app)
+    before = list(tried)
+    broker.advance(60)
+    broker.run(app)
+    assert (state_of(handle), tried) == ("COMPLETED", before)
+
+
 async def by_wait_for(step, secs):
     with contextlib.suppress(TimeoutError):
         return await asyncio.wait_for(step, secs)
@@ -230,6 +280,25 @@ def test_a_time_out_of_asyncio_around_a_suspension_is_reported(app, broker, capl
     patient.submit()
     broker.run(app)
     assert "is suspended within a time-out of asyncio" in caplog.text
+
+
+@pytest.mark.parametrize("end", [int, taskq.restart])
+def test_a_step_that_the_function_leaves_behind_is_reported(app, broker, caplog, end):
+    async def listen():
+        await taskq.step_async("file", str, await go.wait_async())
+
+    @app.workflow
+    async def order():
+        listener = asyncio.create_task(listen())
+        await taskq.sleep_async("nap", 5)
+        return end() or listener.done()
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "note")
+    broker.advance(5)
+    broker.run(app)
+    assert caplog.text.count("has ended without its step 'file'") == 1
 
 
 @pytest.mark.parametrize("link", ["from", "during"])
