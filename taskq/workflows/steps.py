@@ -5,9 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import sys
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import copy_context
 from datetime import datetime
 from functools import partial
@@ -312,7 +313,8 @@ async def _in_thread(
     try:
         while not ended.is_set():
             try:
-                await ended.wait()
+                with _without_anyio() if cancelled else nullcontext():
+                    await ended.wait()
             except asyncio.CancelledError as error:
                 if conductor.is_stopping or isinstance(error, SoftTimeout):
                     raise
@@ -325,6 +327,12 @@ async def _in_thread(
     if not outcomes:
         conductor.undoing.overtake(attempts.name)
     return outcomes[0] if outcomes else Outcome(error=cancelled), cancelled
+
+
+def _without_anyio() -> AbstractContextManager[Any]:
+    """A cancelled scope of anyio would cancel the caller again in each round of the loop."""
+    anyio = sys.modules.get("anyio")
+    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
 
 
 async def cancel_requested() -> None:

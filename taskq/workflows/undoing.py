@@ -1,8 +1,8 @@
 """Keeps the branches of a run from disturbing an undo.
 
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
-Four rules prevent what would follow from that. A branch *undoes* while it is in a shielded step or
-wait, or waits in a handler of the cancel.
+Four rules prevent what would follow from that. A branch *undoes* while it is in a shielded step,
+waits for a shielded child, or waits under `taskq.shield()` or in a handler of the cancel.
 
 - An undo waits for the steps that the siblings of a failed branch have begun.
 - These begin no further work while the exception is being handled.
@@ -20,6 +20,7 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from taskq.workflows.branches import Branch, Stepping, current_branch
+from taskq.workflows.cancel import Shield
 from taskq.workflows.waits import Rest
 
 if TYPE_CHECKING:
@@ -52,7 +53,8 @@ class Undoing:
         need = self._conductor.need_of(branch)
         if need is None or isinstance(need, Rest):
             return False
-        return need.is_shielded or (cancel.is_raised and branch.is_handling())
+        is_shielded = branch.shield == Shield.ALL or cancel.is_undo_among([need.name])
+        return (is_shielded and need.is_shielded) or (cancel.is_raised and branch.is_handling())
 
     def got_cancel(self) -> None:
         """The cancel is raised in the caller's branch. That counts as a failure of its tasks."""

@@ -494,6 +494,26 @@ def test_a_cancel_during_the_retry_of_a_first_step_runs_the_undo(app, work, effe
     assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
+def test_a_handler_may_wait_for_an_earlier_child_that_needs_the_rest(app, work):
+    shipment = app.workflow(name="shipment")(lambda: go.wait())  # noqa: PLW0108
+
+    async def pack(shipping):
+        await taskq.step_async("pick", asyncio.sleep, 0.05)
+        await go.send_async(shipping, "parcel")
+
+    @app.workflow(max_retries=0)
+    async def order():
+        shipping = await shipment.submit_async()
+        try:
+            await asyncio.gather(taskq.step_async("mail", lambda: 1 / 0), pack(shipping))
+        except taskq.StepFailed:
+            return await shipping
+
+    handle = order.submit()
+    work()
+    assert handle.result(0) == "parcel"
+
+
 def test_a_handler_may_wait_for_the_rest_of_its_gather(app, work, effects):
     async def books():
         await go.wait_async()
