@@ -79,7 +79,7 @@ class _Model(ClassShape):
         if more := self._learned(data, first):
             data, reading.defaults[key] = filled(data, more), filled(known or {}, more)
         value = self._read(data)  # writing the first one has used up its iterators
-        if not is_equal(first, value) and any(changes(first, value)):
+        if any(changes(first, value)):
             reading.unstable = self.title
         if known or more:
             _keep_unset(fresh, value)
@@ -314,13 +314,13 @@ def _timeless(schema: Any) -> Any:
     return type(schema)(map(_timeless, schema)) if type(schema) in (list, tuple) else schema
 
 
-def _keep_unset(fresh: Any, value: Any) -> None:
+def _keep_unset(fresh: Any, value: Any, owners: tuple[int, ...] = ()) -> None:
     """A default that was filled in does not count as set, for example for `exclude_unset`."""
-    if type(fresh) is type(value):
+    if type(fresh) is type(value) and id(value) not in owners:
         if (given := getattr(fresh, "__pydantic_fields_set__", None)) is not None:
             object.__setattr__(value, "__pydantic_fields_set__", given)
         for pair in zip(parts_of(fresh), parts_of(value), strict=False):
-            _keep_unset(*pair)
+            _keep_unset(*pair, (*owners, id(value)))
 
 
 def _is_patch(value: Any) -> bool:

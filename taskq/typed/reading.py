@@ -77,18 +77,20 @@ def parts_of(value: Any) -> Iterable[Any]:
     return [getattr(value, name, None) for name in field_names(value) or ()]
 
 
-def changes(one: Any, other: Any, place: str = "value") -> Iterator[str]:
+def changes(first: Any, second: Any) -> Iterator[str]:
     """The places at which two values differ, if only in a type or a time zone."""
-    if one is other:
-        return
-    ours, theirs = _compared(one), _compared(other)
-    if type(one) is not type(other) or len(ours) != len(theirs):
-        yield place
-    elif ours:
-        for index, pair in enumerate(zip(ours, theirs, strict=True)):
-            yield from changes(*pair, f"{place}.{index}")
-    elif not is_equal(one, other) or (isinstance(one, datetime) and one.tzinfo != other.tzinfo):
-        yield place
+    pairs, seen = [(first, second, "value")], set()
+    for one, other, place in pairs:
+        if one is other or (id(one), id(other)) in seen:  # a part may refer to its owner
+            continue
+        ours, theirs = _compared(one), _compared(other)
+        if type(one) is not type(other) or len(ours) != len(theirs):
+            yield place
+        elif ours:
+            seen.add((id(one), id(other)))
+            pairs += [(part, theirs[at], f"{place}.{at}") for at, part in enumerate(ours)]
+        elif not is_equal(one, other) or (isinstance(one, datetime) and one.tzinfo != other.tzinfo):
+            yield place
 
 
 def _compared(value: Any) -> list[Any]:

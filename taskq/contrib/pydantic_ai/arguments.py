@@ -26,9 +26,11 @@ def data_of(value: Any) -> Any:
     return to_jsonable_python(value, serialize_unknown=True, bytes_mode="base64")
 
 
-def holds_iterator(value: Any) -> bool:
+def holds_iterator(value: Any, owners: tuple[int, ...] = ()) -> bool:
     """Whether `data_of` would use up a part of a value, such as a field that is an `Iterable`."""
-    return isinstance(value, Iterator) or any(map(holds_iterator, parts_of(value)))
+    parts = () if id(value) in owners else parts_of(value)
+    inner = (holds_iterator(one, (*owners, id(value))) for one in parts)
+    return isinstance(value, Iterator) or any(inner)
 
 
 def restored_arguments(args: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:

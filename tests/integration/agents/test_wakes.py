@@ -418,7 +418,21 @@ def test_an_approved_iterable_has_its_members(ai, app, broker):
     assert approve(ai, app, broker, pay, args) == "[2, 4, 6, 8]"
 
 
-def test_so_has_an_iterable_in_an_output(ai, app, broker):
+def test_a_part_of_an_approved_argument_may_refer_to_its_owner(ai, app, broker):
+    class Price(pydantic.BaseModel):
+        owner: Any = pydantic.Field(None, exclude=True)
+        amount: Converted
+
+        def model_post_init(self, _):
+            self.owner = self
+
+    def pay(price: Price):
+        return f"paid {price.amount}"
+
+    assert approve(ai, app, broker, pay, {"amount": 1}) == "paid 2"
+
+
+def test_an_iterable_in_an_output_has_its_members(ai, app, broker):
     agent = ai.agent(ai.Script([("final_result", {"amounts": [1]})]), output_type=Batch)
     seen, rates[0] = [], 2
 

@@ -89,7 +89,17 @@ class Parcel:
     id: UUID = Field(default_factory=uuid4)
 
 
+class Tree(Message):
+    leaves: list[Tree] = []
+    owner: Any = Field(None, exclude=True, repr=False)
+
+    def model_post_init(self, _):
+        for leaf in self.leaves:
+            leaf.owner = self
+
+
 INCOMPLETE = [
+    (Tree, {"text": "a", "leaves": [{"text": "b"}]}),
     (Message, {"text": "a"}),
     (Strict, {"apiKey": "secret"}),
     (Thread, {"messages": [{"text": "a"}, {"text": "a"}], "by_name": {"b": {"text": "b"}}}),
