@@ -30,7 +30,7 @@ from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, Stepping, current_branch, watch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import LAST
-from taskq.workflows.lookout import POLL_SECS_MAX, Lookout
+from taskq.workflows.lookout import POLL_SECS_MAX, POLL_SECS_MIN, Lookout
 from taskq.workflows.run import Run
 from taskq.workflows.undoing import Undoing
 from taskq.workflows.waits import Need, Rest, Turn
@@ -329,10 +329,11 @@ class Conductor:
         same point, or by the same time-out, whose timer need not wait for its time."""
         interruption = self.run.history.interruptions[name]
         await self.wait(Turn(name, interruption.made))
-        # Of nested time-outs, it was the one that had as much time left as the step then took.
+        # Of nested time-outs, it was the one that had as much time left as the step then took, or
+        # rather less: timers are often late, and never early.
         ends_at = self.loop.time() + (secs := _secs_of(interruption))
-        timers = self._timers()
-        timers.sort(key=lambda one: abs(one.when() - self._spent.get(one, 0) - ends_at))
+        ahead = {one: one.when() - self._spent.get(one, 0) - ends_at for one in self._timers()}
+        timers = sorted(ahead, key=lambda one: (ahead[one] > POLL_SECS_MIN, abs(ahead[one])))
         self.pass_time(interruption)
         self._awaits_interruption = True
         try:

@@ -197,10 +197,15 @@ def test_a_thread_that_hangs_is_waited_for_only_a_while(app, broker, monkeypatch
     monkeypatch.setattr(undoing, "OVERTAKE_SECS", 0.01)
     answers = threading.Event()
 
+    def bank(loop, limit):
+        loop.call_soon_threadsafe(limit.reschedule, 0)
+        answers.wait()
+
     @app.workflow
     async def order():
         try:
-            await asyncio.wait_for(taskq.step_async("bank", answers.wait), 0.1)
+            async with asyncio.timeout(600) as limit:
+                await taskq.step_async("bank", bank, asyncio.get_running_loop(), limit)
         except TimeoutError:
             return await taskq.step_async("fallback", str, "invoice")
 
