@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskq import sealed
 from taskq.functions.codec import Codec
-from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step
+from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult
 from taskq.typed.reading import Reading
 from taskq.warning import warn_once
 from taskq.workflows.history import NOTE, note_of
@@ -24,6 +24,11 @@ if TYPE_CHECKING:
 
 # Stands in the place of a step's name for the workflow's arguments.
 ARGUMENTS = "(arguments)"
+
+_TOO_LATE = (
+    "step %r: its annotation fits now, but the workflow has made further steps after the error, "
+    "which may have undone it. Redrive the task from this step, which then runs again"
+)
 
 _log = logging.getLogger("taskq.worker")
 
@@ -42,10 +47,14 @@ def result_value(run: Run, stored: Step, form: Form) -> Any:
 
 def corrected_value(run: Run, stored: Step, form: Form) -> Any:
     """The result of a step that did not fit a plain annotation, or lacked one. Raises the stored
-    TypeError until that is corrected."""
+    TypeError until that is corrected, and for good if the workflow has acted on that error."""
     title, data = run.steps.value(stored, Form(form.codec))
     if not form.is_correction(title, data):
         raise run.final(TypeError(stored.error))
+    if (note := note_of(stored.name, "corrected")) not in run.history.steps:
+        if any(one.made > stored.number for one in run.steps.unreached()):
+            raise run.final(TypeError(_TOO_LATE % stored.name))
+        run.exchange.store(StepResult(note, NOTE))
     return _settled(run, stored.name, form, form.shape.read, data)
 
 

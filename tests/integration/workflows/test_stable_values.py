@@ -573,6 +573,37 @@ def test_a_step_is_not_repeated_for_the_type_of_its_result(app, work, value, bef
     assert (handle.result(0), calls) == (True, [1])
 
 
+@pytest.mark.parametrize("undoes", [False, True])
+def test_a_correction_does_not_bring_back_a_step_that_was_undone(app, broker, work, undoes):
+    effects = []
+
+    def charge():
+        effects.append("charge")
+        return LINE
+
+    @app.workflow
+    def order():
+        try:
+            taskq.step("charge", charge)
+        except TypeError:
+            if undoes:
+                taskq.step("refund", effects.append, "refund")
+            raise
+        taskq.step("ship", effects.append, "ship")
+        sleep_twice([], None)
+
+    handle = order.submit()
+    work()
+    charge.__annotations__ = {"return": Line}
+    app.client.redrive([handle.id])
+    wake_twice(broker, work)
+    assert effects == ["charge", "refund" if undoes else "ship"]
+    if undoes:
+        assert "Redrive the task from this step" in error_of(handle)
+    else:
+        handle.result(0)
+
+
 def test_a_wrong_returns_is_corrected_without_a_repeat(app, work):
     calls, kind = [], list[int]
 
