@@ -2,9 +2,10 @@
 
 steps children restarting     what a workflow's code calls
 attempts defaults             one step and its retries | values that come from outside
-call direct                   the run in a worker | in a direct call
+call direct checking          the run in a worker | in a direct call | in `taskq check`
 blocking conductor            drive a run for a plain function | for a coroutine
-branches undoing lookout      its asyncio tasks | rules between them | a run that keeps its worker
+branches undoing awaiting     its asyncio tasks | rules between them | what they wait for
+lookout interruptions         a run that keeps its worker | steps that its code has cancelled
 run replay exchange cancel    a run: its phase | its steps | its requests | its cancel; no I/O
 waits suspension              what a run waits for | the command that suspends it
 history values                the stored steps | their values

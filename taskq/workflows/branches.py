@@ -77,7 +77,7 @@ class Branch(Coroutine[Any, Any, Any]):
             held = None if self._has_failed else self._conductor.undoing.hold(self, error)
             self._has_failed = True
             if held is None:
-                self._conductor.failed(error)
+                self._conductor.undoing.failed(error)
                 raise
             self.coroutine = held
         else:

@@ -162,7 +162,7 @@ class Cancel:
         to the code that undoes, the others get it, too: their children would not be cancelled."""
         if self.number:
             conductor = self._run.conductor
-            is_echo = conductor is not None and conductor.is_beside_cancel
+            is_echo = conductor is not None and conductor.undoing.is_beside_cancel
             is_new_echo = is_echo and not is_shielded and self._point() is None
             if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):
                 if conductor is not None:

@@ -13,15 +13,12 @@ import itertools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, ValuesView
 from types import CoroutineType
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 
 from taskq.client.current_run import current_workflow
-from taskq.messages.steps import Step
 from taskq.warning import warn_once
 from taskq.workflows.awaiting import (
     Waits,
-    fire,
-    is_awaited,
     is_in_group,
     kind_of_wait,
     timers_of,
@@ -30,7 +27,8 @@ from taskq.workflows.blocking import outcome, workflow_run
 from taskq.workflows.branches import Branch, Stepping, current_branch, watch
 from taskq.workflows.errors import CancelRequested, Suspended
 from taskq.workflows.history import LAST
-from taskq.workflows.lookout import POLL_SECS_MAX, POLL_SECS_MIN, Lookout
+from taskq.workflows.interruptions import Interruptions
+from taskq.workflows.lookout import Lookout
 from taskq.workflows.run import Run
 from taskq.workflows.undoing import Undoing
 from taskq.workflows.waits import Need, Rest, Turn
@@ -38,8 +36,6 @@ from taskq.workflows.waits import Need, Rest, Turn
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
 # have settled when none has moved for so many rounds.
 QUIET_ROUNDS = 4
-# Within so many rounds, a time-out has cancelled its step through all tasks between them.
-INTERRUPTION_ROUNDS = 20
 # How long cancelled branches may take to end.
 UNWIND_SECS = 5.0
 
@@ -75,10 +71,7 @@ class Conductor:
         # The waits that end as soon as their condition holds.
         self._firm: dict[Waiter, Rest] = {}
         self.undoing = Undoing(self)
-        # For each timer of the code, the seconds that its replayed steps took when they ran.
-        self._spent: dict[Any, float] = {}
-        # Whether a replay waits for the code to interrupt a step, as it did in an earlier run.
-        self._awaits_interruption = False
+        self.interruptions = Interruptions(self)
         self._starting_count = 0
         self._working_count = 0
         self._quiet_count = 0
@@ -86,10 +79,6 @@ class Conductor:
         self.is_asking = False
         self._unwound = asyncio.Event()  # all branches were cancelled
         self._lookout = Lookout(self)
-        # The maker of a branch that has ended with the cancel since the last result, and when.
-        self._cancel_leaves: tuple[Branch | None, int] | None = None
-        # The last branch outside of task groups that has ended with it, and whether it was awaited.
-        self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
         """Awaits the function of a workflow. Returns or raises what `outcome` does."""
@@ -151,27 +140,9 @@ class Conductor:
         del self._branches[task]
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
-        elif task is self._has_cancel[0] and (error := task.exception()):
-            self.run.cancel.drop(error, is_awaited=self._has_cancel[1])
+        else:
+            self.undoing.ended(task)
         self.poke()
-
-    def failed(self, error: BaseException) -> None:
-        """The caller's branch is ending with an exception. A task group passes that on."""
-        if self.run.cancel.is_in(error):
-            self._cancel_leaves = current_branch.get().maker, next(self.undoing.clock)
-            if not is_in_group(task := asyncio.current_task()):
-                self._has_cancel = task, is_awaited(task)
-
-    @property
-    def is_beside_cancel(self) -> bool:
-        """Whether a sibling of the caller's branch has just ended with the cancel, which has not
-        reached their maker yet."""
-        if self._cancel_leaves is None:
-            return False
-        maker, order = self._cancel_leaves
-        return any(
-            one.maker is maker and one.made_at < order for one in current_branch.get().line()
-        )
 
     @property
     def is_stopping(self) -> bool:
@@ -324,39 +295,6 @@ class Conductor:
         if not self.is_alone:
             await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()))
 
-    async def interrupt_again(self, name: str) -> NoReturn:
-        """An earlier run has cancelled a step, and gone on without it. So does this one: at the
-        same point, or by the same time-out, whose timer need not wait for its time."""
-        interruption = self.run.history.interruptions[name]
-        await self.wait(Turn(name, interruption.made))
-        # Of nested time-outs, it was the one that had as much time left as the step then took, or
-        # rather less: timers are often late, and never early.
-        ends_at = self.loop.time() + (secs := _secs_of(interruption))
-        ahead = {one: one.when() - self._spent.get(one, 0) - ends_at for one in self._timers()}
-        timers = sorted(ahead, key=lambda one: (ahead[one] > POLL_SECS_MIN, abs(ahead[one])))
-        self.pass_time(interruption)
-        self._awaits_interruption = True
-        try:
-            with self.working():
-                for timer in timers:
-                    fire(self.loop, timer)
-                    for _ in range(INTERRUPTION_ROUNDS):
-                        await asyncio.sleep(0)
-                await asyncio.sleep(secs + POLL_SECS_MAX)
-        finally:
-            self._awaits_interruption = False
-        error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
-        raise self.run.final(error, (interruption.name,))
-
-    def pass_time(self, step: Step) -> None:
-        """The caller replays a step, which has used some of the time of its time-outs."""
-        for timer in self._timers():
-            self._spent[timer] = self._spent.get(timer, 0) + _secs_of(step)
-
-    def _timers(self) -> list[Any]:
-        line: set[Branch | None] = set(current_branch.get().line())
-        return timers_of(self.loop, lambda one: one.get(current_branch) in line)
-
     # --- deciding ---------------------------------------------------------------------------------
 
     def moved(self) -> None:
@@ -389,7 +327,7 @@ class Conductor:
             self._quiet_count += 1
             self._is_looking = True
             self.loop.call_soon(self._look)
-        elif self._waiting and not self._awaits_interruption:
+        elif self._waiting and not self.interruptions.is_awaited:
             self._decide()
         elif not self._working_count and self._wait_in_place():
             self.poke()
@@ -445,7 +383,7 @@ class Conductor:
 
     def _hand_out(self) -> bool:
         run, turn, waiter = self.run, self._next_turn(), None
-        self._cancel_leaves = None
+        self.undoing.settle()
         if 0 < run.cancel.turn < (turn or LAST):
             waiter = self._cancelled_waiter()
         if waiter is None and not turn:
@@ -557,7 +495,3 @@ class Conductor:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
         self.poke()
-
-
-def _secs_of(step: Step) -> float:
-    return (step.ended_wall_ms - step.made_wall_ms) / 1000

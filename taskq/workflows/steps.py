@@ -212,7 +212,7 @@ async def step_in_branch(
     interruption = run.history.interruptions.get(name)
     if stored is not None and interruption is None:
         if run.history.interruptions:
-            conductor.pass_time(stored)
+            conductor.interruptions.pass_time(stored)
         if conductor.is_alone:
             return _result(run, stored, form)
     branch = current_branch.get()
@@ -224,7 +224,7 @@ async def step_in_branch(
         else:
             branch.stepping = Stepping.BEGUN
             if stored is None or interruption is not None:
-                await conductor.interrupt_again(name)
+                await conductor.interruptions.repeat(name)
             await conductor.wait(Turn(name, stored.number))
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN

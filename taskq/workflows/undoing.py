@@ -19,6 +19,7 @@ import time
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskq.workflows.awaiting import is_awaited, is_in_group
 from taskq.workflows.branches import Branch, Stepping, current_branch
 from taskq.workflows.cancel import Shield
 from taskq.workflows.waits import Rest
@@ -44,6 +45,10 @@ class Undoing:
         # Whether the cancel is about to leave the function, and the error of an undo since then.
         self._is_ending = False
         self._failed_undo: Exception | None = None
+        # The maker of a branch that has ended with the cancel since the last result, and when.
+        self._cancel_leaves: tuple[Branch | None, int] | None = None
+        # The last branch outside of task groups that has ended with it, and whether it was awaited.
+        self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
 
     def undoes(self, branch: Branch) -> bool:
         """Whether a branch undoes now."""
@@ -60,6 +65,35 @@ class Undoing:
         """The cancel is raised in the caller's branch. That counts as a failure of its tasks."""
         branch = current_branch.get()
         branch.has_had_cancel, branch.failed_at = True, next(self.clock)
+
+    # --- the way of the cancel to the main task --------------------------------------------------
+
+    def failed(self, error: BaseException) -> None:
+        """The caller's branch is ending with an exception. A task group passes that on."""
+        if self._run.cancel.is_in(error):
+            self._cancel_leaves = current_branch.get().maker, next(self.clock)
+            if not is_in_group(task := asyncio.current_task()):
+                self._has_cancel = task, is_awaited(task)
+
+    @property
+    def is_beside_cancel(self) -> bool:
+        """Whether a sibling of the caller's branch has just ended with the cancel, which has not
+        reached their maker yet."""
+        if self._cancel_leaves is None:
+            return False
+        maker, order = self._cancel_leaves
+        return any(
+            one.maker is maker and one.made_at < order for one in current_branch.get().line()
+        )
+
+    def ended(self, task: asyncio.Task[Any]) -> None:
+        """The task of a branch is done. Nobody else has heard of that yet."""
+        if task is self._has_cancel[0] and (error := task.exception()):
+            self._run.cancel.drop(error, is_awaited=self._has_cancel[1])
+
+    def settle(self) -> None:
+        """No branch moves, so an exception has come as far as it can."""
+        self._cancel_leaves = None
 
     # --- before a step or child -------------------------------------------------------------------
 
