@@ -135,7 +135,7 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
                 data = await self._run(run, own, params, ctx, options.timeout)
             except Exception as error:  # noqa: BLE001 - raised again
                 run.context._begin_again(name)  # a retry or a fallback gives another answer
-                raise failure_of(run, error)  # noqa: B904 - it is that error, or its cause
+                raise failure_of(run, error, options)  # noqa: B904 - it is that error, or its cause
             if self._is_request and len(ctx.messages) > 1:
                 data["refused"] = refusals_in(own, ctx.messages[-1])
             if self._is_request and ctx.run_step == 1 and own.digest:

@@ -155,7 +155,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
             with traced_once, in_turn if run.conductor is None else nullcontext():
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
-            if would_repeat(error) and not run.is_final(error):
+            if would_repeat(error, run.definition.rules.retry_on) and not run.is_final(error):
                 # A retry would come to it again, from the same steps. A redrive asks anew for
                 # an answer that was rejected.
                 is_rejected = isinstance(error, OutputRetriesExceeded)

@@ -13,7 +13,8 @@ from pydantic_ai import exceptions
 from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
 from taskq.functions.codec import JSON
-from taskq.functions.rules import Retry
+from taskq.functions.rules import Exceptions, Retry
+from taskq.workflows.attempts import StepOptions
 from taskq.workflows.errors import StepFailed, leaves
 from taskq.workflows.run import Run
 
@@ -37,10 +38,13 @@ _TEXT_SIZE_MAX = 500
 _RETRY_AFTER_SECS_MAX = 3600
 
 
-def would_repeat(error: BaseException) -> bool:
-    """Whether a retry would come to the same error."""
+def would_repeat(error: BaseException, retry_on: Exceptions | None) -> bool:
+    """Whether a retry would come to the same error. A program that names an error of its provider
+    in `retry_on` knows better."""
+    if isinstance(error, retry_on or ()):
+        return bool(is_non_retryable(error))
     if isinstance(error, BaseExceptionGroup):
-        return all(map(would_repeat, error.exceptions))
+        return all(would_repeat(one, None) for one in error.exceptions)
     if is_non_retryable(error):
         return True
     if not isinstance(error, exceptions.ModelAPIError):
@@ -57,10 +61,11 @@ def would_repeat(error: BaseException) -> bool:
     )
 
 
-def failure_of(run: Run, error: Exception) -> Exception:
+def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
     """What a step raises whose function has raised `error`."""
     note = _note(error, ("headers", "body") if run.codec.encryption else ("headers",))
-    if would_repeat(error) or isinstance(error, _ANSWERS):
+    retry_on = run.definition.rules.retry_on if options.retry_on is None else options.retry_on
+    if would_repeat(error, retry_on) or isinstance(error, _ANSWERS):
         for leaf in leaves(error):
             run.final(leaf)
     secs = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0

@@ -204,6 +204,21 @@ def test_what_a_retry_would_only_repeat_is_sent_once(
     assert (state_of(handle), len(agent.model.requests)) == ("DEAD", count)
 
 
+@pytest.mark.parametrize("is_in_tool", [False, True])
+def test_retry_on_brings_the_retries_back(ai, app, broker, is_in_tool):
+    calls, named = [], {"retry_on": ai.exceptions.ModelHTTPError}
+
+    def fail():
+        calls.append(1)
+        raise ai.exceptions.ModelHTTPError(401, "m")
+
+    agent = with_tool(ai, fail, named) if is_in_tool else ai.agent(ai.Script(fail))
+    options = {"max_retries": 2, "backoff": 0, **({} if is_in_tool else named)}
+    handle = asking(app, agent, options=options).submit()
+    broker.run(app)
+    assert (state_of(handle), len(calls)) == ("DEAD", 3)
+
+
 @pytest.mark.parametrize(("second", "count"), [(401, 1), (503, 3)])
 @pytest.mark.parametrize("is_in_tool", [False, True])
 def test_a_chain_of_models_is_retried_if_one_may_recover(
