@@ -40,8 +40,8 @@ class Branch(Coroutine[Any, Any, Any]):
         self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
         self.awaited: Any = None
         self.has_begun = self.has_had_cancel = self._has_failed = False
-        # The step that it has called, if any.
-        self.step, self.stepping = "", Stepping.NOT_BEGUN
+        # The step that it has called, if any, and when.
+        self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
         # How many of its tasks hold back an exception.

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.workflows.branches import current_branch
 from taskq.workflows.errors import CancelRequested, causes
-from taskq.workflows.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER
+from taskq.workflows.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER, note_of
 
 if TYPE_CHECKING:
     from taskq.workflows.run import Run
@@ -132,10 +132,10 @@ class Cancel:
     def turn(self) -> int:
         """The number at which the cancel is raised next; 0 if it is not due."""
         count, points = len(self._raised), self._history.cancel_points
+        if count < len(points) and self.awaits_point:
+            return points[count].after or self.number
         if not count:
             return self.number
-        if count < len(points) and self.awaits_point:
-            return points[count].number
         return _AGAIN if self.is_lost else 0
 
     @property
@@ -207,7 +207,9 @@ class Cancel:
             if not count:
                 self._await_children()
             run.steps.keep_interruptions()
-            point = f"{name}{SEPARATOR}(cancel{f' {count + 1}' if count else ''})"
+            # A replay may come to the place sooner, because its steps take no time.
+            after = f" after {run.steps.position}" if run.steps.position > self.number else ""
+            point = note_of(name, f"cancel{f' {count + 1}' if count else ''}{after}")
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         self._raised.append(error := self.echo())
         if not is_echo:

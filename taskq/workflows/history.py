@@ -40,6 +40,7 @@ PATCHED: Final = f"{SEPARATOR}(patched)"
 LAST: Final = sys.maxsize
 
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
+_AFTER = re.compile(r" after (\d+)\)$")
 _MARK = re.compile(rf"{SEPARATOR}invalid \d+$")
 _OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
 # Memory of a step beside its value, in bytes.
@@ -70,10 +71,13 @@ def as_in_code(step: Step) -> Step | None:
 
 
 class Point(NamedTuple):
-    """A place at which `CancelRequested` was raised, and the number under which that is stored."""
+    """A place at which `CancelRequested` was raised."""
 
+    # The number under which it is stored.
     number: int
     place: str
+    # The number of the last result that the code had got, if that came after the request; else 0.
+    after: int
 
 
 class History:
@@ -148,7 +152,8 @@ class History:
     def _add(self, step: Step) -> None:
         self.steps[step.name] = step
         if step.kind == CANCEL_POINT:
-            point = Point(step.made, json.loads(step.value or b'""'))
+            after = int(found[1]) if (found := _AFTER.search(step.name)) else 0
+            point = Point(step.made, json.loads(step.value or b'""'), after)
             if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
                 self.cancel_points.append(point)
         elif step.kind == NOTE and step.value == b"true" and step.name.endswith(PATCHED):

@@ -216,7 +216,7 @@ async def step_in_branch(
         if conductor.is_alone:
             return _result(run, stored, form)
     branch = current_branch.get()
-    branch.step = name
+    branch.step, branch.called_at = name, next(conductor.undoing.clock)
     try:
         if stored is None and interruption is None:
             attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)

@@ -4,7 +4,7 @@ asyncio lets the siblings of a task go on when that fails, and cuts them off whe
 Four rules prevent what would follow from that. A branch *undoes* while it is in a shielded step,
 waits for a shielded child, or waits under `taskq.shield()` or in a handler of the cancel.
 
-- An undo waits for the steps that the siblings of a failed branch have begun.
+- An undo waits for the steps that the siblings of a failed branch have called.
 - These begin no further work while the exception is being handled.
 - An exception leaves a branch only when none of its siblings undoes.
 - If the cancel is about to leave the function, the other branches get it, too, and may undo.
@@ -106,8 +106,13 @@ class Undoing:
             await self._conductor.wait(Rest(lambda: not _is_left_behind(branch)))
 
     def _is_awaited(self, branch: Branch) -> bool:
-        """An undo waits for the retries of a step, unless it follows a cancel."""
-        return branch.stepping is not Stepping.NOT_BEGUN and not self._run.cancel.is_raised
+        """Whether a branch is in a step that an undo waits for: one that was called before the
+        failure, with its retries. After a cancel, only a running one counts."""
+        if self._run.cancel.is_raised or not branch.step:
+            return branch.stepping is Stepping.BEGUN
+        makers = itertools.islice(branch.line(), 1, None)
+        is_early = any(branch.called_at < maker.failed_at for maker in makers)
+        return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> None:
         handlers = {
@@ -119,7 +124,7 @@ class Undoing:
         steps = [
             (branch, branch.step)
             for branch in self._conductor.branches
-            if branch.stepping is not Stepping.NOT_BEGUN and branch.step not in undos
+            if self._is_awaited(branch) and branch.step not in undos
             if any(one.maker in handlers and one.has_failed_sibling for one in branch.line())
         ]
         limit = run.host.clock() + self.wait_secs()
@@ -134,11 +139,9 @@ class Undoing:
 
     def _is_over(self, branch: Branch, name: str, limit: float) -> bool:
         run = self._run
-        if branch.step != name or name in self._overtaken:
+        if branch.step != name or not self._is_awaited(branch):
             return True
-        if branch.stepping is Stepping.RESTING:
-            return run.cancel.is_raised
-        if name in run.steps.running and run.host.clock() > limit:
+        if name in run.steps.running and name not in self._overtaken and run.host.clock() > limit:
             self.overtake(name)
         return name in self._overtaken
 

@@ -466,6 +466,55 @@ def test_a_handler_may_stop_the_other_steps(app, broker, monkeypatch, caplog, ho
     assert ("is still running" in caplog.text) == (how == "step")
 
 
+def test_a_replay_raises_the_cancel_after_the_same_results(app, broker):
+    seen = []
+
+    @app.workflow
+    async def order():
+        payments, has_paid = [], asyncio.Event()
+
+        async def pay():
+            payments.append(await taskq.step_async("charge", lambda: handle.cancel() and "payment"))
+            has_paid.set()
+
+        async def reserve():
+            await has_paid.wait()
+            raise ConnectionError
+
+        try:
+            await in_task_group(taskq.step_async("reserve", reserve), pay())
+        except* Exception:
+            seen.append(payments)
+            await taskq.sleep_async("pause", 5)
+            raise
+
+    handle = order.submit()
+    broker.run(app)
+    broker.advance(5)
+    broker.run(app)
+    assert (state_of(handle), seen) == ("CANCELLED", [["payment"]] * 2)
+
+
+def test_an_undo_waits_for_a_step_that_was_called_but_has_not_begun(app, work, effects):
+    async def check():
+        raise ValueError
+
+    @app.workflow(max_retries=0)
+    async def order():
+        try:
+            await asyncio.gather(
+                taskq.step_async("check", check),
+                taskq.step_async("charge", effects.append, "charge"),
+            )
+        except taskq.StepFailed:
+            await taskq.step_async("refund", effects.append, "refund")
+        await go.wait_async()
+
+    order.submit()
+    work()
+    assert effects == ["charge", "refund"]
+
+
 def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):
     @app.workflow
     def subscription(month):
