@@ -227,8 +227,9 @@ def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool
     if early:
         return _inserted(early[0], f"the wait for {run.steps.awaited}")
     overtaken = run.steps.overtaken
-    late = next((one for one in made if one.name in overtaken), None)
-    return late and _inserted(late, f"the {_title(overtaken[late.name])}")
+    if late := next((one for one in made if one.name in overtaken), None):
+        return _inserted(late, f"the {_title(overtaken[late.name])}")
+    return Finding(Problem.UNCHECKED, run.steps.doubt) if run.steps.doubt else None
 
 
 def _is_failure(ended: Ended) -> bool:

@@ -55,6 +55,8 @@ class Steps:
         self._ahead: list[Step] | None = None
         # By the names of their notes, the generated defaults that this run has stored.
         self.defaults: dict[str, dict[str, Any]] = {}
+        # For `taskq check`: why stored results may be those of other calls.
+        self.doubt = ""
         # The answers of `patched`.
         self.patches: dict[str, bool] = {}
         # The errors of attempts whose retries have timers.

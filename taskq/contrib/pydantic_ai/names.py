@@ -194,6 +194,10 @@ def agent_runs() -> tuple[Run, AgentRuns]:
 def warn_of_change(run: Run, label: str) -> None:
     """A run gets the steps that one with another prompt has stored."""
     _log.warning(_CHANGED, run.context.name, run.context.id, label)
+    run.steps.doubt = (
+        f"The run {label!r} of an agent has another prompt. If a run was added or removed, it "
+        "would get another run's answers. Name the runs: agent.run(..., run_id=...)."
+    )
 
 
 def _digest_of(agent: str, ctx: RunContext[Any]) -> str:

@@ -276,6 +276,25 @@ def test_an_exception_that_would_begin_an_undo(shop: Shop, timeout: int | None) 
     assert "the step 'refund' because of ZeroDivisionError" in finding["text"]
 
 
+def test_an_agent_with_another_prompt_may_be_another_run(shop: Shop) -> None:
+    agents = pytest.importorskip("pydantic_ai")
+    from taskq.contrib.pydantic_ai import TaskqDurability
+
+    agent = agents.Agent("test", name="a", capabilities=[TaskqDurability()])
+
+    def version(prompt: str) -> Any:
+        async def flow() -> None:
+            await agent.run(prompt)
+            await go.wait_async()
+
+        return flow
+
+    shop.begin(version("My parcel has not come."))
+    assert shop.problems() == []
+    shop.deploy(version("Which language is this?"))
+    assert shop.problems() == ["unchecked"]
+
+
 def test_a_failure_counts_only_if_the_old_code_has_got_past_it(shop: Shop) -> None:
     def careless() -> None:
         go.wait(timeout=1)
