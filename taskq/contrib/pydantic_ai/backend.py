@@ -44,7 +44,7 @@ from taskq.contrib.pydantic_ai.ending import (
     request_until_cancel,
 )
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
-from taskq.contrib.pydantic_ai.loop import is_data, is_shared, on_shared_loop
+from taskq.contrib.pydantic_ai.loop import is_data, is_opened_here, is_shared, on_shared_loop
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
@@ -167,12 +167,13 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             # runs do not call this one, so it counts on a copy, and the difference is stored.
             before = copy.deepcopy(params.ctx.usage)
             params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(before)))
-        is_in_thread = is_tool and not getattr(getattr(params, "tool", None), "is_async", True)
+        tool = getattr(params, "tool", None)
+        is_in_thread = is_tool and not getattr(tool, "is_async", True)
         handler = partial(operation.handler, params)
         if limit_ms:
             handler = partial(call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
-        may_move = operation.config_role == "model" or (not is_in_thread and is_data(ctx.deps))
-        if may_move and is_shared(run, ctx.agent):
+        stays = is_in_thread or is_opened_here(tool) or not is_data(ctx.deps)
+        if (operation.config_role == "model" or not stays) and is_shared(run, ctx.agent):
             handler = partial(on_shared_loop, run, handler)
         if is_tool:
             handler = partial(call_to_its_end, run, own, handler, is_in_thread=is_in_thread)

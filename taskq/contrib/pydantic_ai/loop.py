@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
-from pydantic_ai import AbstractToolset, RunContext, WrapperToolset
+from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, WrapperToolset
 from pydantic_ai.toolsets import DynamicToolset
 
 from taskq.functions.hooks.around import Outcome, capture_async
@@ -98,6 +98,12 @@ def is_data(deps: Any, depth: int = 0) -> bool:
     else:
         return isinstance(deps, Enum) or (type(deps).__module__ in _OF_DATA and not callable(deps))
     return depth < _DEPTH_MAX and all(is_data(one, depth + 1) for one in parts)
+
+
+def is_opened_here(tool: Any) -> bool:
+    """Whether the toolset of a function opens something, which it does on the run's own loop."""
+    kind = type(getattr(tool, "toolset", None))
+    return issubclass(kind, FunctionToolset) and kind.__aenter__ is not FunctionToolset.__aenter__
 
 
 def closing_there(run: Run, toolset: AbstractToolset[Any]) -> AbstractToolset[Any]:

@@ -83,6 +83,23 @@ def test_an_agent_that_no_async_workflow_uses_stays_in_its_thread(ai, app, broke
     assert (handle.result(0), threads) == ("done", threads[:1] * 4)
 
 
+def test_a_tool_stays_on_the_loop_that_has_opened_its_toolset(ai, app, broker):
+    class Database(ai.FunctionToolset):
+        async def __aenter__(self):
+            self.loop = asyncio.get_running_loop()
+            return self
+
+    async def look() -> bool:
+        return database.loop is asyncio.get_running_loop()
+
+    database = Database([look], id="database")
+    agent = ai.agent(ai.Script([("look", {})], "{}"), toolsets=[database])
+    for kind in ("async", "plain"):
+        handle = asking(app, agent, kind, options={"name": kind}).submit()
+        broker.run(app)
+        assert handle.result(0) == "True"
+
+
 def test_a_tool_stays_on_the_loop_of_its_deps(ai, app, broker):
     agent = ai.agent(ai.Script([("look", {})], "{}"))
 
