@@ -102,7 +102,7 @@ def is_data(deps: Any, depth: int = 0) -> bool:
 
 def is_opened_here(tool: Any) -> bool:
     """Whether the toolset of a function opens something, which it does on the run's own loop."""
-    kind = type(getattr(tool, "toolset", None))
+    kind: Any = type(getattr(tool, "toolset", None))
     return issubclass(kind, FunctionToolset) and kind.__aenter__ is not FunctionToolset.__aenter__
 
 
