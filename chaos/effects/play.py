@@ -108,10 +108,7 @@ class _Player:
         declare = sender.workflow(name="order", max_retries=MAX_RETRIES, backoff=1)
         customers = [{"name": name} for name in ("ann", "bob", "cy")]
         basket = self._with_id(customers=customers)
-        order = declare(lambda basket, laps: taskq.now("began").year)
-        # A cluster tells a workflow without steps from a task only if one of its name has had any.
-        order.submit(None, 0)
-        self._broker.run(sender)
+        order = declare(lambda basket, laps: None)
         return order.submit(basket, self._program.laps)
 
     def _with_id(self, **fields: object) -> dict[str, object]:

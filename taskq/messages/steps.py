@@ -96,6 +96,8 @@ class StepKind(StrEnum):
     BACKOFF = "backoff"
     # In a `Wait`, no step, but how far the run has come; see `StepPage.passed`.
     PASSED = "(passed)"
+    # Alone in a `PutSteps`, no step, but the news that tasks of this name are workflows.
+    WORKFLOW = "(workflow)"
     # Results of waits. With the value {"signal": "name/key"}, they have read that signal.
     WAIT = "wait"
     FIRST = "first"
@@ -294,6 +296,9 @@ class PutSteps(NamedTuple):
 
     A new result sets the task's counts of retries, lost leases and releases to 0. `drops` names
     steps with a result. They are dropped if this run kills the task, so a redrive makes them again.
+
+    From feature level 4 on, a single result of the kind `(workflow)` is not stored, and does not
+    begin the task. The cluster only learns its name, so that a cancel lets a first step be undone.
 
     It is refused with `RESULT_TOO_LARGE` if a value or all steps of the task would be too large,
     and with `QUEUE_FULL` if it has new children while more tasks wait than may.

@@ -12,6 +12,7 @@ Each place is stored before anything follows from it, and later runs raise it th
 
 from __future__ import annotations
 
+import inspect
 import json
 import sys
 from collections.abc import Collection, Iterator, Sequence
@@ -34,6 +35,7 @@ OUTSIDE: Final = "(outside a step)"
 
 # A lost cancel has its turn after all results, and before new steps begin.
 _AGAIN: Final = LAST - 1
+_AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 # How often a run looks for children that its cancel has not stopped yet, if none of them ends.
 _STOPPING_MS: Final = 1_000
 
@@ -140,9 +142,16 @@ class Cancel:
 
     @property
     def is_lost(self) -> bool:
-        """Whether no code has got the exception with which an asyncio task has ended. Raising it
-        once more, as `await` does, makes its traceback longer."""
-        return self._dropped is not None and self._dropped[0].__traceback__ is self._dropped[1]
+        """Whether no branch has got the exception with which an asyncio task has ended. That would
+        have added a coroutine to its traceback; a callback that logs it adds none."""
+        if self._dropped is None:
+            return False
+        entry = self._dropped[0].__traceback__
+        while entry is not None and entry is not self._dropped[1]:
+            if entry.tb_frame.f_code.co_flags & _AWAITS:
+                return False
+            entry = entry.tb_next
+        return True
 
     def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
         """Whether the cancel is raised at a place whose own result has this number, or with 0 has
@@ -208,8 +217,9 @@ class Cancel:
                 self._await_children()
             run.steps.keep_interruptions()
             # A replay may come to the place sooner, because its steps take no time.
-            after = f" after {run.steps.position}" if run.steps.position > self.number else ""
-            point = note_of(name, f"cancel{f' {count + 1}' if count else ''}{after}")
+            point = note_of(
+                name, f"cancel {count + 1} after {max(run.steps.position, self.number)}"
+            )
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         self._raised.append(error := self.echo())
         if not is_echo:
@@ -235,6 +245,9 @@ class Cancel:
 
     def drop(self, error: BaseException, *, is_awaited: bool) -> None:
         """An asyncio task has ended with the cancel."""
+        points = self._history.cancel_points
+        if is_awaited and points and not points[-1].after:
+            return  # version 0.3.0 has given it to the code as a value, and that may be undoing
         self._has_cut_work = is_awaited
         self._dropped = error, error.__traceback__
 

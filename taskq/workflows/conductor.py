@@ -282,6 +282,7 @@ class Conductor:
             run.leave_if_draining()
             exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
             exchange.wants_read = exchange.wants_read or exchange.is_outdated
+            exchange.announce()
             await self.exchange()
             if not is_shielded and cancel.turn:
                 cancel.forget_point()  # all stored results have been handed out

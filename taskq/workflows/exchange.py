@@ -38,6 +38,7 @@ _SIZE_MAX = MIB
 _STEP_SIZE = 600
 # So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
 _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
+_NEWS = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
 # For so long, a run trusts what it has last heard of a cancel.
 _FRESH_SECS = 1.0
 # The notes of waits that store nothing until they end.
@@ -77,7 +78,7 @@ class Exchange:
         self._may_have_refusals = False  # of children, since that read
         # Whether the cluster knows the task as a workflow.
         self.has_begun = has_begun
-        self._has_stored = False
+        self._has_stored = self._is_announcing = False
         self._is_concluded = False
         self._is_closed = False
         self._heard_at = self._run.host.clock()
@@ -109,6 +110,15 @@ class Exchange:
         context = self._run.context
         if context.retries_left == 0 and context.attempt > 1 and result.kind != StepKind.NOTE:
             context.retries_left = 1  # a result gives them back; the reply tells how many
+
+    def announce(self) -> None:
+        """Before a step: makes sure that the cluster knows the task's name as that of a workflow.
+        If the first step is lost, a cancel would otherwise end the task without its undo."""
+        if not self.has_begun:
+            context, announced = self._run.context, self._run.host.announced
+            if (context.queue, context.name) not in announced:
+                announced.add((context.queue, context.name))
+                self._is_announcing = self.wants_read = True  # the read tells the feature level
 
     def wait_in_place(self) -> None:
         """The run waits, and keeps its lease. A cancel becomes a result only once the task has
@@ -163,6 +173,10 @@ class Exchange:
             known = self._run.history
             place = known.last, known.generation, known.origin
             return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
+        if self._is_announcing:
+            self._is_announcing = False
+            if self.page is not None and self.page.level >= 4:
+                return PutSteps(task_id, token, [_NEWS])
         return None
 
     def _rides_along(self) -> bool:
@@ -182,7 +196,8 @@ class Exchange:
             self.is_draining, reply = True, reply.reply
         if isinstance(reply, StepsStored):
             assert isinstance(command, PutSteps)
-            self._stored(command, reply)
+            if command.results != [_NEWS]:
+                self._stored(command, reply)
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:

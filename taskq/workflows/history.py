@@ -76,7 +76,7 @@ class Point(NamedTuple):
     # The number under which it is stored.
     number: int
     place: str
-    # The number of the last result that the code had got, if that came after the request; else 0.
+    # The number of the last result that the code had got, or of the request; 0 from version 0.3.0.
     after: int
 
 

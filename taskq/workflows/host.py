@@ -52,6 +52,8 @@ class Host:
         # Whether a run may let the ends of several children share one wake.
         self.merges_wakes = True
         self.histories = Histories()
+        # The queues and names of workflows that this process has told the cluster of.
+        self.announced: set[tuple[str, str]] = set()
 
 
 def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:

@@ -175,6 +175,7 @@ def _begin(run: Run, attempts: Attempts) -> None:
     run.leave_if_draining()
     run.exchange.wants_flush = run.exchange.has_urgent
     run.exchange.wants_read = run.exchange.is_outdated
+    run.exchange.announce()
     exchange(run)
     if run.cancel.number:
         run.exchange.wants_read = run.exchange.is_behind

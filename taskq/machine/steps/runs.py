@@ -68,6 +68,7 @@ from taskq.messages.steps import (
 from taskq.results import OutcomeReply
 
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
+_WORKFLOW: Final[str] = StepKind.WORKFLOW.value
 # Names of workflows that are stored. Further ones are not held back at the cluster's limits.
 NAME_COUNT_MAX: Final = 10_000
 
@@ -118,6 +119,10 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
         refusal = why_passed(state, bound)
     if refusal is not None:
         return refusal
+    is_news = count_in(command) == len(wanted.results) == 1 and wanted.results[0].kind == _WORKFLOW
+    if is_news and state.runs(4):
+        _learn_name(state, task)
+        return StepsStored(0, 0, 0, 0, 0, retries_left(task), [0])
     is_first = not task.steps & BEGUN
     head = _store(state, task, wanted)
     has_progress = any(one.kind != StepKind.NOTE or not state.runs(4) for one in wanted.results)
@@ -298,17 +303,23 @@ def begin(state: State, task: Task) -> Head:
     task.steps |= BEGUN
     memory.set_phase(state, head, OPEN)
     task.ttl_left = NO_TTL
+    _learn_name(state, task)
+    if task.cancel_requested:
+        task.cancel_requested = False
+        state.tasks.save(task)
+        store_cancel(state, task)
+    return head
+
+
+def _learn_name(state: State, task: Task) -> None:
+    memory = state.memory(Workflows)
     key, counts = workflow_key(task.queue, task.name), state.step_counts
     if key not in memory.names and counts.names < NAME_COUNT_MAX:
         memory.names.add(key)
         if state.view.get(key) is None:
             state.view.create(key, pack())
             counts.names += 1
-    if task.cancel_requested:
-        task.cancel_requested = False
-        state.tasks.save(task)
-        store_cancel(state, task)
-    return head
+            counts.is_changed = True
 
 
 def begin_for_cancel(state: State, task: Task) -> None:

@@ -540,7 +540,6 @@ def test_a_cancel_during_the_retry_of_a_first_step_runs_the_undo(app, work, effe
             taskq.step("refund", effects.append, "refund")
             raise
 
-    order.submit(1)  # so the cluster knows the name as that of a workflow
     handle = order.submit(0)
     work()
     handle.cancel()
@@ -696,6 +695,20 @@ def test_a_cancel_during_the_last_step_comes_too_late_beside_a_listener_too(app,
     handle = order.submit()
     work()
     assert state_of(handle) == "COMPLETED"
+
+
+def test_a_callback_that_logs_the_cancel_does_not_swallow_it(app, work):
+    def log_failure(task):
+        with contextlib.suppress(BaseException):
+            task.result()
+
+    @app.workflow
+    async def order():
+        asyncio.create_task(listen()).add_done_callback(log_failure)
+        await taskq.step_async("confirm", int)
+        await go.wait_async()
+
+    assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
 
 
 def test_a_branch_that_undoes_is_not_cut_off(app, broker, work, effects):

@@ -417,10 +417,12 @@ def test_a_first_run_reads_nothing_and_later_ones_only_what_is_new(app, broker, 
         for number in range(3):
             child.options(step=f"child {number}").submit().result()
 
-    loop.submit()
-    broker.run(app)
+    for _ in range(2):
+        loop.submit()
+        broker.run(app)
     waits = ["Wait", "TaskResult"]
-    assert requests == ["PutSteps", *waits, 2, *waits, 1, *waits, 1, "TaskResult"]
+    one = ["PutSteps", *waits, 2, *waits, 1, *waits, 1, "TaskResult"]
+    assert requests == [0, "PutSteps", *one, *one]  # a process tells the cluster of the name once
 
 
 def test_sentry_hears_of_failures_only(app, broker):
