@@ -118,7 +118,7 @@ def _step(
 ) -> Any:
     run = blocking_run("step")
     stored, form = run.steps.use(name, STEP), _form(run, function, returns)
-    is_shielded = run.cancel.spares(name)
+    is_shielded = (stored is None or run.cancel.number > 0) and run.cancel.spares(name)
     if stored is None:
         attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
         while stored is None:
@@ -372,7 +372,9 @@ def _result(run: Run, stored: Step, form: Form, *, is_in_turn: bool = True) -> A
             return corrected_value(run, stored, form)
         error = step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    return result_value(run, stored, form if stored.kind == STEP else Form(form.codec))
+    if stored.kind == STEP and form.shape.converts:
+        return result_value(run, stored, form)
+    return run.steps.value(stored, form if stored.kind == STEP else Form(form.codec))
 
 
 def now(name: str) -> datetime:
