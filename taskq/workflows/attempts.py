@@ -206,14 +206,15 @@ class Attempts:
         return None if most is None else max(most - self._failure_count, 0)
 
     def _has_timers(self) -> bool:
-        """Timers are steps, so they take only the first half of those that a task may have."""
+        """Timers are steps. Unless the step needs them for its options, they take only the first
+        half of those that a task may have."""
         run, page = self._run, self._run.exchange.page
-        if len(run.history.steps) >= STEP_COUNT_MAX // 2 and self.options.max_retries != 0:
-            return False
-        if self._failure_count or self.options.has_own_retries:
+        if self.options.has_own_retries:
             return True
+        if page is None or len(run.history.steps) >= STEP_COUNT_MAX // 2:
+            return False
         has_others = run.conductor is not None and not run.conductor.is_alone
-        return has_others and page is not None and page.level >= _BACKOFF_LEVEL
+        return self._failure_count > 0 or (has_others and page.level >= _BACKOFF_LEVEL)
 
     def _retry(self, error: BaseException) -> None:
         run = self._run
