@@ -76,7 +76,7 @@ class Conductor:
         self._working_count = 0
         self._quiet_count = 0
         self._is_looking = False
-        self.is_asking = False
+        self.is_asking = self.has_had_branches = False
         self._unwound = asyncio.Event()  # all branches were cancelled
         self._lookout = Lookout(self)
 
@@ -125,7 +125,7 @@ class Conductor:
 
     def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
         """Makes a task of the run."""
-        self.run.cancel.awaits_point = True
+        self.has_had_branches = self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self._branches.get(self._main))
         self._starting_count += 1  # an eager task runs before it is known
         try:
@@ -328,7 +328,7 @@ class Conductor:
             self._quiet_count += 1
             self._is_looking = True
             self.loop.call_soon(self._look)
-        elif self._waiting and not self.interruptions.is_awaited:
+        elif self._waiting:
             self._decide()
         elif not self._working_count and self._wait_in_place():
             self.poke()
@@ -385,6 +385,8 @@ class Conductor:
     def _hand_out(self) -> bool:
         run, turn, waiter = self.run, self._next_turn(), None
         self.undoing.settle()
+        if (awaited := self.interruptions.awaited) and not 0 < turn < min(awaited):
+            return False
         if 0 < run.cancel.turn < (turn or LAST):
             waiter = self._cancelled_waiter()
         if waiter is None and not turn:

@@ -18,17 +18,14 @@ from taskq.workflows.waits import Turn
 if TYPE_CHECKING:
     from taskq.workflows.conductor import Conductor
 
-# Within so many rounds of the loop, a time-out has cancelled its step through all tasks between.
-_ROUNDS = 20
-
 
 class Interruptions:
     """The time-outs of one run's code."""
 
     def __init__(self, conductor: Conductor) -> None:
         self._conductor, self._run = conductor, conductor.run
-        # Whether the replay waits for the code to cancel a step. No result is handed out meanwhile.
-        self.is_awaited = False
+        # The numbers of the interruptions that the replay waits for. Later results must wait, too.
+        self.awaited: set[int] = set()
         # For each timer of the code, the seconds that its replayed steps took when they ran.
         self._spent: dict[Any, float] = {}
 
@@ -37,22 +34,19 @@ class Interruptions:
         same point, or by the same time-out, whose timer need not wait for its time."""
         interruption = self._run.history.interruptions[name]
         await self._conductor.wait(Turn(name, interruption.made))
-        # Of nested time-outs, it was the one that had as much time left as the step then took, or
-        # rather less: timers are often late, and never early.
-        ends_at = self._conductor.loop.time() + (secs := _secs_of(interruption))
-        ahead = {one: one.when() - self._spent.get(one, 0) - ends_at for one in self._timers()}
-        timers = sorted(ahead, key=lambda one: (ahead[one] > POLL_SECS_MIN, abs(ahead[one])))
+        # A time-out has ended the step if it had at most as much time left as the step then took.
+        # Of nested ones, it was the one that comes closest.
+        loop, secs = self._conductor.loop, _secs_of(interruption)
+        left = {one: one.when() - loop.time() - self._spent.get(one, 0) for one in self._timers()}
+        if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
+            fire(loop, max(due, key=left.__getitem__))
         self.pass_time(interruption)
-        self.is_awaited = True
+        self.awaited.add(interruption.made)
         try:
             with self._conductor.working():
-                for timer in timers:
-                    fire(self._conductor.loop, timer)
-                    for _ in range(_ROUNDS):
-                        await asyncio.sleep(0)
                 await asyncio.sleep(secs + POLL_SECS_MAX)
         finally:
-            self.is_awaited = False
+            self.awaited.remove(interruption.made)
         error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
         raise self._run.final(error, (interruption.name,))
 

@@ -151,7 +151,7 @@ class Steps:
         """Before the new step `name` has effects: gives the task back if newer code has taken
         another way here. Its steps may do the same work under other names."""
         for note in self._history.patches.values():
-            if note.name not in self.used and note.made > self.position and self.is_replaying:
+            if note.name not in self.used and self._is_passed_over(note):
                 run, context = self._run, self._run.context
                 patch = note.name.removesuffix(PATCHED)
                 text = (
@@ -161,6 +161,13 @@ class Steps:
                     raise run.fail(NoRetry(f"The workflow {text}. Deploy that patch, and redrive."))
                 _log.warning("Task %s %s is released: it %s.", context.name, context.id, text)
                 raise run.halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+
+    def _is_passed_over(self, note: Step) -> bool:
+        """Whether steps behind a patch are not reached. If they are, the code has only dropped the
+        call of `patched`. With branches, the latest result may be that of any other one."""
+        if self._run.conductor is None or not self._run.conductor.has_had_branches:
+            return note.made > self.position and self.is_replaying
+        return any(one.made > note.made for one in self.unreached())
 
     @property
     def is_replaying(self) -> bool:

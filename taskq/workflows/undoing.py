@@ -2,7 +2,8 @@
 
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
 Four rules prevent what would follow from that. A branch *undoes* while it is in a shielded step,
-waits for a shielded child, or waits under `taskq.shield()` or in a handler of the cancel.
+or waits under `taskq.shield()`. After a cancel, any wait in a handler counts. Before, it may be a
+fallback that takes days, which must not hold up the others.
 
 - An undo waits for the steps that the siblings of a failed branch have called.
 - These begin no further work while the exception is being handled.
@@ -50,16 +51,18 @@ class Undoing:
         # The last branch outside of task groups that has ended with it, and whether it was awaited.
         self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
 
-    def undoes(self, branch: Branch) -> bool:
-        """Whether a branch undoes now."""
+    def undoes(self, branch: Branch, beside: Branch | None = None) -> bool:
+        """Whether a branch undoes now. A shield that it shares with `beside` does not count: the
+        error of one part of an undo may be what ends the wait of another."""
         cancel = self._run.cancel
         if branch.step:
             return branch.step in cancel.undos
         need = self._conductor.need_of(branch)
         if need is None or isinstance(need, Rest):
             return False
-        is_shielded = branch.shield == Shield.ALL or cancel.is_undo_among([need.name])
-        return (is_shielded and need.is_shielded) or (cancel.is_raised and branch.is_handling())
+        if branch.shield == Shield.ALL:
+            return beside is None or beside.shield != Shield.ALL
+        return cancel.is_raised and (branch.is_handling() or cancel.is_undo_among([need.name]))
 
     def got_cancel(self) -> None:
         """The cancel is raised in the caller's branch. That counts as a failure of its tasks."""
@@ -175,7 +178,7 @@ class Undoing:
         return any(
             one is not branch and maker in one.line()
             for one in reversed(list(self._conductor.branches))  # the last is likely to end last
-            if self.undoes(one) or (self._is_ending and one.stepping is Stepping.BEGUN)
+            if self.undoes(one, branch) or (self._is_ending and one.stepping is Stepping.BEGUN)
         )
 
     async def _leave(self, branch: Branch, maker: Branch, error: Exception) -> NoReturn:

@@ -10,8 +10,8 @@ from taskq.commands import Advance, DeregisterWorker
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.rules.cancel import begin_if_workflow
 from taskq.machine.rules.ending import (
+    begin_if_workflow,
     cancel_if_replaced,
     cancel_now,
     expire,

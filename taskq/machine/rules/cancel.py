@@ -12,7 +12,7 @@ from taskq.limits import LIST_SCAN_MAX
 from taskq.machine.live.queue import no_queue
 from taskq.machine.live.state import CancelWanted, State
 from taskq.machine.records import keys
-from taskq.machine.rules.ending import cancel_now, cancel_waiting, record_attempt
+from taskq.machine.rules.ending import begin_if_workflow, cancel_now, cancel_waiting, record_attempt
 from taskq.machine.rules.outcome import end_lease
 from taskq.machine.store.task import (
     BEGUN,
@@ -27,7 +27,6 @@ from taskq.machine.store.task import (
 from taskq.results import CancelReply, Purged
 
 BY_FORCE_REASON = "cancelled by force"
-_UNDO_LEVEL = 4
 
 
 def cancel_task(state: State, command: CancelTask) -> CancelReply | Refusal:
@@ -56,13 +55,6 @@ def cancel(state: State, task: Task, *, force: bool) -> None:
         cancel_waiting(state, task, BY_FORCE_REASON if has_begun else "cancelled")
     elif task.state == LEASED:
         _cancel_running(state, task, force=force)
-
-
-def begin_if_workflow(state: State, task: Task) -> None:
-    """A task whose run has failed or is lost is to be cancelled. If it has the name of a
-    workflow, it counts as begun, so that it runs again and can undo its first step."""
-    if state.runs(_UNDO_LEVEL) and not task.steps & BEGUN and state.steps.is_workflow(state, task):
-        state.steps.begin(state, task)
 
 
 def _cancel_running(state: State, task: Task, *, force: bool) -> None:

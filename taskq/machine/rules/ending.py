@@ -19,6 +19,7 @@ from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, READY, Tas
 
 # Of an error text, what the head keeps; the whole stands with the attempt.
 REASON_SIZE_MAX = 500
+_UNDO_LEVEL = 4
 
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
@@ -77,6 +78,13 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
     if successor:
         cancel_now(state, task, f"replaced by {shown(successor)}")
     return bool(successor)
+
+
+def begin_if_workflow(state: State, task: Task) -> None:
+    """A task whose run has failed or is lost is to be cancelled. If it has the name of a
+    workflow, it counts as begun, so that it runs again and can undo its first step."""
+    if state.runs(_UNDO_LEVEL) and not task.steps & BEGUN and state.steps.is_workflow(state, task):
+        state.steps.begin(state, task)
 
 
 def return_to_place(state: State, task: Task) -> None:

@@ -11,7 +11,7 @@ from taskq.commands import Ack, ExtendLease, TaskResult, TaskResults
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine.live.state import State
-from taskq.machine.rules.ending import finish
+from taskq.machine.rules.ending import begin_if_workflow, finish
 from taskq.machine.rules.retry import fail_run
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import (
@@ -76,6 +76,8 @@ def _fail(
     if lease is None:
         return repeated(state, task_id, token, DID_FAIL)
     task = state.leases.task_of(lease)
+    if task.cancel_requested and retry and task.retries < task.max_retries:
+        begin_if_workflow(state, task)
     end_lease(state, task, lease, DID_FAIL)
     fail_run(state, task, "failed", error, retry=retry, delay_ms=delay_ms)
     state.tasks.save(task)

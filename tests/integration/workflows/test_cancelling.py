@@ -289,13 +289,14 @@ def test_an_undo_comes_after_the_steps_of_other_branches(app, broker, effects, j
             await join(books(), other())
         except Exception:
             await taskq.step_async("undo", effects.append, "undo")
-            await (await undo.submit_async())
+            if trouble == "cancel":
+                await (await undo.submit_async())
             raise
 
     undo = app.task(name="undo more")(lambda: effects.append("undo more"))
     handle = trip.submit()
     broker.run(app)
-    assert effects == ["book", "undo", "undo more"]
+    assert effects == ["book", "undo"] + ["undo more"] * (trouble == "cancel")
     assert state_of(handle) == ("CANCELLED" if trouble == "cancel" else "DEAD")
 
 
@@ -388,14 +389,20 @@ def test_a_cancel_in_one_branch_lets_another_finish_its_undo(app, broker, work, 
 
 @pytest.mark.parametrize("join", [in_task_group, asyncio.gather])
 def test_an_error_in_one_branch_lets_another_finish_its_undo(app, broker, work, effects, join):
-    refund = app.task(name="refund")(lambda name: effects.append(name))  # noqa: PLW0108
+    tried = set()
+
+    def refund(name):
+        if name not in tried:
+            tried.add(name)
+            raise ConnectionError
+        effects.append(name)
 
     async def leg(name, delay):
         try:
             await go.wait_async(name=name, timeout=5)
         except TimeoutError:
             await taskq.sleep_async(f"both have failed, {name}", 0)
-            await (await refund.options(step=f"refund {name}", delay=delay).submit_async(name))
+            await taskq.step_async.options(backoff=delay)(f"refund {name}", refund, name)
             await taskq.step_async(f"mail {name}", effects.append, f"mail {name}")
             raise
 
@@ -404,7 +411,7 @@ def test_an_error_in_one_branch_lets_another_finish_its_undo(app, broker, work, 
         await join(leg("car", 1), leg("hotel", 9))
 
     handle = trip.submit()
-    for secs in (0, 5, 1, 9):
+    for secs in (0, 5, 2, 12):
         broker.advance(secs)
         work()
     assert (state_of(handle), effects) == ("DEAD", ["car", "mail car", "hotel", "mail hotel"])
@@ -513,6 +520,60 @@ def test_an_undo_waits_for_a_step_that_was_called_but_has_not_begun(app, work, e
     order.submit()
     work()
     assert effects == ["charge", "refund"]
+
+
+@pytest.mark.parametrize("other", ["fallback", "same shield", "background"])
+def test_a_long_wait_of_one_branch_does_not_hold_up_the_others(app, broker, work, effects, other):
+    review = app.task(name="review")(lambda: None)
+
+    async def fail(name):
+        await taskq.step_async(name, lambda: 1 / 0)
+
+    async def check():
+        try:
+            await asyncio.gather(fail("check"))
+        except taskq.StepFailed:
+            await (await review.options(delay=600).submit_async())
+
+    async def later(then, *args):
+        await taskq.sleep_async("later", 5)
+        await then(*args)
+
+    @app.workflow(max_retries=0)
+    async def order():
+        with contextlib.suppress(taskq.StepFailed):
+            if other == "fallback":
+                await asyncio.gather(check(), later(fail, "reserve"))
+            elif other == "same shield":
+                with taskq.shield():
+                    await asyncio.gather(go.wait_async(), fail("ask"))
+            else:
+                keeper = asyncio.create_task(later(taskq.step_async, "on", effects.append, "on"))
+                await check()
+                keeper.cancel()
+        await taskq.step_async("go on", effects.append, "on")
+
+    order.submit()
+    work()
+    broker.advance(5)
+    work()
+    assert effects == ["on"]
+
+
+def test_a_cancel_during_a_first_step_that_fails_runs_the_undo(app, broker, work, effects):
+    @app.workflow
+    def order():
+        try:
+            taskq.step("charge", lambda: handle.cancel() and 1 / 0)
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    broker.advance(60)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
 def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):

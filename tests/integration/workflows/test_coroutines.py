@@ -348,6 +348,7 @@ def test_a_soft_time_limit_fails_the_step(app, broker):
     async def slow():
         await taskq.step_async("slow", asyncio.sleep, 30)
 
+    slow.submit()  # the first run of a process talks to the cluster before its step
     handle = slow.submit()
     broker.run(app)
     assert "step 'slow' failed with SoftTimeout" in error_of(handle)

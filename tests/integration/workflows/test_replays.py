@@ -12,6 +12,7 @@ import anyio
 import pytest
 
 import taskq
+from taskq.workflows import awaiting, interruptions
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -193,9 +194,7 @@ def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work,
 
     @app.workflow
     async def order():
-        # Only anyio's time-outs cannot be ended early.
-        secs = 0.1 if not tried or limit is by_anyio else 600
-        provider = await limit(taskq.step_async("first", first), secs)
+        provider = await limit(taskq.step_async("first", first), 0.1)
         provider = provider or await taskq.step_async("second", str, "second")
         await taskq.sleep_async("cool off", 5)
         return provider
@@ -206,6 +205,43 @@ def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work,
     work()
     assert handle.result(0) == "second"
     assert len(tried) <= 1  # on a busy machine it may not have begun
+
+
+def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch):
+    fired = []
+    monkeypatch.setattr(interruptions, "fire", lambda *both: fired.append(awaiting.fire(*both)))
+
+    @app.workflow
+    async def order():
+        async with asyncio.timeout(600):
+            await by_wait_for(taskq.step_async("first", asyncio.sleep, 600), 0.1)
+        await go.wait_async()
+
+    monkeypatch.setattr(interruptions, "POLL_SECS_MIN", 60)  # a busy machine begins the step late
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "now")
+    broker.run(app)
+    assert (state_of(handle), len(fired)) == ("COMPLETED", 1)
+
+
+def test_a_replay_gives_earlier_results_while_it_waits_for_an_interruption(app, broker):
+    @app.workflow
+    async def hedged():
+        async with asyncio.timeout(600):
+            first = asyncio.create_task(taskq.step_async("first", asyncio.sleep, 600))
+            await asyncio.sleep(0.05)
+            answer = await taskq.step_async("second", str, "second")
+            first.cancel()
+            await asyncio.wait([first])
+        await taskq.sleep_async("until tomorrow", 60)
+        return answer, first.cancelled()
+
+    handle = hedged.submit()
+    broker.run(app)
+    broker.advance(60)
+    broker.run(app)
+    assert handle.result(0) == ["second", True]
 
 
 def test_the_late_result_of_a_thread_does_not_skip_the_fallback(app, broker, work):
