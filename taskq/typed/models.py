@@ -88,23 +88,17 @@ class _Model(ClassShape):
     def _learned(self, data: Any, value: Any) -> Additions:
         """The generated defaults that a value has and its data has not, if they come back as they
         are. All are tried together, and then field by field."""
-        generated = self._traits.generated
         try:
-            written = [self.unchecked(value, **form) for form in self._WHOLE_FORMS]
-            if not all(lacking(data, one, None, generated) for one in written):
-                return {}
-            second = self._read(data)
-            pairs = zip(written, self._WHOLE_FORMS, strict=True)
-            forms = [(one, self.unchecked(second, **form)) for one, form in pairs]
+            forms = [self.unchecked(value, **form) for form in self._WHOLE_FORMS]
         except (TypeError, ValueError):  # a class may be for reading only
             return {}
         found: Additions = {}
-        for keys in (generated, *([one] for one in sorted(generated))):
+        for keys in (self._traits.generated, *([one] for one in sorted(self._traits.generated))):
             whole = filled(data, found) if found else data
-            if not all(lacking(whole, *one, generated) for one in forms):
+            if not all(lacking(whole, one, self._traits.generated) for one in forms):
                 break
             fitting = []
-            for more in filter(None, (lacking(whole, *one, keys) for one in forms)):
+            for more in filter(None, (lacking(whole, one, keys) for one in forms)):
                 with contextlib.suppress(Mismatch):
                     came, again = (self._read(filled(whole, more)) for _ in range(2))
                     varying = set(changes(came, again))

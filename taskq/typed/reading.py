@@ -7,7 +7,6 @@ are new and all constraints are checked.
 
 from __future__ import annotations
 
-import re
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Set
 from contextvars import ContextVar
@@ -18,9 +17,6 @@ from zlib import crc32
 from taskq.typed.difference import MASK, field_names, is_equal
 
 R = TypeVar("R")
-
-# A date or a time, which stays the same only for a while.
-_TIME = re.compile(r"\d{4}-\d\d-\d\d|\d\d:\d\d")
 
 # Data to add to other data: by key, or by index as text, a missing value or further additions.
 Additions = dict[str, Any]
@@ -67,11 +63,9 @@ class Reading:
 current: ContextVar[Reading | None] = ContextVar("taskq_reading", default=None)
 
 
-def is_generated(data: Any, again: Any) -> bool:
-    """Whether the data of a default is worth keeping; `again` is that of the next one. A masked
-    secret is not its value. A text that stays the same may be a secret of the worker."""
-    is_timely = type(data) in (int, float) or (type(data) is str and _TIME.match(data) is not None)
-    return data not in (None, [], {}) and (data != again or is_timely) and MASK not in repr(data)
+def is_generated(data: Any) -> bool:
+    """Whether the data of a default is worth keeping. A masked secret is not its value."""
+    return data not in (None, [], {}) and MASK not in repr(data)
 
 
 def parts_of(value: Any) -> Iterable[Any]:
@@ -105,20 +99,17 @@ def _compared(value: Any) -> list[Any]:
     return [*parts_of(value), *(value if isinstance(value, Mapping) else ())]
 
 
-def lacking(data: Any, written: Any, again: Any, keys: Container[str]) -> Additions:
-    """The generated values that `written` has under one of these keys and `data` does not, at any
-    depth. `again` is what a second read of the data would write, if that is known."""
+def lacking(data: Any, written: Any, keys: Container[str]) -> Additions:
+    """What `written` has under one of these keys and `data` does not, at any depth."""
     found = {}
     if type(data) is type(written) is list and len(data) == len(written):
         data, written = _by_index(data), _by_index(written)
-        again = _by_index(again) if type(again) is list else None
     if isinstance(data, dict) and isinstance(written, dict):
         for key, one in written.items():
-            other = again.get(key) if isinstance(again, dict) else None
             if key not in data:
-                if key in keys and is_generated(one, other):
+                if key in keys and is_generated(one):
                     found[key] = one
-            elif isinstance(one, dict | list) and (inner := lacking(data[key], one, other, keys)):
+            elif isinstance(one, dict | list) and (inner := lacking(data[key], one, keys)):
                 found[key] = inner
     return found
 

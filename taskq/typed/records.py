@@ -141,27 +141,22 @@ class Dataclass(RecordShape):
 
     def _kept(self, generated: dict[str, Any], data: dict[str, Any]) -> dict[str, Any]:
         """The data of those defaults that come back as they are."""
-        found, second = {}, self._again(data) if generated else None
+        found = {}
         for name, value in generated.items():
-            shape, other = self._fields[name], getattr(second, name, value)
             with contextlib.suppress(Mismatch, TypeError, ValueError):  # such as a lock
-                json.dumps(written := shape.write(value), default=bytes.hex)
-                if is_generated(written, None if other is None else shape.write(other)):
+                json.dumps(written := self._fields[name].write(value), default=bytes.hex)
+                if is_generated(written):
                     found[name] = written
         changed = self._changed(generated, data | found) if found else ()
         return {name: one for name, one in found.items() if name not in changed}
 
     def _changed(self, values: dict[str, Any], data: dict[str, Any]) -> list[str]:
         """The names of the fields that get other values than these from the data."""
-        again = self._again(data)
-        return [name for name in values if any(changes(values[name], getattr(again, name, None)))]
-
-    def _again(self, data: dict[str, Any]) -> Any:
-        """Another object of this data; None if there is none."""
         try:
-            return self._build(Reading(checks_time=False)(self._read_fields, data))
+            again = self._build(Reading(checks_time=False)(self._read_fields, data))
         except Mismatch:
-            return None
+            return list(values)
+        return [name for name in values if any(changes(values[name], getattr(again, name, None)))]
 
     def _build(self, fields: dict[str, Any]) -> Any:
         taken = {key: fields.pop(name) for name, key in self._parameters.items() if name in fields}

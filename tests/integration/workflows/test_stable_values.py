@@ -229,32 +229,6 @@ def test_a_default_keeps_its_type_beside_one_that_is_stored(
     assert "cannot store" not in caplog.text
 
 
-@pytest.mark.parametrize("define", [dataclass, pydantic.dataclasses.dataclass])
-def test_a_setting_of_the_worker_is_not_stored(app, broker, work, define):
-    settings, seen = {"token": "old secret", "day": "2030-01-01", "secs": 1}, []
-
-    @define
-    class Job:
-        token: str = field(default_factory=lambda: settings["token"])
-        headers: dict = field(default_factory=lambda: {"key": settings["token"]})
-        day: str = field(default_factory=lambda: settings["day"])
-        secs: int = field(default_factory=lambda: settings["secs"])
-        id: UUID = field(default_factory=uuid4)
-
-    def flow(job):
-        seen.append(job)
-        taskq.sleep("rest", 1)
-
-    flow.__annotations__ = {"job": Job}
-    app.workflow(name="flow")(flow)
-    handle = submit_json(app, {})
-    work()
-    settings.update(token="new", day="2030-01-02", secs=2)
-    wake_twice(broker, work)
-    assert seen[-1] == Job("new", {"key": "new"}, "2030-01-01", 1, seen[0].id)
-    assert "secret" not in repr(app.client.steps.read(handle.id).steps)
-
-
 class Enveloped(BaseModel):
     id: UUID = Field(default_factory=uuid4)
 
