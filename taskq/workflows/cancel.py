@@ -81,6 +81,12 @@ class Cancel:
         """Whether this run has raised it."""
         return bool(self._raised)
 
+    @property
+    def is_of_old_version(self) -> bool:
+        """Whether version 0.3.0 has raised it, so that no further branch has got it."""
+        points = self._history.cancel_points
+        return bool(points) and not points[-1].after
+
     # --- shields ----------------------------------------------------------------------------------
 
     def shield(self) -> Shield:
@@ -245,9 +251,8 @@ class Cancel:
 
     def drop(self, error: BaseException, *, is_awaited: bool) -> None:
         """An asyncio task has ended with the cancel."""
-        points = self._history.cancel_points
-        if is_awaited and points and not points[-1].after:
-            return  # version 0.3.0 has given it to the code as a value, and that may be undoing
+        if is_awaited and self.is_of_old_version:
+            return  # the code has got it as a value, and may be undoing
         self._has_cut_work = is_awaited
         self._dropped = error, error.__traceback__
 

@@ -168,7 +168,8 @@ class Undoing:
             self._failed_undo = self._failed_undo or error
         if run.is_halted or self._conductor.is_alone or self._is_ending:
             return None
-        self._is_ending = maker is branch and run.cancel.is_in(error)
+        is_leaving = maker is branch and run.cancel.is_in(error)
+        self._is_ending = is_leaving and not run.cancel.is_of_old_version
         if self._is_ending or self._is_awaiting_undo(branch, maker):
             return self._leave(branch, maker, error)
         return None
