@@ -106,9 +106,10 @@ def place_of(coroutine: Any) -> str:
     return " > ".join([frame.f_code.co_qualname for frame in _frames_of(coroutine)[-3:]])
 
 
-def is_handling(coroutine: Any) -> bool:
-    """Whether a coroutine stands in a handler of an exception. That is its last referent."""
-    return isinstance(gc.get_referents(coroutine)[-1], BaseException)
+def handled_by(coroutine: Any) -> BaseException | None:
+    """The exception in whose handler a coroutine stands. That is its last referent."""
+    last = gc.get_referents(coroutine)[-1]
+    return last if isinstance(last, BaseException) else None
 
 
 def timers_of(loop: Any, is_own: Callable[[Context], bool]) -> list[Any]:

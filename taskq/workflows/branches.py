@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
-from taskq.workflows.awaiting import chain_of, is_handling
+from taskq.workflows.awaiting import chain_of, handled_by, is_awaited
 
 if TYPE_CHECKING:
     from taskq.workflows.conductor import Conductor
@@ -39,7 +39,8 @@ class Branch(Coroutine[Any, Any, Any]):
         self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
         self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
         self.awaited: Any = None
-        self.has_begun = self.has_had_cancel = self._has_failed = False
+        self.task: asyncio.Task[Any] | None = None
+        self.has_begun = self._has_failed = False
         # The step that it has called, if any, and when.
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
@@ -90,14 +91,22 @@ class Branch(Coroutine[Any, Any, Any]):
 
     def is_handling(self) -> bool:
         """Whether it has waited in a handler of an exception, and has not left that since."""
+        return bool(self.handled())
+
+    def handled(self) -> list[BaseException]:
+        """The exceptions of those handlers."""
         if self._handlers is None:
-            self._handlers = [one for one in chain_of(self.coroutine) if is_handling(one)]
-        return any(map(is_handling, self._handlers))
+            self._handlers = [
+                one for one in chain_of(self.coroutine) if handled_by(one) is not None
+            ]
+        return [one for one in map(handled_by, self._handlers) if one is not None]
 
     @property
     def has_failed_sibling(self) -> bool:
-        """Whether a task of its maker has failed since it was made."""
-        return self.maker is not None and self.made_at < self.maker.failed_at
+        """Whether it is a member of a `gather` or the like, and a task of its maker has failed
+        since it was made."""
+        is_earlier = self.maker is not None and self.made_at < self.maker.failed_at
+        return is_earlier and is_awaited(self.task)
 
     def line(self) -> Iterator[Branch]:
         """The branch, its maker, and so on."""

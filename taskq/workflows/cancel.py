@@ -81,12 +81,6 @@ class Cancel:
         """Whether this run has raised it."""
         return bool(self._raised)
 
-    @property
-    def is_of_old_version(self) -> bool:
-        """Whether version 0.3.0 has raised it, so that no further branch has got it."""
-        points = self._history.cancel_points
-        return bool(points) and not points[-1].after
-
     # --- shields ----------------------------------------------------------------------------------
 
     def shield(self) -> Shield:
@@ -227,14 +221,10 @@ class Cancel:
                 name, f"cancel {count + 1} after {max(run.steps.position, self.number)}"
             )
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
-        self._raised.append(error := self.echo())
+        self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
         if not is_echo:
             self._followed, self._dropped = error, None
         return error
-
-    def echo(self) -> CancelRequested:
-        """A further exception for the request."""
-        return CancelRequested(f"task {self._run.context.id} was cancelled")
 
     def _await_children(self) -> None:
         """An undo must not overtake a child that still runs. If the run does not know whether one
@@ -251,8 +241,9 @@ class Cancel:
 
     def drop(self, error: BaseException, *, is_awaited: bool) -> None:
         """An asyncio task has ended with the cancel."""
-        if is_awaited and self.is_of_old_version:
-            return  # the code has got it as a value, and may be undoing
+        points = self._history.cancel_points
+        if is_awaited and points and not points[-1].after:
+            return  # version 0.3.0 has given it to the code as a value, and that may be undoing
         self._has_cut_work = is_awaited
         self._dropped = error, error.__traceback__
 

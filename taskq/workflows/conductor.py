@@ -11,7 +11,7 @@ import contextlib
 import heapq
 import itertools
 import logging
-from collections.abc import Awaitable, Callable, Iterable, Iterator, ValuesView
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import CoroutineType
 from typing import Any, cast
 
@@ -19,7 +19,6 @@ from taskq.client.current_run import current_workflow
 from taskq.warning import warn_once
 from taskq.workflows.awaiting import (
     Waits,
-    is_in_group,
     kind_of_wait,
     timers_of,
 )
@@ -60,7 +59,8 @@ class Conductor:
     def __init__(self, run: Run) -> None:
         self.run = run
         run.conductor, run.thread_id = self, 0
-        self._branches: dict[asyncio.Future[Any], Branch] = {}
+        # Those that have not ended, in the order of their making.
+        self.branches: dict[asyncio.Future[Any], Branch] = {}
         self._waiting: dict[Waiter, tuple[int, Need]] = {}
         # The waiters that have a turn, as of this version of the run.
         self._turns: list[tuple[int, int, Waiter]] = []
@@ -68,8 +68,8 @@ class Conductor:
         self._order = itertools.count()
         # Branches that wait for the cluster's answers.
         self._exchanging: list[Waiter] = []
-        # The waits that end as soon as their condition holds.
-        self._firm: dict[Waiter, Rest] = {}
+        # By their condition, the waits that end as soon as that holds.
+        self._firm: dict[Callable[[], bool], list[Waiter]] = {}
         self.undoing = Undoing(self)
         self.interruptions = Interruptions(self)
         self._starting_count = 0
@@ -90,13 +90,13 @@ class Conductor:
         value, error = None, None
         token = current_workflow.set(run)
         try:
-            self._branches[main] = Branch(self._call(function), self, None)
-            value = await self._branches[main]
+            self.branches[main] = Branch(self._call(function), self, None)
+            value = await self.branches[main]
         except BaseException as raised:  # noqa: BLE001 - raised again, unless the run has halted
             error = raised
         finally:
             current_workflow.reset(token)
-        del self._branches[main]
+        del self.branches[main]
         if self._unwound.is_set():
             main.uncancel()
         try:
@@ -104,11 +104,11 @@ class Conductor:
             self._warn_of_steps(error)
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
-            if self._branches:
+            if self.branches:
                 self.poke()
                 await self._unwound.wait()  # steps that have begun may end first
-            if self._branches:
-                await asyncio.wait(self._branches, timeout=UNWIND_SECS)
+            if self.branches:
+                await asyncio.wait(self.branches, timeout=UNWIND_SECS)
             run.exchange.wants_flush = True
             await self.answers()
         finally:
@@ -126,18 +126,18 @@ class Conductor:
     def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
         """Makes a task of the run."""
         self.has_had_branches = self.run.cancel.awaits_point = True
-        branch = Branch(coroutine, self, current_branch.get(None) or self._branches.get(self._main))
+        branch = Branch(coroutine, self, current_branch.get(None) or self.branches.get(self._main))
         self._starting_count += 1  # an eager task runs before it is known
         try:
             task = make(branch)
         finally:
             self._starting_count -= 1
-        self._branches[task] = branch
+        self.branches[task], branch.task = branch, task
         task.add_done_callback(self._branch_ended)
         return task
 
     def _branch_ended(self, task: asyncio.Task[Any]) -> None:
-        del self._branches[task]
+        del self.branches[task]
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
         else:
@@ -157,7 +157,7 @@ class Conductor:
     @property
     def is_alone(self) -> bool:
         """Whether there is one branch, so that results need not wait for their turn."""
-        return len(self._branches) + self._starting_count < 2
+        return len(self.branches) + self._starting_count < 2
 
     @property
     def is_working(self) -> bool:
@@ -169,24 +169,10 @@ class Conductor:
         """Whether a branch waits for a result."""
         return bool(self._waiting)
 
-    @property
-    def branches(self) -> ValuesView[Branch]:
-        """Those that have not ended, in the order of their making."""
-        return self._branches.values()
-
-    def in_groups(self) -> list[Branch]:
-        """Those that belong to a task group."""
-        return [branch for task, branch in self._branches.items() if is_in_group(task)]
-
     def need_of(self, branch: Branch) -> Need | None:
         """What a branch waits for in taskq."""
         found = self._waiting.get(branch.awaited)
         return None if found is None or branch.awaited.done() else found[1]
-
-    def end_wait(self, branch: Branch, error: Exception) -> None:
-        """Raises an exception at that wait."""
-        del self._waiting[branch.awaited]
-        branch.awaited.set_result((None, error))
 
     async def wait(self, need: Need) -> Any:
         """What a wait returns or raises."""
@@ -198,14 +184,13 @@ class Conductor:
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), need
         self._enter(waiter)
-        if isinstance(need, Rest) and need.is_firm:
-            self._firm[waiter] = need
+        if isinstance(need, Rest) and need.is_firm and need.is_over:
+            self._firm.setdefault(need.is_over, []).append(waiter)
         self.poke()
         try:
             value, error = await waiter
         finally:
             self._waiting.pop(waiter, None)
-            self._firm.pop(waiter, None)
         if error is not None:
             if isinstance(error, CancelRequested):
                 self.undoing.got_cancel()
@@ -344,10 +329,11 @@ class Conductor:
     def _release(self) -> bool:
         """Ends the firm rests that are over. Returns whether any branch moves."""
         count = len(self._waiting)
-        for waiter, rest in list(self._firm.items()):
-            if not waiter.done() and rest.is_over and rest.is_over():
-                del self._waiting[waiter]
-                waiter.set_result((None, None))
+        for is_over in [one for one in self._firm if one()]:
+            for waiter in self._firm.pop(is_over):
+                if not waiter.done():
+                    del self._waiting[waiter]
+                    waiter.set_result((None, None))
         return len(self._waiting) < count
 
     def _enter(self, waiter: Waiter) -> None:
@@ -374,7 +360,7 @@ class Conductor:
     def _cancelled_waiter(self) -> Waiter | None:
         """The branch that has waited longest gets a cancel. A lost one prefers the main task."""
         waiters: Iterable[Waiter] = self._waiting
-        if self.run.cancel.is_lost and (main := self._branches.get(self._main)):
+        if self.run.cancel.is_lost and (main := self.branches.get(self._main)):
             waiters = itertools.chain([main.awaited], waiters)
         for waiter in waiters:
             found = self._waiting.get(waiter)
@@ -411,7 +397,7 @@ class Conductor:
         is_idle = bool(kinds) and Waits.OTHER not in kinds
         over = [one for one in rests if one.is_over and one.is_over()]
         if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            is_undoing = bool(rests) and any(map(self.undoing.undoes, self.branches))
+            is_undoing = bool(rests) and any(map(self.undoing.undoes, self.branches.values()))
             over = [one for one in rests if not (one.is_over and is_undoing)][:1]
         if over:
             for rest in over:
@@ -442,15 +428,15 @@ class Conductor:
 
     def kinds_of_waits(self) -> dict[Branch, Waits]:
         """What each branch waits for."""
-        known = {*self._waiting, *self._branches}
-        branches = self._branches.values()
+        known = {*self._waiting, *self.branches}
+        branches = self.branches.values()
         return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
 
     def _warn_of_steps(self, error: BaseException | None) -> None:
         """The function has ended. A branch may have taken a signal, and not acted on it yet."""
         run = self.run
         if run.is_last and (error is None or run.report is not None):
-            for task, branch in self._branches.items():
+            for task, branch in self.branches.items():
                 is_left = branch.step and branch.stepping is not Stepping.BEGUN
                 if is_left and not cast("asyncio.Task[Any]", task).cancelling():
                     text = "Task %s %s has ended without its step %r. Await the task that calls it."
@@ -470,7 +456,7 @@ class Conductor:
         if not self._unwound.is_set():
             self._unwound.set()
             self._lookout.stop()
-            for task, branch in self._branches.items():
+            for task, branch in self.branches.items():
                 if branch.has_begun:
                     task.cancel()
                 else:  # it may wrap another coroutine, as in anyio, which would never be awaited

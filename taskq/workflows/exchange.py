@@ -42,7 +42,7 @@ _NEWS = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
 # For so long, a run trusts what it has last heard of a cancel.
 _FRESH_SECS = 1.0
 # The notes of waits that store nothing until they end.
-_WITHOUT_STEP = 'the signal "', 'the child "', "the first of "
+WITHOUT_STEP = 'the signal "', 'the child "', "the first of "
 _PASSED = StepKind.PASSED.value
 
 
@@ -221,7 +221,7 @@ class Exchange:
 
     def _add_page(self, page: StepPage) -> None:
         if page.waited_wall_ms and self.page is None and not self._pages:
-            if page.waited_for.startswith(_WITHOUT_STEP):
+            if page.waited_for.startswith(WITHOUT_STEP):
                 self._run.steps.awaited = page.waited_for
             waited(self._run.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
         self._pages.append(page)

@@ -37,7 +37,7 @@ class Interruptions:
         # A time-out has ended the step if it had at most as much time left as the step then took.
         # Of nested ones, it was the one that comes closest.
         loop, secs = self._conductor.loop, _secs_of(interruption)
-        left = {one: one.when() - loop.time() - self._spent.get(one, 0) for one in self._timers()}
+        left = {one: one.when() - loop.time() - self._spent.get(one, 0) for one in self.timers()}
         if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
             fire(loop, max(due, key=left.__getitem__))
         self.pass_time(interruption)
@@ -45,6 +45,11 @@ class Interruptions:
         try:
             with self._conductor.working():
                 await asyncio.sleep(secs + POLL_SECS_MAX)
+                for timer in self.timers()[:1]:  # it had passed more of its time than is known
+                    fire(loop, timer)
+                    await asyncio.sleep(POLL_SECS_MAX)
+                    if any(one.when() == timer.when() for one in self.timers()):  # anyio's is back
+                        await asyncio.sleep(timer.when() - loop.time() + POLL_SECS_MAX)
         finally:
             self.awaited.remove(interruption.made)
         error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
@@ -52,10 +57,11 @@ class Interruptions:
 
     def pass_time(self, step: Step) -> None:
         """The caller replays a step, which has used some of the time of its time-outs."""
-        for timer in self._timers():
+        for timer in self.timers():
             self._spent[timer] = self._spent.get(timer, 0) + _secs_of(step)
 
-    def _timers(self) -> list[Any]:
+    def timers(self) -> list[Any]:
+        """Those of the caller's branch and its makers, the next first."""
         line: set[Branch | None] = set(current_branch.get().line())
         return timers_of(self._conductor.loop, lambda one: one.get(current_branch) in line)
 

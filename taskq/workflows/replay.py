@@ -165,9 +165,8 @@ class Steps:
     def _is_passed_over(self, note: Step) -> bool:
         """Whether steps behind a patch are not reached. If they are, the code has only dropped the
         call of `patched`. With branches, the latest result may be that of any other one."""
-        if self._run.conductor is None or not self._run.conductor.has_had_branches:
-            return note.made > self.position and self.is_replaying
-        return any(one.made > note.made for one in self.unreached())
+        has_branches = self._run.conductor is not None and self._run.conductor.has_had_branches
+        return (has_branches or note.made > self.position) and self.is_replaying
 
     @property
     def is_replaying(self) -> bool:

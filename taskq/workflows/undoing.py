@@ -1,14 +1,14 @@
 """Keeps the branches of a run from disturbing an undo.
 
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
-Four rules prevent what would follow from that. A branch *undoes* while it is in a shielded step,
-or waits under `taskq.shield()`. After a cancel, any wait in a handler counts. Before, it may be a
-fallback that takes days, which must not hold up the others.
+Three rules prevent what would follow from that.
 
-- An undo waits for the steps that the siblings of a failed branch have called.
-- These begin no further work while the exception is being handled.
+- An undo waits for the steps that the other members of a failed `gather` have called.
+- These begin no further work while the exception is being handled, unless nothing else can move.
 - An exception leaves a branch only when none of its siblings undoes.
-- If the cancel is about to leave the function, the other branches get it, too, and may undo.
+
+A branch *undoes* while it is in a shielded step, or waits under `taskq.shield()` or in a handler of
+the cancel. A wait in any other handler may be a fallback that takes days.
 """
 
 from __future__ import annotations
@@ -17,12 +17,15 @@ import asyncio
 import itertools
 import logging
 import time
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
+from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from taskq.workflows.awaiting import is_awaited, is_in_group
 from taskq.workflows.branches import Branch, Stepping, current_branch
 from taskq.workflows.cancel import Shield
+from taskq.workflows.errors import CancelRequested, causes
 from taskq.workflows.waits import Rest
 
 if TYPE_CHECKING:
@@ -43,17 +46,17 @@ class Undoing:
         self.clock = itertools.count(1)
         # The steps that an undo has waited for in vain.
         self._overtaken: set[str] = set()
-        # Whether the cancel is about to leave the function, and the error of an undo since then.
-        self._is_ending = False
-        self._failed_undo: Exception | None = None
+        # What the branches wait for that hold an exception, by their maker and shield. Those of a
+        # large `gather` share one condition.
+        self._conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
         # The maker of a branch that has ended with the cancel since the last result, and when.
         self._cancel_leaves: tuple[Branch | None, int] | None = None
         # The last branch outside of task groups that has ended with it, and whether it was awaited.
         self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
 
-    def undoes(self, branch: Branch, beside: Branch | None = None) -> bool:
-        """Whether a branch undoes now. A shield that it shares with `beside` does not count: the
-        error of one part of an undo may be what ends the wait of another."""
+    def undoes(self, branch: Branch, is_inside_shield: bool = False) -> bool:
+        """Whether a branch undoes now. If the asker `is_inside_shield` as well, a shielded wait
+        does not count: its error may be what ends that wait."""
         cancel = self._run.cancel
         if branch.step:
             return branch.step in cancel.undos
@@ -61,13 +64,14 @@ class Undoing:
         if need is None or isinstance(need, Rest):
             return False
         if branch.shield == Shield.ALL:
-            return beside is None or beside.shield != Shield.ALL
-        return cancel.is_raised and (branch.is_handling() or cancel.is_undo_among([need.name]))
+            return not is_inside_shield
+        return cancel.is_raised and (
+            cancel.is_undo_among([need.name]) or any(map(_is_cancel, branch.handled()))
+        )
 
     def got_cancel(self) -> None:
         """The cancel is raised in the caller's branch. That counts as a failure of its tasks."""
-        branch = current_branch.get()
-        branch.has_had_cancel, branch.failed_at = True, next(self.clock)
+        current_branch.get().failed_at = next(self.clock)
 
     # --- the way of the cancel to the main task --------------------------------------------------
 
@@ -126,11 +130,14 @@ class Undoing:
         run, undos = self._run, self._run.cancel.undos
         steps = [
             (branch, branch.step)
-            for branch in self._conductor.branches
+            for branch in self._conductor.branches.values()
             if self._is_awaited(branch) and branch.step not in undos
             if any(one.maker in handlers and one.has_failed_sibling for one in branch.line())
         ]
-        limit = run.host.clock() + self.wait_secs()
+        # A time-out around the undo keeps half of its time.
+        loop, timers = self._conductor.loop, self._conductor.interruptions.timers()
+        secs = min([self.wait_secs(), *((one.when() - loop.time()) / 2 for one in timers)])
+        limit = run.host.clock() + secs
 
         def is_over() -> bool:
             while steps and self._is_over(*steps[-1], limit):
@@ -138,13 +145,17 @@ class Undoing:
             return not steps
 
         if not is_over():
-            await self._conductor.wait(Rest(is_over, is_firm=True))
+            timer = loop.call_later(secs, self._conductor.poke, context=Context())
+            try:
+                await self._conductor.wait(Rest(is_over, is_firm=True))
+            finally:
+                timer.cancel()
 
     def _is_over(self, branch: Branch, name: str, limit: float) -> bool:
         run = self._run
         if branch.step != name or not self._is_awaited(branch):
             return True
-        if name in run.steps.running and name not in self._overtaken and run.host.clock() > limit:
+        if name in run.steps.running and name not in self._overtaken and run.host.clock() >= limit:
             self.overtake(name)
         return name in self._overtaken
 
@@ -162,31 +173,24 @@ class Undoing:
 
     def hold(self, branch: Branch, error: Exception) -> Coroutine[Any, Any, NoReturn] | None:
         """A branch is ending with an exception. Returns what it does first, if anything."""
-        maker, run = branch.maker or branch, self._run
+        maker = branch.maker or branch
         maker.failed_at = next(self.clock)
-        if self._is_ending and run.cancel.is_undo_among(run.failed_steps(error)):
-            self._failed_undo = self._failed_undo or error
-        if run.is_halted or self._conductor.is_alone or self._is_ending:
+        if self._run.is_halted or self._conductor.is_alone:
             return None
-        is_leaving = maker is branch and run.cancel.is_in(error)
-        self._is_ending = is_leaving and not run.cancel.is_of_old_version
-        if self._is_ending or self._is_awaiting_undo(branch, maker):
-            return self._leave(branch, maker, error)
-        return None
+        key = maker, branch.shield == Shield.ALL
+        is_over = self._conditions.setdefault(key, partial(self._has_no_undo, *key))
+        return None if is_over() else self._leave(maker, error, is_over)
 
-    def _is_awaiting_undo(self, branch: Branch, maker: Branch) -> bool:
-        """Whether `maker` undoes, or another branch than `branch` that it has made."""
-        return any(
-            one is not branch and maker in one.line()
-            for one in reversed(list(self._conductor.branches))  # the last is likely to end last
-            if self.undoes(one, branch) or (self._is_ending and one.stepping is Stepping.BEGUN)
+    def _has_no_undo(self, maker: Branch, is_inside_shield: bool) -> bool:
+        """Whether neither `maker` undoes, nor a branch that it has made."""
+        branches = reversed(self._conductor.branches.values())  # the last is likely to end last
+        return not any(
+            self.undoes(one, is_inside_shield) and maker in one.line() for one in branches
         )
 
-    async def _leave(self, branch: Branch, maker: Branch, error: Exception) -> NoReturn:
-        def is_over() -> bool:
-            is_told = self._is_ending and self._tell_others()
-            return not (is_told or self._is_awaiting_undo(branch, maker))
-
+    async def _leave(
+        self, maker: Branch, error: Exception, is_over: Callable[[], bool]
+    ) -> NoReturn:
         cancel = self._run.cancel
         is_cancel = cancel.is_in(error)
         maker.leaving_count += 1
@@ -199,32 +203,28 @@ class Undoing:
         finally:
             maker.leaving_count -= 1
             cancel.held_count -= is_cancel
-        raise self._failed_undo if self._failed_undo and maker is branch else error
+        raise error
 
     async def spare_group(self) -> None:
         """Before the cancel is raised in the body of a task group, which would cancel its tasks:
         waits until none of them undoes."""
         branch, conductor = current_branch.get(), self._conductor
-        members = {one for one in conductor.in_groups() if one.maker is branch}
+        members = {
+            one
+            for task, one in conductor.branches.items()
+            if one.maker is branch and is_in_group(task)
+        }
 
         def is_over() -> bool:
-            undoers = filter(self.undoes, conductor.branches)
+            undoers = filter(self.undoes, conductor.branches.values())
             return all(members.isdisjoint(one.line()) for one in undoers)
 
         if members and not is_over():
             await conductor.wait(Rest(is_over, is_firm=True))
 
-    def _tell_others(self) -> bool:
-        """Raises the cancel in the branches that wait and have not had it. Returns whether there
-        were any. Every run does so at the same point, so no place is stored."""
-        is_told = False
-        for branch in self._conductor.branches:
-            need = None if branch.has_had_cancel else self._conductor.need_of(branch)
-            is_parked = isinstance(need, Rest) and not need.is_firm
-            if need and (is_parked or not (need.is_shielded or need.is_decided)):
-                self._conductor.end_wait(branch, self._run.cancel.echo())
-                is_told = True
-        return is_told
+
+def _is_cancel(error: BaseException) -> bool:
+    return any(isinstance(one, CancelRequested) for one in causes(error))
 
 
 def _is_left_behind(branch: Branch) -> bool:

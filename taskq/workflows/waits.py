@@ -12,6 +12,7 @@ from taskq.functions.rules import NoRetry
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
 from taskq.workflows.cancel import Shield
 from taskq.workflows.defaults import signal_value
+from taskq.workflows.exchange import WITHOUT_STEP
 from taskq.workflows.history import CHILD, LAST, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
 from taskq.workflows.run import Run
 from taskq.workflows.values import Form
@@ -41,8 +42,11 @@ class Need:
     def begin(self, run: Run) -> None:
         """The workflow's code begins to wait."""
         self.is_shielded = run.cancel.shield() >= self.shield
-        if run.steps.awaited and self.note(run)[:_NOTE_HEAD_SIZE] in run.steps.awaited:
-            run.steps.awaited = ""
+        steps = run.steps
+        if steps.awaited and (note := self.note(run))[:_NOTE_HEAD_SIZE] in steps.awaited:
+            others = steps.awaited.replace(note, "").removeprefix(" and ").removesuffix(" and ")
+            is_left = note in steps.awaited and others.startswith(WITHOUT_STEP)
+            steps.awaited = others if is_left else ""
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""

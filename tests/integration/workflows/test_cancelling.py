@@ -417,30 +417,41 @@ def test_an_error_in_one_branch_lets_another_finish_its_undo(app, broker, work, 
     assert (state_of(handle), effects) == ("DEAD", ["car", "mail car", "hotel", "mail hotel"])
 
 
-@pytest.mark.parametrize("fails", ["", "hotel"])
-def test_each_member_of_a_gather_may_undo_its_own_work(app, broker, work, effects, fails):
-    def refund(name):
-        assert name != fails
-        effects.append(name)
-
-    async def leg(name):
+@pytest.mark.parametrize("join", [in_task_group, asyncio.gather])
+def test_a_wait_in_the_handler_of_a_time_out_does_not_hold_the_cancel(app, broker, work, join):
+    async def approval(name):
         try:
-            await go.wait_async(name=name)
-        except Exception:
-            await taskq.sleep_async(f"pause {name}", 5)
-            await taskq.step_async(f"refund {name}", refund, name)
-            raise
+            await go.wait_async(name=name, timeout=5)
+        except TimeoutError:
+            await go.wait_async(name=f"{name} again")
+
+    @app.workflow
+    async def order():
+        await join(approval("a"), approval("b"))
+
+    assert state_of(time_out_and_cancel(order, broker, work)) == "CANCELLED"
+
+
+@pytest.mark.parametrize("other", ["background", "member"])
+def test_an_undo_does_not_wait_longer_than_it_can_afford(app, broker, effects, other):
+    ends = threading.Event()
 
     @app.workflow(max_retries=0)
-    async def trip():
-        await asyncio.gather(leg("car"), leg("hotel"), leg("train"))
+    async def order():
+        work = [taskq.step_async("book", lambda: 1 / 0)]
+        if other == "member":
+            work.append(taskq.step_async("slow", ends.wait))
+        else:
+            syncing = taskq.step_async.options(max_retries=9, backoff=600)("sync", lambda: 1 / 0)
+            effects.append(asyncio.create_task(syncing).done())
+        try:
+            await asyncio.gather(*work)
+        except taskq.StepFailed:
+            await asyncio.wait_for(taskq.step_async("refund", ends.set), 3)
 
-    handle = cancel_while_suspended(trip, work)
-    for _ in range(2):
-        broker.advance(5)
-        work()
-    assert effects == [name for name in ("car", "hotel", "train") if name != fails]
-    assert state_of(handle) == ("DEAD" if fails else "CANCELLED")
+    handle = order.submit()
+    broker.run(app)
+    assert (state_of(handle), ends.is_set()) == ("COMPLETED", True)
 
 
 @pytest.mark.parametrize("how", ["cancel", "step"])

@@ -225,6 +225,23 @@ def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch)
     assert (state_of(handle), len(fired)) == ("COMPLETED", 1)
 
 
+@pytest.mark.parametrize("limit", [by_wait, by_anyio])
+def test_a_replay_ends_a_time_out_that_seems_not_to_have_passed(app, broker, monkeypatch, limit):
+    monkeypatch.setattr(interruptions, "POLL_SECS_MAX", 0.05)
+    monkeypatch.setattr(interruptions, "_secs_of", lambda _: 0)
+
+    @app.workflow
+    async def order():
+        await limit(taskq.step_async("first", asyncio.sleep, 600), 0.4)
+        await go.wait_async()
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "now")
+    broker.run(app)
+    assert state_of(handle) == "COMPLETED"
+
+
 def test_a_replay_gives_earlier_results_while_it_waits_for_an_interruption(app, broker):
     @app.workflow
     async def hedged():
@@ -412,6 +429,27 @@ def test_patched_is_false_only_behind_the_place(app, broker, work, wait):
         work()
     assert behind.result(0) == [False, False, True]
     assert before.result(0) == new.result(0) == [True, True, True]
+
+
+def test_the_wait_of_a_listener_does_not_stand_for_that_of_the_main_task(app, broker):
+    note, answers = taskq.Signal("note"), []
+
+    def code(is_new):
+        async def order():
+            listener = asyncio.create_task(note.wait_async())
+            await taskq.step_async("reserve", int)
+            answers.append(is_new and taskq.patched("deposit"))
+            await go.wait_async()
+            listener.cancel()
+
+        return order
+
+    handle = app.workflow(name="order")(code(False)).submit()
+    broker.run(app)
+    deploy(app, "order")(code(True))
+    note.send(handle)
+    broker.run(app)
+    assert answers == [False, False]
 
 
 def providers(paid, is_new):
