@@ -7,6 +7,7 @@ its result: it waits until the code cancels it once more.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from taskq.messages.steps import Step
@@ -26,8 +27,8 @@ class Interruptions:
         self._conductor, self._run = conductor, conductor.run
         # The numbers of the interruptions that the replay waits for. Later results must wait, too.
         self.awaited: set[int] = set()
-        # For each timer of the code, the seconds that its replayed steps took when they ran.
-        self._spent: dict[Any, float] = {}
+        # For each timer of the code and each branch, the seconds that its replayed steps once took.
+        self._spent: defaultdict[Any, dict[Branch, float]] = defaultdict(dict)
 
     async def repeat(self, name: str) -> NoReturn:
         """An earlier run has cancelled a step, and gone on without it. So does this one: at the
@@ -37,7 +38,7 @@ class Interruptions:
         # A time-out has ended the step if it had at most as much time left as the step then took.
         # Of nested ones, it was the one that comes closest.
         loop, secs = self._conductor.loop, _secs_of(interruption)
-        left = {one: one.when() - loop.time() - self._spent.get(one, 0) for one in self.timers()}
+        left = {one: one.when() - loop.time() - self._used(one) for one in self.timers()}
         if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
             fire(loop, max(due, key=left.__getitem__))
         self.pass_time(interruption)
@@ -57,8 +58,13 @@ class Interruptions:
 
     def pass_time(self, step: Step) -> None:
         """The caller replays a step, which has used some of the time of its time-outs."""
+        branch = current_branch.get()
         for timer in self.timers():
-            self._spent[timer] = self._spent.get(timer, 0) + _secs_of(step)
+            self._spent[timer][branch] = self._spent[timer].get(branch, 0) + _secs_of(step)
+
+    def _used(self, timer: Any) -> float:
+        """At least so much of its time had passed: branches may have run side by side."""
+        return max(self._spent[timer].values(), default=0)
 
     def timers(self) -> list[Any]:
         """Those of the caller's branch and its makers, the next first."""

@@ -64,7 +64,7 @@ class Lookout:
         self._timer, self._secs = None, min(2 * self._secs, POLL_SECS_MAX)
         conductor, run = self._conductor, self._run
         is_outside = self.has_waited_long and not conductor.is_working
-        run.exchange.wants_read = (conductor.has_waits or is_outside) and not run.is_halted
+        run.exchange.wants_read |= (conductor.has_waits or is_outside) and not run.is_halted
         if not (run.is_halted or conductor.is_working) and self._held_up_secs < HELD_UP_SECS:
             kinds = conductor.kinds_of_waits()
             if busy := next((one for one in kinds if kinds[one] is Waits.OTHER), None):

@@ -64,7 +64,8 @@ class Undoing:
         if need is None or isinstance(need, Rest):
             return False
         if branch.shield == Shield.ALL:
-            return not is_inside_shield
+            is_member = is_awaited(branch.task) or is_in_group(branch.task)
+            return not is_inside_shield and (is_member or branch.maker is None)  # not a listener
         return cancel.is_raised and (
             cancel.is_undo_among([need.name]) or any(map(_is_cancel, branch.handled()))
         )

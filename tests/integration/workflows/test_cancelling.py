@@ -587,6 +587,17 @@ def test_a_cancel_during_a_first_step_that_fails_runs_the_undo(app, broker, work
     assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
+def test_a_shielded_listener_leaves_the_cancel_to_the_main_task(app, work):
+    @app.workflow
+    async def order():
+        with taskq.shield():
+            listener = asyncio.create_task(listen())
+        await asyncio.gather(go.wait_async())
+        listener.cancel()
+
+    assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
+
+
 def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):
     @app.workflow
     def subscription(month):
