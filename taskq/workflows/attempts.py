@@ -139,7 +139,7 @@ class Attempts:
 
     def __enter__(self) -> Attempts:
         run = self._run
-        run.steps.check_patches(self.name)
+        run.steps.check_way(self.name)
         self.error = self.backoff = None
         running = RunningStep(self.name, run.history.generation, run, self)
         run.steps.start(running)

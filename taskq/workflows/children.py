@@ -53,7 +53,7 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = Fals
     """Makes children under these names, which the run has taken. Returns their ids. They are
     submitted with the run's next command."""
     if run.conductor is None or run.conductor.is_alone:  # else a branch may yet reach the patch
-        run.steps.check_patches(next(iter(specs)))
+        run.steps.check_way(next(iter(specs)))
     try:
         commands = [_repeatable(run, name, spec).command() for name, spec in specs.items()]
     except (TypeError, ValueError, InvalidRequest) as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
@@ -85,7 +86,7 @@ class Steps:
             if not is_checked:
                 self.check_name(name)
             if self._interruptions:
-                self.keep_interruptions()
+                self.keep_interruptions(name)
             self._has_new_children |= kind == CHILD
         if name in self.used:
             raise run.final(
@@ -147,9 +148,19 @@ class Steps:
                 found[one.name] = one
         return sorted(found.values(), key=lambda one: one.made)
 
-    def check_patches(self, name: str) -> None:
-        """Before the new step `name` has effects: gives the task back if newer code has taken
-        another way here. Its steps may do the same work under other names."""
+    def check_way(self, name: str) -> None:
+        """Before the new step `name` has effects: halts the run if an earlier one has taken another
+        way here, whose steps may do the same work under other names."""
+        for step, note in self._history.interruptions.items():
+            following = json.loads(note.value or b'""')
+            is_missed = following in self._history.steps and following not in self.used
+            if is_missed and step in self.used and step not in self._interrupted:
+                text = (
+                    f"After the step {step!r} was interrupted, the workflow went on with "
+                    f"{following!r}, but now with {name!r}. Give the step a time-out of its own, "
+                    "by options(timeout=...), and redrive the task from it."
+                )
+                raise self._run.fail(NoRetry(text))
         for note in self._history.patches.values():
             if note.name not in self.used and self._is_passed_over(note):
                 run, context = self._run, self._run.context
@@ -191,10 +202,11 @@ class Steps:
             note = note_of(name, "interrupted")
             self._interruptions.append(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
 
-    def keep_interruptions(self) -> None:
-        """The code has gone on without these steps, and so must every later run."""
+    def keep_interruptions(self, following: str = "") -> None:
+        """The code has gone on without these steps, perhaps with the step `following`. So must
+        every later run."""
         for note in self._interruptions:
-            self._run.exchange.store(note)
+            self._run.exchange.store(note._replace(value=json.dumps(following).encode()))
         self._interruptions.clear()
 
     # --- values -----------------------------------------------------------------------------------

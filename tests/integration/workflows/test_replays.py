@@ -242,6 +242,24 @@ def test_a_replay_ends_a_time_out_that_seems_not_to_have_passed(app, broker, mon
     assert state_of(handle) == "COMPLETED"
 
 
+def test_a_replay_that_misses_the_fallback_stops_instead_of_paying_again(app, broker):
+    paid, fallbacks = [], iter(["invoice", "card"])
+
+    @app.workflow
+    async def order():
+        fallback = next(fallbacks)
+        await by_wait_for(taskq.step_async("bank", asyncio.sleep, 600), 0.1)
+        await taskq.step_async(fallback, paid.append, fallback)
+        await go.wait_async()
+
+    handle = order.submit()
+    broker.run(app)
+    go.send(handle, "now")
+    broker.run(app)
+    assert "went on with 'invoice', but now with 'card'" in error_of(handle)
+    assert paid == ["invoice"]
+
+
 def test_a_replay_gives_earlier_results_while_it_waits_for_an_interruption(app, broker):
     @app.workflow
     async def hedged():
