@@ -108,7 +108,8 @@ class ChildSubmit:
     def __init__(self, run: Run, submission: Submission[..., Any], kind: type[_OfChild]) -> None:
         name = step_of(run, submission._name) if submission._step is None else submission._step
         stored = run.steps.use(name, CHILD)
-        self._is_shielded = run.cancel.spares(name)
+        is_plain_replay = stored is not None and run.conductor is None and not run.cancel.number
+        self._is_shielded = not is_plain_replay and run.cancel.spares(name)
         self._kind, self._child = kind, ChildOfRun(run, name, submission._arguments.form)
         self.handle: Any = None
         if stored is not None:

@@ -368,10 +368,13 @@ class ChildOfRun:
         """See `Handle.result`."""
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
-        is_plain = not (run.cancel.number or run.is_halted or self.name in run.steps.awaited)
+        steps = run.steps
+        is_plain = not (run.cancel.number or run.is_halted or self.name in steps.awaited)
         if stored and stored.number and timeout is None and is_plain:
             self._wait_count += 1  # as in most of a replay, there is nothing to decide
-            run.steps.reach(stored.number)
+            steps.position = max(steps.position, stored.number)
+            if stored.outcome == OK and stored.value is not None and not self.form.shape.converts:
+                return steps.value(stored, self.form)
             return result_of(run, stored, self.form)
         race, end = self.needs(timeout)
         if race is not None:
