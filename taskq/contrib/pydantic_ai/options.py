@@ -54,7 +54,7 @@ def _name_of(kind: type) -> str:
 
 
 def _class_named(name: str) -> type | str:
-    """The latest exception class with this name; the name, if there is none."""
+    """Return the exception class with this name, or the name if no such class exists."""
     return {_name_of(one): one for one in _descendants(BaseException)}.get(name, name)
 
 
