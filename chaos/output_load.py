@@ -16,7 +16,7 @@ from typing import Any
 
 from chaos.workflows.worker import Ask
 from taskq import Again, Gap, Piece
-from taskq.client.output.follower import Follower
+from taskq.client.output import Follower
 from taskq.commands import ClaimTask, DeregisterWorker, Nack, QueryStatus, SubmitTask, TaskResult
 from taskq.errors import NotFound
 from taskq.messages.output import Part, Write, WriteOutput

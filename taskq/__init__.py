@@ -23,38 +23,60 @@ from typing import TYPE_CHECKING
 from taskq import compiled as compiled  # first: it decides which build later imports find
 from taskq import messages as messages  # next: others make tables from the whole registry
 from taskq.app.application import App
-from taskq.app.graphs.building import Graph, Part, chain, group
+from taskq.app.graph import Graph, Part, chain, group
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.signals import Signal
 from taskq.app.task import PendingSubmit, Submission, Task
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, WorkerSession
-from taskq.client.features.blocks import AsyncBlocks, Blocks, BlockStatus
-from taskq.client.features.lanes import AsyncLanes, Lanes, LaneStatus
-from taskq.client.features.limits import AsyncLimits, Limits, LimitStatus
+from taskq.client.features.actions import ActionResult, Actions, AsyncActions
+from taskq.client.features.flow import (
+    AsyncBlocks,
+    AsyncLanes,
+    AsyncLimits,
+    Blocks,
+    BlockStatus,
+    Lanes,
+    LaneStatus,
+    Limits,
+    LimitStatus,
+)
 from taskq.client.features.maps import AsyncMap, AsyncMaps, Map, Maps
-from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
-from taskq.client.features.schedules import AsyncSchedule, AsyncSchedules, Schedule, Schedules
+from taskq.client.features.schedules import (
+    AsyncSchedule,
+    AsyncSchedules,
+    Schedule,
+    ScheduledRun,
+    Schedules,
+    ScheduleStatus,
+)
+from taskq.client.features.search import FoundTask, TaskCount, TaskNames, TaskNameStatus
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.leases.heartbeats import WorkerLost
-from taskq.client.operations.actions import ActionResult, Actions, AsyncActions
-from taskq.client.operations.search import FoundTask, TaskCount
-from taskq.client.operations.task_names import TaskNames, TaskNameStatus
-from taskq.client.output.items import Again, Gap, LogLine, Piece, Progress, TaskLog
-from taskq.client.output.stream import AsyncOutputStream, OutputStream
-from taskq.client.pipeline.block import Pipeline, PipelineFailed
-from taskq.client.pipeline.sender import FailedSubmit
+from taskq.client.output import (
+    Again,
+    AsyncOutputStream,
+    Gap,
+    LogLine,
+    OutputStream,
+    Piece,
+    Progress,
+    TaskLog,
+)
+from taskq.client.pipeline import FailedSubmit, Pipeline, PipelineFailed
 from taskq.client.submission import TaskSpec
 from taskq.client.views import (
     CancelStatus,
+    Failure,
+    Failures,
     QueueStatus,
     RunningTask,
     TaskAttempt,
     TaskStatus,
+    WaitReason,
     WorkerStatus,
 )
-from taskq.client.waiting import Failure, Failures, WaitReason
-from taskq.client.worker_session import AsyncWorkerSession
+from taskq.client.worker_session import AsyncWorkerSession, CancelNotice
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
@@ -76,9 +98,8 @@ from taskq.errors import (
 from taskq.functions.context import TaskContext, current_task
 from taskq.functions.encryption import DecryptionError, Encrypted
 from taskq.functions.function import raw
-from taskq.functions.interruption import RunStopped
+from taskq.functions.interruption import RunStopped, SoftTimeout
 from taskq.functions.rules import NoRetry, Pause, Retry
-from taskq.functions.soft_limit import SoftTimeout
 from taskq.functions.target import WorkerError
 from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
@@ -110,6 +131,7 @@ __all__ = [
     "AsyncWorkerSession",
     "BlockStatus",
     "Blocks",
+    "CancelNotice",
     "CancelRequested",
     "CancelStatus",
     "ClaimedTask",

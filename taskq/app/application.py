@@ -28,9 +28,9 @@ from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 from taskq.app.apps import APPS
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import UNCHANGED, GivenOptions
-from taskq.app.graphs.building import Graph
-from taskq.app.graphs.running import graph_workflow
-from taskq.app.handle import AsyncHandle, Decode, Handle, on_client_loop
+from taskq.app.graph import Graph
+from taskq.app.graph_run import graph_workflow
+from taskq.app.handle import AsyncHandle, Decode, Handle
 from taskq.app.options import (
     BatchOptions,
     CallOptions,
@@ -44,20 +44,17 @@ from taskq.app.task import Submission, Task
 from taskq.app.workflow import Workflow
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
 from taskq.client.current_run import refuse_in_workflow
-from taskq.client.features.blocks import Blocks
-from taskq.client.features.lanes import Lanes
-from taskq.client.features.limits import Limits
+from taskq.client.features.flow import Blocks, Lanes, Limits
 from taskq.client.features.schedules import Schedules
-from taskq.client.handle import BaseHandle
+from taskq.client.handle import BaseHandle, source_of
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import documents, takes, unexpected
-from taskq.client.pipeline.block import Pipeline
+from taskq.client.pipeline import Pipeline
 from taskq.client.submission import TaskSpec
-from taskq.client.warning import warn_caller
 from taskq.errors import TaskqError
-from taskq.functions.codec import Codec, codec_named
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.encryption import Encrypted
 from taskq.functions.failure import describe
@@ -66,8 +63,8 @@ from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
 from taskq.functions.hooks.forms import around_hook, called_with, plain_hook
 from taskq.functions.hooks.hooks import Hooks
-from taskq.functions.kept_log import kept_level
 from taskq.functions.main_module import import_path, share_main
+from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules
 from taskq.functions.target import WorkerError
 from taskq.limits import TASK_NAME_SIZE_MAX
@@ -75,8 +72,10 @@ from taskq.messages.schedules import Declared, DeclareRelease
 from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
 from taskq.primitives.exact import exact
 from taskq.primitives.tracebacks import hides_variables
+from taskq.typed.codec import Codec, codec_named
 from taskq.typed.decorators import layers
 from taskq.typed.signature import Types
+from taskq.warning import warn_caller
 from taskq.worker.worker import Worker
 
 P = ParamSpec("P")
@@ -402,13 +401,13 @@ class App:
         client = self.client
         made = client.submit_spec(spec)
         if any(map(is_coroutine, self.hooks.around_submit)):
-            made._identity()  # such a hook runs on the client's loop, where it cannot wait for that
+            _ = made.id  # such a hook runs on the client's loop, where it cannot wait for that
         return self._handle(Handle, client, made, arguments.result)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
         """What `Task.submit_async` does."""
         client = self.client
-        made = await on_client_loop(client, client.core.submit_spec(spec))
+        made = await awaited(client).submit_spec(spec)
         return self._handle(AsyncHandle, client, made, arguments.result)
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
@@ -442,13 +441,13 @@ class App:
         """`submit_many` for asyncio code."""
         refuse_in_workflow("submit_many_async")
         client = self.client
-        submitting = client.core.submit_many(list(specs), timeout=timeout, retry_full=retry_full)
-        return self._handles(AsyncHandle, client, await on_client_loop(client, submitting, timeout))
+        outcomes = await awaited(client).submit_many(specs, timeout=timeout, retry_full=retry_full)
+        return self._handles(AsyncHandle, client, outcomes)
 
     def _handle(
         self, kind: type[H], client: Client, made: BaseHandle[Any], decode: Decode | None = None
     ) -> H:
-        return kind(client, made._task, decode, self, made._joined)
+        return kind(client, source_of(made) or made.id.bytes, decode, self)
 
     def _handles(self, kind: type[H], client: Client, outcomes: list[Any]) -> list[H | TaskqError]:
         return [

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
 from taskq.client.current_run import current_workflow
+from taskq.client.submission import maker_of
 from taskq.functions.context import current_step
 from taskq.messages.steps import GRAPH_NAME
 
@@ -30,9 +31,9 @@ def find_task(app: App | None, name: str) -> Task[..., Any] | None:
     return next((one._tasks[name] for one in reversed(list(APPS)) if name in one._tasks), None)
 
 
-def source_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | None:
+def task_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | None:
     """The task that has made a spec. For a copy, or one made by hand, that of its name."""
-    return getattr(spec, "_source", None) or find_task(app, spec.name)
+    return maker_of(spec) or find_task(app, spec.name)
 
 
 def app_for(given: App | None) -> App:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, fields
 from functools import cached_property
 from inspect import Parameter
-from typing import Any
+from typing import Any, NoReturn
 
-from taskq.app.open_spec import HasPlaceholders
 from taskq.client.current_run import current_workflow
-from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, Codec
+from taskq.client.submission import TaskSpec
 from taskq.functions.encryption import Encrypted
+from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch, Shape, kind_of
@@ -229,3 +230,35 @@ class Arguments:
 def read_result(data: bytes, codec: Codec, types: Types) -> Any:
     """A result as the type that its function has annotated."""
     return types.shape(codec.key_types).read_result(codec.decode_result(data))
+
+
+class HasPlaceholders(TypeError):
+    """A call cannot be packed yet. `body` is its payload as data."""
+
+    def __init__(self, title: str, body: Any) -> None:
+        super().__init__(
+            f"{title}: an argument is the placeholder of a part; pass .spec(...) to graph.add"
+        )
+        self.body = body
+
+
+@dataclass(slots=True, kw_only=True)
+class OpenSpec(TaskSpec[Any]):
+    """A spec whose arguments have placeholders. Only a graph can submit it.
+
+    `body` stands for the payload. If the unique key, lane or tags depend on the arguments, `keys`
+    has those of their options that differ from the task's definition.
+    """
+
+    body: Any
+    keys: dict[str, Any] | None
+
+    @staticmethod
+    def of(spec: TaskSpec, body: Any, keys: dict[str, Any] | None) -> OpenSpec:
+        """With the fields of a spec."""
+        given = {one.name: getattr(spec, one.name) for one in fields(spec)}
+        return OpenSpec(**given, body=body, keys=keys)
+
+    def command(self) -> NoReturn:
+        """Raises TypeError."""
+        raise HasPlaceholders(self.name, self.body)

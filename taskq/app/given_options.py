@@ -7,16 +7,15 @@ from enum import Enum
 from typing import Any, Final
 
 from taskq.app.arguments import Arguments
-from taskq.app.keys import Keys, LaneArgument, check_keys
+from taskq.app.keys import Keys, LaneArgument, as_list, check_keys, check_names, fixed_tags, is_name
 from taskq.app.options import CallOptions, part_ms
-from taskq.app.tags import as_list, check_names, fixed_tags, is_name
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
-from taskq.functions.codec import CONTENT_TYPE_HEADER
-from taskq.functions.soft_limit import SOFT_TIMEOUT_HEADER
+from taskq.functions.interruption import SOFT_TIMEOUT_HEADER
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.terms import RULES
+from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 
 class Unchanged(Enum):

@@ -2,35 +2,27 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, cast
 
 from taskq import sealed
 from taskq.app.arguments import read_result
 from taskq.client import Client
-from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.handle import BaseHandle
-from taskq.client.output.follower import Follower, plain_text
-from taskq.client.output.items import After, TaskLog
-from taskq.client.output.log import log_of, log_of_async
-from taskq.client.output.stream import OutputStream
-from taskq.client.pipeline.block import wait_for_pipeline_async
-from taskq.client.pipeline.sender import Pipelined
-from taskq.client.read_ahead import Ticket
-from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import call_stall_timeout, result_stall_timeout
+from taskq.client.blocking import awaited
+from taskq.client.calls.moment import Duration
+from taskq.client.core import Caller, Core, finish, for_caller
+from taskq.client.handle import BaseHandle, Source
+from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
 from taskq.client.views import CancelStatus, TaskStatus
-from taskq.functions.codec import codec_of
-from taskq.functions.encryption import opened, opened_output
+from taskq.functions.encryption import Encrypted, opened, opened_output
+from taskq.typed.codec import codec_of
 from taskq.typed.signature import Types
+from taskq.workflows.children import ChildOfRun
 
 if TYPE_CHECKING:
     from taskq.app.application import App
-
-Reply = TypeVar("Reply")
 
 # Reads a result. None: nobody knows how it was written, and the task's headers must be asked.
 Decode = Callable[[bytes], Any]
@@ -43,52 +35,48 @@ _HABITS = {
 }
 
 
-async def on_client_loop(
-    client: Client, coroutine: Coroutine[Any, Any, Reply], timeout: Duration | None = None
-) -> Reply:
-    """Runs a coroutine of a client on the loop that all clients of a process share, and waits for
-    it on the caller's. `timeout`: the deadline of the call, if it is not the client's."""
-    try:
-        stall = call_stall_timeout(client.core.channel.timeout, timeout)
-        await wait_for_pipeline_async(client.core.channel)
-    except BaseException:
-        coroutine.close()
-        raise
-    return await loop_thread().run_async(coroutine, stall)
-
-
 class _AppHandle(BaseHandle[Client], Generic[Result]):
     """A handle that decodes the result."""
 
-    __slots__ = ("_app", "_decode")
+    __slots__ = ("_app", "_decode", "_given_client")
 
     def __init__(
         self,
-        client: Client,
-        task_id: bytes | Ticket,
+        client: Client | None,
+        task_id: bytes | Source,
         decode: Decode | None,
         app: App | None = None,
         joined: bool = False,
     ) -> None:
-        self._client, self._task, self._joined = client, task_id, joined
+        self._given_client = client
+        self._source = task_id if isinstance(task_id, Source) else Source(task_id, joined)
         self._app = app  # kept: an app that nothing refers to closes its client
         self._decode = decode
 
-    async def _fetch(self, timeout: Duration | None) -> Callable[[], Any]:
-        """Waits for the result; returns what reads it. The caller's thread does that: the classes
-        of a result may run any code."""
-        data = await self._client.core.result(self._id, timeout=timeout)
-        if data is None:
-            return lambda: None
-        decode = self._decode or self._decoder(await self._client.core.status(self._id))
-        return partial(decode, self._opened(data, sealed.RESULT))
+    @property
+    def _client(self) -> Client:  # type: ignore[override]
+        """A child's is found when it is needed: a replay makes many handles and asks none."""
+        return self._given_client or cast("App", self._app).client
 
-    def _opened(self, data: bytes, purpose: bytes) -> bytes:
-        """A value of the task, decrypted. Raises DecryptionError."""
-        encryption = None if self._app is None else self._app.encryption
-        if encryption is None and not data.startswith(sealed.MARK):
-            return data
-        return opened(encryption, data, purpose, self._id)
+    @property
+    def _encryption(self) -> Encrypted | None:
+        return None if self._app is None else self._app.encryption
+
+    async def _result(self, timeout: Duration | None) -> Result:
+        source = self._source
+        if isinstance(source, ChildOfRun) and source.is_in_parent:
+            return cast("Result", await source.value_async(timeout))
+        core = awaited(self._client)
+        timeout = await source.arrive(core, timeout)
+        if (data := await core.result(source.task_id, timeout=timeout)) is None:
+            return cast("Result", None)
+        return self._read(data, self._decode or self._decoder(await core.status(source.task_id)))
+
+    def _read(self, data: bytes, decode: Decode) -> Result:
+        """Raises DecryptionError."""
+        if self._encryption is not None or data.startswith(sealed.MARK):
+            data = opened(self._encryption, data, sealed.RESULT, self._source.task_id)
+        return cast("Result", decode(data))
 
     def _decoder(self, status: TaskStatus) -> Decode:
         """What reads the result of a task that was submitted elsewhere."""
@@ -98,17 +86,10 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         task = None if self._app is None else self._app.tasks.get(status.name)
         return partial(read_result, codec=codec, types=task.rules.types if task else Types(None))
 
-    async def _result(self, timeout: Duration | None) -> Result:
-        stall = result_stall_timeout(self._client.core.channel.timeout, timeout)
-        if isinstance(self._task, Pipelined):
-            seconds = 0.0 if timeout is None else seconds_of(timeout, "timeout")
-            deadline = time.monotonic() + seconds if seconds else None
-            is_answered = self._task.answer is not None
-            await self._task.wait_async(deadline)
-            if deadline is not None and not is_answered:
-                timeout = round(max(0.0, deadline - time.monotonic()), 3)
-        read: Callable[[], Result] = await loop_thread().run_async(self._fetch(timeout), stall)
-        return read()
+    async def _logs(self, core: Core, attempt: int | None) -> TaskLog:
+        line = partial(self._text, purpose=sealed.LOG)
+        await self._source.prepare(core, "logs")
+        return await read_log(core, self._source.task_id, attempt, line)
 
     def stream(
         self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
@@ -124,24 +105,25 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         raises TimeoutError, NotFound, DecryptionError, or RequestRefused if `after` is no place in
         this stream.
         """
-        follower = Follower(self._id, after, progress, self._text)
-        return OutputStream(self._client.core, follower, timeout)
+        source = self._source
+
+        async def arrival(core: Core) -> bytes:
+            await source.arrive(core, timeout)
+            return source.task_id
+
+        follower = Follower(source.task_id, after, progress, self._text)
+        return OutputStream(self._client.core, follower, timeout, arrival)
 
     def _text(self, data: bytes, content_type: str, purpose: bytes = sealed.OUTPUT) -> str | None:
-        """The text of a piece; see `opened_output`."""
-        encryption = None if self._app is None else self._app.encryption
-        clear = opened_output(encryption, data, content_type, purpose, self._id)
+        """The text of a piece or line; see `opened_output`."""
+        clear = opened_output(self._encryption, data, content_type, purpose, self._source.task_id)
         return None if clear is None else plain_text(clear, content_type)
-
-    def _line(self, data: bytes, content_type: str) -> str | None:
-        """The text of a line of the log."""
-        return self._text(data, content_type, sealed.LOG)
 
     def __await__(self) -> Generator[Any, None, Result]:
         return self._result(None).__await__()
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _AppHandle) and self._identity()[0] == other._identity()[0]
+        return isinstance(other, _AppHandle) and self.id == other.id
 
     __hash__ = BaseHandle.__hash__
 
@@ -164,25 +146,32 @@ class Handle(_AppHandle[Result]):
         Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
         TimeoutError, NotFound, or DecryptionError.
         """
-        data = self._client._result_of(self._task, timeout)
-        if data is None:
+        source = self._source
+        if isinstance(source, ChildOfRun) and source.is_in_parent:
+            return cast("Result", source.value(timeout))
+        if (data := source.result(self._client, timeout)) is None:
             return cast("Result", None)
-        decode = self._decode or self._decoder(self.status())
-        return cast("Result", decode(self._opened(data, sealed.RESULT)))
+        return self._read(data, self._decode or self._decoder(self.status()))
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""
-        return self._client.status(self._id)
+        finish(self._source.prepare(self._core, "status"))
+        return self._client.status(self._source.task_id)
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels a waiting task at once and asks a running one to stop; `force` does not wait
         for its worker. A [workflow](workflows.md#cancelling) that has begun is asked to stop in
         every state. Raises NotFound."""
-        return self._client.cancel(self._id, force=force)
+        finish(self._source.prepare(self._core, "cancel"))
+        return self._source.ended() or self._client.cancel(self._source.task_id, force=force)
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """The lines that are kept of the task's log: of one attempt, or of all. Raises NotFound."""
-        return log_of(self, self._id, attempt, self._line)
+        return finish(self._logs(self._core, attempt))
+
+    @property
+    def _core(self) -> Core:
+        return for_caller(self._client.core, Caller.THREAD)
 
 
 class AsyncHandle(_AppHandle[Result]):
@@ -196,13 +185,21 @@ class AsyncHandle(_AppHandle[Result]):
 
     async def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""
-        return await on_client_loop(self._client, self._client.core.status(self._id))
+        core = awaited(self._client)
+        await self._source.prepare(core, "status")
+        return await core.status(self._source.task_id)
 
     async def cancel(self, force: bool = False) -> CancelStatus:
         """See `Handle.cancel`."""
-        return await on_client_loop(self._client, self._client.core.cancel(self._id, force=force))
+        core = awaited(self._client)
+        await self._source.prepare(core, "cancel")
+        return self._source.ended() or await core.cancel(self._source.task_id, force=force)
 
     async def logs(self, attempt: int | None = None) -> TaskLog:
         """See `Handle.logs`."""
-        reading = log_of_async(self._client.core, self._id, attempt, self._line)
-        return await on_client_loop(self._client, reading)
+        return await self._logs(awaited(self._client), attempt)
+
+
+def app_of_handle(handle: object) -> App | None:
+    """The app that has made a handle; None for anything else."""
+    return handle._app if isinstance(handle, _AppHandle) else None

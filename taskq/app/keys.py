@@ -1,4 +1,4 @@
-"""The unique key and the lane of a submit, made of its arguments.
+"""The unique key, the lane and the tags of a submit, made of its arguments.
 
 Equal calls have equal keys in every process: it does not matter whether an argument is given by
 position, by name or by its default. Calls differ if the function gets different values, in its
@@ -8,30 +8,45 @@ their keys:
     shop.report(month="May", pages=[1,2]) with tenant="north"
 
 Keys outlive a deploy, so the key of a call must stay the same from version to version.
+
+A member of the option `tags` is one of these:
+
+    "order_id"                the name of an argument       order_id:4711
+    "team:billing"            any other text                team:billing
+    lambda order: order.id    a function of the arguments   what it returns
+
+No value of an argument makes a submit fail: a tag that is too long is shortened, and those for
+which the task has no room are left out with a warning.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from inspect import Parameter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 from taskq.app.arguments import Arguments
-from taskq.functions.codec import json_data
-from taskq.limits import UNIQUE_SIZE_MAX
+from taskq.client.terms import as_label
+from taskq.limits import TAGS_PER_TASK_MAX, TERM_SIZE_MAX, UNIQUE_SIZE_MAX
 from taskq.primitives.exact import exact
+from taskq.terms import write_tags
+from taskq.text.tag import short_tag
+from taskq.typed.codec import json_data
 from taskq.typed.order import in_order, sets_as_lists, text_of
 from taskq.typed.shape import kind_of
+from taskq.warning import warn_caller
 
 # A key; True for all arguments; names of arguments; or a function of the arguments.
 Unique = str | bool | Sequence[str] | Callable[..., Any]
 # A lane, or a function of the arguments.
 Lane = str | int | UUID | Callable[..., Any]
+Tag = str | int | Callable[..., Any]
+Tags = Tag | Sequence[Tag]
 
 # A part of a key: its name, the name as the key has it, and its data.
 _Pair = tuple[str, str, Any]
@@ -221,3 +236,96 @@ def _lane_text(value: Any) -> str | None:
     if not isinstance(data, str | int | None) or isinstance(data, bool):
         raise TypeError(f"lane: must be a string, an integer or a UUID, not {kind_of(value)}")
     return None if data is None else str(data)
+
+
+# --- tags -----------------------------------------------------------------------------------------
+
+
+class TaggedCall(Protocol):
+    """One call of the task `name`: a `Keys`, or the call of a Django task."""
+
+    name: str
+
+    def argument(self, option: str, name: str) -> Any:
+        """The plain data of an argument; None if the call leaves it out."""
+
+    def call(self, function: Callable[..., Any]) -> Any:
+        """What a function of the arguments returns."""
+
+
+def as_list(tags: Any) -> list[Any]:
+    """The items of the option."""
+    if isinstance(tags, set | frozenset):
+        return sorted(tags, key=str)
+    return list(tags) if isinstance(tags, list | tuple) else [] if tags is None else [tags]
+
+
+def check_names(tags: Any, arguments: Arguments) -> list[Any]:
+    """The items of a decorator's option. There, a text without a colon must name an argument: it
+    would be the same for all submits, so it is most likely misspelt. Raises ValueError."""
+    items = as_list(tags)
+    for place, tag in enumerate(items):
+        if isinstance(tag, str) and tag and ":" not in tag:
+            if not arguments.takes(tag):
+                known = ", ".join(arguments.parameters) or "none"
+                raise ValueError(
+                    f"tags: the function has no argument {tag!r} (it has {known}); a fixed tag "
+                    f"has a colon, such as 'kind:{tag}'"
+                )
+            items[place] = _Name(tag)
+    return items
+
+
+class _Name(str):
+    """The name of an argument, also one that only `**kwargs` takes."""
+
+    __slots__ = ()
+
+
+def is_name(tag: Any, arguments: Arguments) -> bool:
+    """Whether an item of the option stands for an argument."""
+    return isinstance(tag, _Name) or (isinstance(tag, str) and tag in arguments.parameters)
+
+
+def fixed_tags(items: Sequence[Any], arguments: Arguments, *, hidden: bool) -> list[str]:
+    """The tags that are the same for each call. Raises TypeError or ValueError, also if a tag would
+    show one of the `hidden` arguments."""
+    for tag in items:
+        if hidden and is_name(tag, arguments):
+            raise ValueError(
+                f"tags: {tag!r} would show an argument that hide_args hides. To show it, use a "
+                f'function: tags=lambda {tag}: f"{tag}:{{{tag}}}"'
+            )
+    fixed = [one for one in items if not (callable(one) or is_name(one, arguments))]
+    return [as_label(one, "tags") for one in fixed]
+
+
+def tags_of_call(items: Sequence[Any], arguments: Arguments, call: TaggedCall) -> list[str]:
+    """All tags of a call. Raises TypeError if a function returns what cannot be a tag."""
+    tags = dict.fromkeys(fixed_tags(items, arguments, hidden=False))
+    made: list[list[str]] = []
+    for tag in items:
+        if callable(tag):
+            value = json_data(sets_as_lists(call.call(tag)), "tags: its value")
+            made.append([*filter(None, _texts(value))])
+        elif is_name(tag, arguments):
+            made.append([f"{tag}:{text}" for text in _texts(call.argument("tags", tag))])
+    # A long list must not take the room of the tags behind it.
+    wanted = dict.fromkeys(one for some in sorted(made, key=len) for one in some)
+    for one in map(short_tag, wanted):
+        if one in tags:
+            continue
+        if len(tags) >= TAGS_PER_TASK_MAX or len(write_tags([*tags, one])) > TERM_SIZE_MAX:
+            most = f"{TAGS_PER_TASK_MAX} tags of {TERM_SIZE_MAX:,} characters together"
+            warn_caller(f"{call.name}: tags: some are left out; a task has at most {most}")
+            break
+        tags[one] = None
+    return list(tags)
+
+
+def _texts(data: Any) -> Iterator[str]:
+    """A text for a value, one for each member of a list, and none for None."""
+    for one in data if isinstance(data, list | tuple) else [data]:
+        if one is not None:
+            text = one if isinstance(one, str) else text_of(one)
+            yield text.encode(errors="backslashreplace").decode()

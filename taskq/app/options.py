@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from taskq.app.keys import Lane, Unique
-from taskq.app.tags import Tags
+from taskq.app.keys import Lane, Tags, Unique
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.keywords import keywords, option, options_of, unexpected
 from taskq.client.options import SubmitOptions, TaskOptions, without_aliases
-from taskq.functions.kept_log import kept_level
+from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules, exceptions
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.primitives.exact import exact

@@ -17,7 +17,7 @@ from taskq.client.features.schedule_options import (
     put_command,
     spec_of,
 )
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, maker_of
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.functions.encryption import FIXED_NONCE, resealed
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
@@ -79,7 +79,7 @@ class Periodic:
             if inspect.isroutine(task):
                 raise TypeError("periodic: write @app.periodic(...) above @app.task")
             spec = spec_of(task)
-            if source := getattr(spec, "_source", None):  # else each start would change it
+            if source := maker_of(spec):  # else each start would change it
                 spec = resealed(source._arguments.encryption, spec, FIXED_NONCE)
             put = put_command(name or spec.name.rpartition(".")[2], spec, options)
             self._add(put, maker)

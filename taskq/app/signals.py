@@ -12,17 +12,17 @@ from weakref import WeakSet
 from zlib import crc32
 
 from taskq import sealed
-from taskq.app.apps import app_for, encryption_for, source_of
+from taskq.app.apps import app_for, encryption_for, task_of
+from taskq.app.handle import app_of_handle
 from taskq.client.asynchronous import AsyncClient
-from taskq.client.blocking import Client
-from taskq.client.blocking_methods import run_for
+from taskq.client.blocking import Client, awaited
 from taskq.client.calls.moment import Duration
+from taskq.client.core import Caller, finish, for_caller
 from taskq.client.current_run import current_workflow
-from taskq.client.handle import BaseHandle
-from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.handle import BaseHandle, Source, client_of, source_of
+from taskq.client.network.channel import Channel
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, NotFound, RequestRefused, StaleToken
-from taskq.functions.codec import JSON
 from taskq.functions.context import current_step
 from taskq.functions.encryption import Encrypted
 from taskq.messages.steps import (
@@ -33,10 +33,11 @@ from taskq.messages.steps import (
     SendSignal,
     is_name,
 )
+from taskq.typed.codec import JSON
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, wait
-from taskq.workflows.children import H, named
+from taskq.workflows.children import ChildOfRun, H, named
 from taskq.workflows.conductor import conductor_of
 from taskq.workflows.history import SIGNAL, WAIT
 from taskq.workflows.run import Run
@@ -53,8 +54,8 @@ if TYPE_CHECKING:
 else:
     Value = TypeVar("Value")
 
-# Clients whose keys may send signals, but not under a lease.
-_denied: WeakSet[AsyncClient] = WeakSet()
+# The channels of clients whose keys may send signals, but not under a lease.
+_denied: WeakSet[Channel] = WeakSet()
 
 Timeout = Duration | datetime | None
 Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
@@ -186,9 +187,7 @@ class Signal(Generic[Value]):
         app: App | None = None,
     ) -> SignalSpec:
         """The signal as [`outbox.add`](outbox.md) takes it. The arguments are those of `send`."""
-        spec = self._sending(to, value, key, queue, app)
-        spec._target = to
-        return spec
+        return self._sending(to, value, key, queue, app)
 
     def _sending(
         self, to: Target, value: Any, key: str | None, queue: str | None, app: App | None
@@ -206,12 +205,11 @@ class Signal(Generic[Value]):
         if size > VALUE_SIZE_MAX:
             sizes = f"{size:,} bytes, and may have {VALUE_SIZE_MAX:,}"
             raise ValueError(f"signal {self.name}: the value has {sizes}")
-        return SignalSpec(client, address, self.name, packed, key, encryption)
+        return SignalSpec(client, address, source_of(to), self.name, packed, key, encryption)
 
     def _step_name(self, to: Target, key: str | None) -> str:
-        child = getattr(to, "_child", None)
-        if child is not None:
-            whom = child.name
+        if isinstance(child := source_of(to), ChildOfRun):
+            whom: object = child.name
         else:
             whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
         name = f"send {self.name} to {whom}" + ("" if key is None else f" as {key}")
@@ -235,14 +233,13 @@ _Address = UUID | tuple[str, str]
 def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Address]:
     """The client to send with, and where to."""
     if isinstance(to, BaseHandle):
-        child = getattr(to, "_child", None)
-        if child is not None and child.run.is_direct:
+        if isinstance(child := source_of(to), ChildOfRun) and child.run.is_direct:
             raise RuntimeError("a child of a direct call cannot get signals; submit the workflow")
-        return to._client, to.id
+        return client_of(to), to.id
     if isinstance(to, TaskSpec):
         if to.unique is None:
             raise ValueError(f"to: {to.name} has no unique key; pass a handle or an id")
-        task = None if app is not None else source_of(None, to)
+        task = None if app is not None else task_of(None, to)
         return (app_for(app) if task is None else task._app).client, (to.queue, to.unique)
     if not isinstance(to, UUID | str):
         raise TypeError(f"to: must be a handle, an id, a spec or a key, not {type(to).__name__}")
@@ -255,52 +252,53 @@ def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Addr
 
 def _app_of(to: Target) -> App | None:
     """The app that a handle or spec comes from."""
-    return getattr(source_of(None, to) if isinstance(to, TaskSpec) else to, "_app", None)
+    task = task_of(None, to) if isinstance(to, TaskSpec) else None
+    return app_of_handle(to) if task is None else task._app
 
 
 class SignalSpec:
-    """One signal on its way."""
-
-    _target: Target | None = None
+    """One signal on its way. `source` is that of the handle that it goes to, if any."""
 
     def __init__(
         self,
         client: Client | AsyncClient,
         to: _Address,
+        source: Source | None,
         name: str,
         value: bytes,
         key: str | None,
         encryption: Encrypted | None,
     ) -> None:
-        self._client, self._to, self._encryption = client, to, encryption
-        self._name, self._value, self._key = name, value, key
+        self.client, self.to, self.source = client, to, source
+        self.name, self.key = name, key
+        self._value, self._encryption = value, encryption
         self._is_step = current_workflow.get(None) is not None
 
     def sealed(self, receiver: bytes = b"") -> bytes:
         """The value as it is sent. Any workflow of the app takes it, unless `receiver` is an id."""
         if self._encryption is None:
             return self._value
-        place = sealed.SIGNAL, self._name.encode(), receiver
+        place = sealed.SIGNAL, self.name.encode(), receiver
         return self._encryption.first.seal(self._value, *place)
 
     def blocking(self) -> bool:
-        if isinstance(self._client, AsyncClient):
+        if isinstance(self.client, AsyncClient):
             raise TypeError("to: the handle of an AsyncClient needs send_async")
-        return run_for(self._client.core, self._send(self._client.core))
+        return finish(self._send(for_caller(self.client.core, Caller.THREAD)))
 
     async def awaited(self) -> bool:
-        if isinstance(self._client, AsyncClient):
-            return await self._send(self._client)
-        return await loop_thread().run_async(self._send(self._client.core))
+        if isinstance(self.client, AsyncClient):
+            return await self._send(self.client)
+        return await self._send(awaited(self.client))
 
     async def _send(self, client: AsyncClient) -> bool:
-        running, key = current_step.get(None), self._key
+        running, key = current_step.get(None), self.key
         if key is None and self._is_step and running is not None:
             key = running.key  # the step may run twice
         run = None if running is None or running.run.is_direct else running.run
         key = uuid4().hex if key is None else key
         is_denied = False
-        if run is not None and client not in _denied:
+        if run is not None and client.channel not in _denied:
             # Sent under the lease, it tells the cluster that begun work needs the receiver.
             try:
                 return await self._send_by_lease(client, run, key)
@@ -309,10 +307,10 @@ class SignalSpec:
                 if not (is_denied or isinstance(error, NotFound | StaleToken)):  # another cluster
                     raise
         try:
-            to = self._to if isinstance(self._to, UUID) else await client.steps.holder(*self._to)
-            is_new = await client.steps.signal(to, self._name, self.sealed(to.bytes), key=key)
+            to = self.to if isinstance(self.to, UUID) else await client.steps.holder(*self.to)
+            is_new = await client.steps.signal(to, self.name, self.sealed(to.bytes), key=key)
             if is_denied:
-                _denied.add(client)
+                _denied.add(client.channel)
             return is_new
         except RequestRefused as error:
             if error.code != ErrorCode.PERMISSION_DENIED or run is None:
@@ -321,11 +319,11 @@ class SignalSpec:
 
     async def _send_by_lease(self, client: AsyncClient, run: Run, key: str) -> bool:
         """Needs a key that may run tasks."""
-        lease, to = (run.context._id, run.context.token), self._to
+        lease, to = (run.context._id, run.context.token), self.to
         if isinstance(to, UUID):
             receiver = to.bytes
         else:
-            receiver = (await client.send(FindReceiver(*lease, *to))).task_id
+            receiver = (await client.call(FindReceiver(*lease, *to))).task_id
         value = self.sealed(receiver)
-        sent = await client.send(SendSignal(*lease, receiver, self._name, key, value))
+        sent = await client.call(SendSignal(*lease, receiver, self.name, key, value))
         return not sent.known

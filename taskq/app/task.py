@@ -13,32 +13,34 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
 
-from taskq.app.arguments import Arguments
-from taskq.app.child import AsyncChildHandle, ChildHandle, ChildSubmit, outside_workflow
+from taskq.app.apps import app_of
+from taskq.app.arguments import Arguments, HasPlaceholders, OpenSpec
 from taskq.app.given_options import UNCHANGED, GivenOptions
-from taskq.app.handle import AsyncHandle, Handle
-from taskq.app.keys import Keys
-from taskq.app.open_spec import HasPlaceholders, OpenSpec
+from taskq.app.handle import AsyncHandle, Decode, Handle
+from taskq.app.keys import Keys, tags_of_call
 from taskq.app.options import CallOptions
 from taskq.app.registration import Registration
-from taskq.app.tags import tags_of_call
 from taskq.client.current_run import current_workflow
 from taskq.client.keywords import takes
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submission import Result, TaskSpec
-from taskq.functions.codec import Codec
+from taskq.client.submission import Result, TaskSpec, maker_of, set_maker
 from taskq.functions.encryption import FIXED_NONCE, seal_spec
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop
 from taskq.functions.rules import Rules
+from taskq.typed.codec import Codec
 from taskq.warning import warn_once
+from taskq.workflows.children import ChildOfRun, id_of, start, step_of
 from taskq.workflows.conductor import conductor_of
+from taskq.workflows.history import CHILD
+from taskq.workflows.run import Run
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -110,8 +112,8 @@ class Submission(Generic[P, Result]):
         hooks = self._app.hooks.around_submit
         if (run := current_workflow.get(None)) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
-        elif (handle := (child := ChildSubmit(run, self, ChildHandle)).handle) is None:
-            with outside_workflow(run):
+        elif (handle := (child := _ChildSubmit(run, self, Handle)).handle) is None:
+            with _outside_workflow(run):
                 send = functools.partial(self._send_child, child)
                 handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
         return handle
@@ -132,12 +134,12 @@ class Submission(Generic[P, Result]):
             handle = await around_async(hooks, pending, self._send_async)
             return handle
         await conductor_of("submit_async").give_way()
-        if (handle := (child := ChildSubmit(run, self, AsyncChildHandle)).handle) is None:
+        if (handle := (child := _ChildSubmit(run, self, AsyncHandle)).handle) is None:
 
             async def send(changed: PendingSubmit) -> Any:
                 return self._send_child(child, changed)
 
-            with outside_workflow(run):
+            with _outside_workflow(run):
                 handle = await around_async(hooks, pending, send)
         return handle
 
@@ -175,7 +177,7 @@ class Submission(Generic[P, Result]):
             spec = self._settings.spec(self._name, payload, self._arguments.headers)
         except HasPlaceholders as unpacked:
             spec = self._open_spec(unpacked.body)
-        spec._source = self  # type: ignore[attr-defined]
+        set_maker(spec, self)
         if carried:
             spec.headers = {**carried, **(spec.headers or {})}
         if isinstance(spec, OpenSpec):
@@ -221,8 +223,8 @@ class Submission(Generic[P, Result]):
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)
 
-    def _send_child(self, child: ChildSubmit, pending: PendingSubmit) -> Any:
-        return child.send(self, self._spec(pending))
+    def _send_child(self, child: _ChildSubmit, pending: PendingSubmit) -> Any:
+        return child.send(self._spec(pending))
 
     async def _send_async(self, pending: PendingSubmit) -> AsyncHandle:
         return await self._app.submit_spec_async(self._spec(pending), self._arguments)
@@ -317,3 +319,65 @@ class Task(Submission[P, R]):
         def __getattr__(self, name):
             hint = f"; write .{_HABITS[name]}" if name in _HABITS else ""
             raise AttributeError(f"'Task' object has no attribute {name!r}{hint}")
+
+
+# --- in the code of a workflow, a submit makes a child --------------------------------------------
+
+
+class _ChildSubmit:
+    """One submit. `handle` is set if the child is stored; else `send` makes it."""
+
+    __slots__ = ("_is_shielded", "_kind", "_name", "_run", "_submission", "handle")
+
+    def __init__(
+        self, run: Run, submission: Submission[..., Any], kind: type[Handle | AsyncHandle]
+    ) -> None:
+        name = step_of(run, submission._name) if submission._step is None else submission._step
+        stored = run.steps.use(name, CHILD)
+        is_plain_replay = stored is not None and run.conductor is None and not run.cancel.number
+        self._is_shielded = not is_plain_replay and run.cancel.spares(name)
+        self._run, self._name, self._submission, self._kind = run, name, submission, kind
+        self.handle: Any = None
+        if stored is not None:
+            self._make_handle(id_of(stored))
+            return
+        if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
+            text = f"{submission._name} is a task of another cluster; submit it inside a step"
+            raise run.final(RuntimeError(text))
+        run.cancel.check(name, is_shielded=self._is_shielded)
+
+    def send(self, spec: TaskSpec[Any]) -> Any:
+        """Makes the child, and returns its handle."""
+        if self.handle is None:  # a hook may call twice
+            run, name = self._run, self._name
+            (task_id,) = start(run, {name: spec}, is_shielded=self._is_shielded)
+            if name in run.history.dropped:  # the dead child may go on: the next run has its id
+                run.start_again()
+            self._make_handle(task_id)
+        return self.handle
+
+    def _make_handle(self, task_id: bytes) -> None:
+        arguments = self._submission._arguments
+        source = ChildOfRun(self._run, self._name, arguments.form, task_id)
+        self.handle = self._kind(None, source, arguments.result, self._submission._app)
+
+
+@contextmanager
+def _outside_workflow(run: Run) -> Iterator[None]:
+    """For `around_submit` hooks, which run only when the child is made: what they submit is no
+    child, and the run is not suspended meanwhile."""
+    token = current_workflow.set(None)
+    try:
+        with nullcontext() if run.conductor is None else run.conductor.working():
+            yield
+    except (TypeError, ValueError) as error:  # the arguments will not fit the next time either
+        run.final(error)
+        raise
+    finally:
+        current_workflow.reset(token)
+
+
+def origin_of(spec: TaskSpec[Any]) -> tuple[App, Decode] | None:
+    """The app whose task has made a spec, and what reads its result."""
+    task: Submission[..., Any] | None = maker_of(spec)
+    return None if task is None else (task._app, task._arguments.result)

@@ -11,11 +11,11 @@ from taskq.app.apps import find_task
 from taskq.app.arguments import Arguments
 from taskq.app.task import Submission, Task
 from taskq.client.current_run import current_workflow
-from taskq.client.submission import TaskSpec
-from taskq.functions.codec import Codec, codec_of
+from taskq.client.submission import TaskSpec, maker_of
 from taskq.functions.encryption import find_key
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import is_coroutine
+from taskq.typed.codec import Codec, codec_of
 from taskq.workflows.values import Form, form_of_task
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class Workflow(Task[P, R]):
 
     def form_of(self, spec: TaskSpec[Any]) -> Form:
         """How the result of a child is read."""
-        source: Submission[..., Any] | None = getattr(spec, "_source", None)
+        source: Submission[..., Any] | None = maker_of(spec)
         if source is not None:
             return source._arguments.form
         codec, task = codec_of(sealed.clear_type(spec.headers or {})), self.find_task(spec.name)

@@ -3,43 +3,37 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import re
 import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from datetime import datetime
+from functools import partial
 from typing import Any, Self
 from uuid import UUID
 
-from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
+from taskq.client.core import Core, blocks, deadline_of, on_loop
 from taskq.client.current_run import (
     current_run,
     pause_for_room,
     refuse_in_workflow,
     room_seconds,
 )
-from taskq.client.features.blocks import AsyncBlocks
-from taskq.client.features.lanes import AsyncLanes
-from taskq.client.features.limits import AsyncLimits
+from taskq.client.features import actions as verbs
+from taskq.client.features.actions import AsyncActions
+from taskq.client.features.flow import AsyncBlocks, AsyncLanes, AsyncLimits
 from taskq.client.features.maps import AsyncMaps
-from taskq.client.features.run_wait import RunWait
 from taskq.client.features.schedules import AsyncSchedules
+from taskq.client.features.search import count, search, task_names
 from taskq.client.features.steps import AsyncSteps
-from taskq.client.features.submitter import Submitter
-from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import takes
 from taskq.client.network.channel import Channel
 from taskq.client.network.tls import FilePath, given_tls
-from taskq.client.operations.actions import AsyncActions, purge_queue, stop_worker
-from taskq.client.operations.search import count, search
-from taskq.client.operations.steps import awaited, next_page, streamed_async
-from taskq.client.operations.task_names import task_names
-from taskq.client.read_ahead import ReadAhead
+from taskq.client.result import wait_for_result
 from taskq.client.submission import (
     SubmitArguments,
     TaskSpec,
@@ -49,24 +43,24 @@ from taskq.client.submission import (
     make_command,
     task_in,
 )
+from taskq.client.submitter import send_submits, send_until_room
+from taskq.client.terms import with_upgrade_hint
 from taskq.client.views import (
-    CancelStatus,
+    Failures,
     QueueStatus,
     TaskStatus,
+    WaitReason,
     WorkerStatus,
-    outcome_of,
+    added_up,
     queue_status,
     state_filter,
     task_details,
     task_status,
+    wait_reason,
     worker_status,
 )
-from taskq.client.waiting import Failures, WaitReason, added_up, wait_reason
-from taskq.client.worker_session import AsyncWorkerSession
+from taskq.client.worker_session import AsyncWorkerSession, CancelNotice
 from taskq.commands import (
-    CancelRequested,
-    CancelTask,
-    DeleteDead,
     DeleteQueue,
     DescribeTask,
     ExplainQueues,
@@ -82,35 +76,30 @@ from taskq.commands import (
     Ping,
     PutQueue,
     QueryStatus,
-    RedriveDead,
     ResumeQueue,
     plainest,
 )
 from taskq.errors import (
-    ConnectionFailed,
     ErrorCode,
     InvalidRequest,
     NotFound,
+    QueueFull,
     TaskqError,
 )
 from taskq.limits import BATCH_COUNT_MAX, EXPLAIN_COUNT_MAX, KIB
 from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.primitives.tracebacks import hides_variables
-from taskq.results import FINAL_STATES, FailureGroup, Stats, TaskState
+from taskq.results import FailureGroup, Stats, TaskState
 from taskq.telemetry.points import sending
 
 TIMEOUT_SECONDS = 30.0
-# How long one question for a result waits at the node, unless there are many. Then it is renewed.
-RESULT_WAIT_SECONDS = 20.0
-# How often a wait inside a task's run looks whether it can ever end.
-STUCK_LOOK_SECONDS = 1.0
 # Bytes of a payload that a task's status shows.
 PAYLOAD_SIZE_MAX = 4 * KIB
 # Failures that are looked at unless the caller says otherwise: some seconds.
 FAILURE_COUNT = 100_000
 
 
-class AsyncClient:
+class AsyncClient(Core):
     """Talks to a cluster from asyncio code. A client belongs to one event loop at a time.
 
     Arguments and errors are those of `Client`.
@@ -130,8 +119,6 @@ class AsyncClient:
     ) -> None:
         tls = given_tls(ssl_context, ca_file, cert_file, key_file)
         self.channel = Channel(url, seconds_of(timeout, "timeout"), name, tls)
-        self._submitter = Submitter()
-        self._read_ahead = ReadAhead()  # for the blocking face
 
     def __repr__(self) -> str:
         return f"<AsyncClient {self.channel}>"
@@ -181,22 +168,6 @@ class AsyncClient:
         """Cancels, redrives, deletes or runs many tasks, by their ids or by a filter."""
         return AsyncActions(self)
 
-    # --- sending -----------------------------------------------------------------------------
-
-    async def call(self, command: Any, timeout: Duration | None = None) -> Any:
-        """Sends any command of the registry and returns its reply. The other methods use it."""
-        return await self.send(command, timeout)
-
-    def send(
-        self, command: Any, timeout: Duration | None = None, **how: Any
-    ) -> asyncio.Future[Any]:
-        """Like `call`, but returns the future at once, so that many requests can be under way.
-
-        `how`: see `Channel.send`.
-        """
-        seconds = None if timeout is None else seconds_of(timeout, "timeout")
-        return self.channel.send(command, seconds, **how)
-
     # --- submitting --------------------------------------------------------------------------
 
     @takes(SubmitArguments)
@@ -226,19 +197,29 @@ class AsyncClient:
         self, command: Submit, timeout: Duration | None, retry_full: bool
     ) -> AsyncTaskHandle:
         refuse_in_workflow("Client.submit")
+        seconds = deadline_of(self, timeout)
         with sending([command], self.channel.name) as sent:
-            alone = as_request(sent.commands[0])
             try:
-                reply = await self._send_submits(alone, timeout, retry_full=retry_full)
+                reply = await self._send_submit(as_request(sent.commands[0]), seconds, retry_full)
             except InvalidRequest as error:
                 raise with_upgrade_hint(error) from None
         return AsyncTaskHandle(self, *task_in(reply))
 
-    def _send_submits(
-        self, command: Any, timeout: Duration | None, **how: Any
-    ) -> asyncio.Future[Any]:
-        seconds = self.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
-        return self._submitter.send(self.send, command, seconds, **how)
+    async def _send_submit(self, request: Any, seconds: float, retry_full: bool) -> Any:
+        """A thread first sends it by itself, which is quicker, unless it is in a run that
+        `send_until_room` has to name or to tell of a wait."""
+        in_run = current_run.get(None) is not None
+        if blocks(self) and not (in_run and (retry_full or type(request) is Enqueue)):
+            try:
+                return self.channel.request(request, seconds, retry_full=bool(retry_full))
+            except QueueFull:
+                if not in_run:
+                    raise
+        return await self._send_on_loop(request, seconds, retry_full)
+
+    async def _send_on_loop(self, request: Any, seconds: float, retry_full: bool) -> Any:
+        send = partial(send_until_room, command=request, seconds=seconds, retry_full=retry_full)
+        return await on_loop(self, send, seconds)
 
     async def submit_atomic(
         self,
@@ -257,10 +238,8 @@ class AsyncClient:
             return []
         with sending(commands, self.channel.name) as sent:
             batch = Enqueue(sent.commands, atomic=True)
-            answers = batch_answers(
-                batch,
-                await self._send_submits(batch, timeout, retry_full=retry_full),
-            )
+            reply = await self._send_on_loop(batch, deadline_of(self, timeout), retry_full)
+            answers = batch_answers(batch, reply)
         return [AsyncTaskHandle(self, *answer) for answer in answers]
 
     async def submit_many(
@@ -276,19 +255,18 @@ class AsyncClient:
         `timeout` is for all tasks together. With `retry_full`, tasks that found no room are sent
         again within it.
         """
-        seconds = self.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+        seconds = deadline_of(self, timeout)
         refuse_in_workflow("Client.submit_many")
         commands = [as_command(task) for task in tasks]
-        with sending(commands, self.channel.name) as sent:
-            answers = sent(
-                await submit_all(
-                    sent.commands,
-                    self._send_submits,
-                    seconds,
-                    room_seconds=room_seconds(seconds, retry_full),
-                    sleep=pause_for_room,
-                )
+
+        async def send_all(own: Core) -> list[Any]:
+            send, room = partial(send_submits, own), room_seconds(seconds, retry_full)
+            return await submit_all(
+                sent.commands, send, seconds, room_seconds=room, sleep=pause_for_room
             )
+
+        with sending(commands, self.channel.name) as sent:
+            answers = sent(await on_loop(self, send_all, seconds))
         return [
             AsyncTaskHandle(self, *answer)
             if isinstance(answer, tuple)
@@ -311,12 +289,12 @@ class AsyncClient:
         task = task_id_bytes(task_id)
         size_max = PAYLOAD_SIZE_MAX if args else 0
         try:
-            return task_details(await self.send(DescribeTask(task, size_max), timeout))
+            return task_details(await self.call(DescribeTask(task, size_max), timeout))
         except InvalidRequest as error:
             if error.code != ErrorCode.UNKNOWN_MESSAGE:
                 raise
         # A node of an older version answered. It does not know why the task waits.
-        return task_status(await self.send(QueryStatus(task, 0, False), timeout))
+        return task_status(await self.call(QueryStatus(task, 0, False), timeout))
 
     async def statuses(
         self, task_ids: Iterable[TaskIdLike], *, args: bool = True, timeout: Duration | None = None
@@ -324,17 +302,21 @@ class AsyncClient:
         """The `status` of each task in order, or None if it does not exist. `timeout` is for each
         hundred tasks."""
 
-        async def of_one(task_id: bytes) -> TaskStatus | None:
+        async def of_one(own: AsyncClient, task_id: bytes) -> TaskStatus | None:
             try:
-                return await self.status(task_id, args=args, timeout=timeout)
+                return await own.status(task_id, args=args, timeout=timeout)
             except NotFound:
                 return None
 
+        async def of_all(own: AsyncClient) -> list[TaskStatus | None]:
+            found: list[TaskStatus | None] = []
+            for start in range(0, len(ids), EXPLAIN_COUNT_MAX):
+                some = ids[start : start + EXPLAIN_COUNT_MAX]
+                found += await asyncio.gather(*(of_one(own, one) for one in some))
+            return found
+
         ids = [task_id_bytes(task_id) for task_id in task_ids]
-        found: list[TaskStatus | None] = []
-        for start in range(0, len(ids), EXPLAIN_COUNT_MAX):
-            found += await asyncio.gather(*map(of_one, ids[start : start + EXPLAIN_COUNT_MAX]))
-        return found
+        return await on_loop(self, of_all, deadline_of(self, timeout))
 
     async def explain(
         self, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
@@ -361,7 +343,7 @@ class AsyncClient:
         reasons: list[WaitReason | None] = []
         for start in range(0, len(asked), EXPLAIN_COUNT_MAX):
             some = kind(asked[start : start + EXPLAIN_COUNT_MAX])
-            reply = await self.send(some, timeout)
+            reply = await self.call(some, timeout)
             reasons += [wait_reason(cause, reply.wall_ms) for cause in reply.causes]
         return reasons
 
@@ -373,61 +355,15 @@ class AsyncClient:
         TaskCancelled, TaskExpired, TimeoutError, or NotFound. Inside a task it raises NoRetry if
         the wait can never end.
         """
-        return await self._result(task_id_bytes(task_id), timeout, 0.0)
+        return await wait_for_result(self, task_id_bytes(task_id), timeout)
 
-    async def _result(self, task: bytes, timeout: Duration | None, spent: float) -> bytes | None:
-        """The caller has waited for `spent` seconds already."""
-        run = current_run.get(None)
-        if run is None or timeout == 0:
-            return await self._wait_for_end(task, timeout, spent, None)
-        with RunWait(self, run, task) as wait:
-            return await self._wait_for_end(task, timeout, spent, wait)
-
-    async def _wait_for_end(
-        self, task: bytes, timeout: Duration | None, spent: float, run: RunWait | None
-    ) -> bytes | None:
-        loop = asyncio.get_running_loop()
-        if timeout is not None:
-            timeout = seconds_of(timeout, "timeout")
-        deadline = math.inf if timeout is None else loop.time() + timeout - spent
-        may_wait = not self.channel.is_full  # a result that is stored needs no place to wait
-        while True:
-            rest = max(0.0, deadline - loop.time())
-            least = RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS
-            wait = min(rest, self.channel.wait_seconds(least, task)) if may_wait else 0.0
-            may_wait = True
-            seconds = wait + self.channel.timeout
-            if timeout != 0:
-                seconds = min(rest, seconds)
-            try:
-                view = await self.send(QueryStatus(task, int(wait * 1000)), seconds)
-            except ConnectionFailed:
-                if seconds == rest and self.channel.connected:
-                    raise _still_running(task, timeout) from None
-                raise
-            if view.state in FINAL_STATES:
-                if run is not None:
-                    run.has_ended = True
-                return outcome_of(view)
-            if loop.time() >= deadline:
-                raise _still_running(task, timeout)
-            if run is not None:
-                await run.look(view.state, min(deadline - loop.time(), self.channel.timeout))
-
-    async def cancel(
-        self, task_id: TaskIdLike, *, force: bool = False, timeout: Duration | None = None
-    ) -> CancelStatus:
-        """Cancels a waiting task at once. Asks a running task to stop; with `force` its run no
-        longer counts, and the task is cancelled at once. A workflow that has begun is asked to stop
-        in every state; `force` ends it and its children without running code. Raises NotFound."""
-        reply = await self.send(CancelTask(task_id_bytes(task_id), force), timeout)
-        return CancelStatus(TaskState(reply.state), reply.requested)
+    cancel = verbs.cancel
 
     # --- lists and counts --------------------------------------------------------------------
 
-    search = streamed_async(search)
-    count = awaited(count)
-    task_names = awaited(task_names)
+    search = search
+    count = count
+    task_names = task_names
 
     async def tasks(
         self,
@@ -458,7 +394,7 @@ class AsyncClient:
         if re.fullmatch("[0-9a-f]{4,32}", digits) is None:
             raise ValueError(f"{prefix!r} is not a valid id prefix: it must be 4 to 32 hex digits")
         first, last = (bytes.fromhex(digits.ljust(32, rest)) for rest in "0f")
-        found = await self.send(FindTasks(first, last), timeout)
+        found = await self.call(FindTasks(first, last), timeout)
         if len(found.task_ids) == 1 and not found.more:
             return UUID(bytes=found.task_ids[0])
         if not found.task_ids and not found.more:
@@ -489,7 +425,7 @@ class AsyncClient:
         groups: list[FailureGroup] = []
         seen = 0
         while True:
-            page = await self.send(command)
+            page = await self.call(command)
             groups += page.groups
             seen += page.seen
             if page.after is None or seen >= limit:
@@ -504,27 +440,15 @@ class AsyncClient:
         """All workers, by id."""
         return [worker_status(v) async for page in self.pages(ListWorkers()) for v in page]
 
-    async def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
-        """The pages of a listing command as the node sends them, at most `limit` records."""
-        rest = math.inf if limit is None else limit
-        while rest > 0:
-            page = await self.send(command._replace(limit=int(min(rest, PAGE_COUNT))))
-            records, after = page
-            yield records[: int(min(rest, len(records)))]
-            rest -= len(records)
-            if after is None:
-                return
-            command = next_page(command, after)
-
     async def stats(self, *, timeout: Duration | None = None) -> Stats:
         """Counts over the whole cluster."""
-        reply: Stats = await self.send(GetStats(), timeout)
+        reply: Stats = await self.call(GetStats(), timeout)
         return reply
 
     async def ping(self, *, timeout: Duration | None = None) -> float:
         """Asks a node for an answer, and returns how many seconds it took."""
         started = time.perf_counter()
-        await self.send(Ping(), timeout)
+        await self.call(Ping(), timeout)
         return time.perf_counter() - started
 
     # --- queues and dead letters -------------------------------------------------------------
@@ -550,17 +474,17 @@ class AsyncClient:
         lanes. A further submit raises QueueFull. 0 removes a cap, and None leaves it as it is.
         """
         times = duration_ms(ageing, "ageing"), field_ms(lease, "lease", PutQueue)
-        await self.send(plainest(PutQueue(name, *times, max_waiting, lane_max_waiting)), timeout)
+        await self.call(plainest(PutQueue(name, *times, max_waiting, lane_max_waiting)), timeout)
 
     async def pause_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Pauses a queue: workers get none of its tasks. Running tasks continue."""
-        await self.send(PauseQueue(name), timeout)
+        await self.call(PauseQueue(name), timeout)
 
     async def resume_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Resumes a paused queue: workers get its tasks again."""
-        await self.send(ResumeQueue(name), timeout)
+        await self.call(ResumeQueue(name), timeout)
 
-    purge_queue = awaited(purge_queue)
+    purge_queue = verbs.purge_queue
 
     async def delete_queue(self, name: str, *, timeout: Duration | None = None) -> None:
         """Deletes an empty queue. A later submit creates it again.
@@ -568,37 +492,14 @@ class AsyncClient:
         Raises RequestRefused (`WRONG_STATE`) if tasks wait or run in the queue or dead tasks are
         left, and NotFound if there is no such queue.
         """
-        await self.send(DeleteQueue(name), timeout)
+        await self.call(DeleteQueue(name), timeout)
 
-    async def redrive(
-        self, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
-    ) -> list[TaskqError | None]:
-        """Makes dead tasks ready again. Returns, for each task, None or the error."""
-        return await self._for_each_dead(RedriveDead, task_ids, timeout)
-
-    async def delete_dead(
-        self, task_ids: Iterable[TaskIdLike], *, timeout: Duration | None = None
-    ) -> list[TaskqError | None]:
-        """Deletes dead tasks. Returns, for each task, None or the error."""
-        return await self._for_each_dead(DeleteDead, task_ids, timeout)
-
-    async def _for_each_dead(
-        self,
-        kind: type[RedriveDead | DeleteDead],
-        task_ids: Iterable[TaskIdLike],
-        timeout: Duration | None,
-    ) -> list[TaskqError | None]:
-        ids = [task_id_bytes(task_id) for task_id in task_ids]
-        answers: list[TaskqError | None] = []
-        for start in range(0, len(ids), BATCH_COUNT_MAX):
-            batch = kind(ids[start : start + BATCH_COUNT_MAX])
-            replies = batch_answers(batch, await self.send(batch, timeout))
-            answers += [reply if isinstance(reply, TaskqError) else None for reply in replies]
-        return answers
+    redrive = verbs.redrive
+    delete_dead = verbs.delete_dead
 
     # --- workers -----------------------------------------------------------------------------
 
-    stop_worker = awaited(stop_worker)
+    stop_worker = verbs.stop_worker
 
     def worker(
         self,
@@ -606,7 +507,7 @@ class AsyncClient:
         name: str = "",
         concurrency: int = 1,
         heartbeat_interval: Duration = 15.0,
-        on_cancel: Callable[[CancelRequested], None] | None = None,
+        on_cancel: Callable[[CancelNotice], None] | None = None,
     ) -> AsyncWorkerSession:
         """A worker session with a new random worker id, for programs that claim tasks by
         themselves. Sends no request."""
@@ -619,7 +520,3 @@ class AsyncClient:
         )
         self.channel.listeners.add(session)
         return session
-
-
-def _still_running(task: bytes, timeout: Duration | None) -> TimeoutError:
-    return TimeoutError(f"task {UUID(bytes=task)} has not ended within {timeout} s")

@@ -1,66 +1,62 @@
 """`Client`: the methods of `AsyncClient`, for programs without an event loop.
 
-Each method runs its coroutine on the event loop that all clients of the process share, and waits
-for it. `blocking` makes such a method, with the same signature. A client can be used from several
-threads, and in a forked child, which makes a connection of its own.
+`taskq/client/core.py` says how a coroutine becomes a blocking method. A client can be used from
+several threads, and in a forked child, which makes a connection of its own.
 """
 
 from __future__ import annotations
 
+import functools
+import inspect
 import ssl
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
-from typing import Any, Self
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
-from taskq.client.blocking_methods import blocking, converting, documented_as, iterating, run_for
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.current_run import current_run, refuse_in_workflow
-from taskq.client.features.blocks import Blocks
-from taskq.client.features.lanes import Lanes
-from taskq.client.features.limits import Limits
+from taskq.client.core import (
+    Caller,
+    after_pipeline,
+    blocking,
+    converting,
+    deadline_of,
+    finish,
+    for_caller,
+    iterating,
+    on_loop,
+)
+from taskq.client.current_run import refuse_in_workflow
+from taskq.client.features.actions import Actions
+from taskq.client.features.flow import Blocks, Lanes, Limits
 from taskq.client.features.maps import Maps
 from taskq.client.features.schedules import Schedules
 from taskq.client.features.steps import Steps
-from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
 from taskq.client.keywords import takes
-from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.network.tls import FilePath
-from taskq.client.operations.actions import Actions, purge_queue, stop_worker
-from taskq.client.operations.search import count, search
-from taskq.client.operations.steps import streamed, waited
-from taskq.client.operations.task_names import task_names
-from taskq.client.pipeline.block import Pipeline, current_pipeline, wait_for_pipeline
-from taskq.client.read_ahead import FETCH_SECONDS, Ticket, collected, fetched_result
-from taskq.client.request import request
+from taskq.client.pipeline import Pipeline, current_pipeline
+from taskq.client.read_ahead import InPipeline, ReadAhead
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.client.runtime.watch import StallTimeout, call_stall_timeout, result_stall_timeout
+from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import (
     SubmitArguments,
     TaskSpec,
-    as_request,
     as_spec,
     make_command,
-    task_in,
 )
-from taskq.client.views import outcome_of
-from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
-from taskq.commands import CancelRequested, QueryStatus
-from taskq.errors import ConnectionFailed, InvalidRequest, OutcomeUnknown, QueueFull, TaskqError
-from taskq.messages.flow import NewTask, Submit
+from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
+from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
+from taskq.messages.flow import Submit
 from taskq.primitives.tracebacks import hides_variables
-from taskq.results import FINAL_STATES, TaskView
-from taskq.telemetry.points import sending
 
-# How long the caller's own thread waits for a result. After that the event loop does.
-_DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
+P = ParamSpec("P")
+Value = TypeVar("Value")
 
 
 def _handle(client: Client, handle: AsyncTaskHandle) -> TaskHandle:
-    return TaskHandle(client, handle._id, handle._joined)
+    return TaskHandle(client, handle._source)
 
 
 def _handles(
@@ -125,7 +121,7 @@ class Client:
 
     def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
-        wait_for_pipeline(self.core.channel)
+        finish(after_pipeline(for_caller(self.core, Caller.THREAD)))
         link = self.core.channel.end()
         if link is None:
             return
@@ -149,7 +145,6 @@ class Client:
     ) -> TaskHandle:
         return self._submit(make_command(queue, payload, name, options), timeout, retry_full)
 
-    @documented_as(AsyncClient.submit_spec)
     def submit_spec(
         self,
         task: TaskSpec | Mapping[str, Any],
@@ -157,30 +152,21 @@ class Client:
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> TaskHandle:
+        """Submits a task that a `TaskSpec` describes; see `submit`."""
         return self._submit(as_spec(task).command(), timeout, retry_full)
 
     def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
+        if (pipeline := current_pipeline(self.core.channel)) is None:
+            core = for_caller(self.core, Caller.THREAD)
+            return _handle(self, finish(core._submit(command, timeout, retry_full)))
         refuse_in_workflow("Client.submit")
-        channel = self.core.channel
-        given = None if timeout is None else seconds_of(timeout, "timeout")
-        if (pipeline := current_pipeline(channel)) is not None:
-            ticket = pipeline._put(command, given, bool(retry_full))
-            return TaskHandle(self, self.core._read_ahead.submitted(ticket))
-        seconds = channel.timeout if given is None else given
-        in_run = current_run.get(None) is not None
-        if not (in_run and (retry_full or type(command) is NewTask)):
-            try:
-                with sending([command], channel.name) as sent:
-                    alone = as_request(sent.commands[0])
-                    reply = request(channel, alone, seconds, retry_full=bool(retry_full))
-                return TaskHandle(self, *task_in(reply))
-            except InvalidRequest as error:
-                raise with_upgrade_hint(error) from None
-            except QueueFull:
-                if not in_run:
-                    raise
-        submitting = self.core._submit(command, seconds, retry_full)  # see `Submitter`
-        return _handle(self, loop_thread().run(submitting, StallTimeout(seconds)))
+        seconds = None if timeout is None else seconds_of(timeout, "timeout")
+        submit = pipeline.put(command, seconds, bool(retry_full))
+        return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit, _RESULT)))
+
+    @functools.cached_property
+    def _read_ahead(self) -> ReadAhead:
+        return ReadAhead()
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They
@@ -190,50 +176,17 @@ class Client:
         `timeout` is the deadline of each batch. With `retry_full`, submits wait for room until no
         task has found any for that long.
         """
-        seconds = self.core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
-        return Pipeline(self.core, seconds, retry_full=bool(retry_full))
+        return Pipeline(self.core, deadline_of(self.core, timeout), retry_full=bool(retry_full))
 
-    @documented_as(AsyncClient.result)
-    def result(self, task_id: TaskIdLike, *, timeout: Duration | None = None) -> bytes | None:
-        return self._result_of(task_id_bytes(task_id), timeout)
-
-    _plain_result = result
-
-    def _has_own_result(self) -> bool:
-        """Whether a subclass or a mock has replaced `result`. Handles must then call that."""
-        return getattr(self.result, "__func__", None) is not Client._plain_result
-
-    def _result_of(self, task: bytes | Ticket, timeout: Duration | None) -> bytes | None:
-        began, fetched = time.monotonic(), None
-        seconds = None if timeout is None else seconds_of(timeout, "timeout")
-        deadline = began + seconds if seconds else None
-        wait_for_pipeline(self.core.channel, deadline)
-        if isinstance(task, bytes):
-            return self._wait_for_result(task, timeout, began)
-        task_id, _ = task.task(deadline)
-        if seconds is None or began + seconds - time.monotonic() > FETCH_SECONDS + ANSWER_SECONDS:
-            fetched = fetched_result(task, self.core.channel)
-        result = fetched[0] if fetched else self._wait_for_result(task_id, timeout, began)
-        collected(task, result)
-        return result
-
-    def _wait_for_result(self, task: bytes, timeout: Duration | None, began: float) -> bytes | None:
-        channel = self.core.channel
-        stall = result_stall_timeout(channel.timeout, timeout)
-        if timeout is None or seconds_of(timeout, "timeout"):
-            view = channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
-            if type(view) is TaskView and view.state in FINAL_STATES:
-                return outcome_of(view)
-        return loop_thread().run(self.core._result(task, timeout, time.monotonic() - began), stall)
-
+    result = blocking(AsyncClient.result)
     submit_many = converting(AsyncClient.submit_many, _handles)
     submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
-    search = streamed(search)
-    count = waited(count)
-    task_names = waited(task_names)
-    stop_worker = waited(stop_worker)
+    search = iterating(AsyncClient.search)
+    count = blocking(AsyncClient.count)
+    task_names = blocking(AsyncClient.task_names)
+    stop_worker = blocking(AsyncClient.stop_worker)
     call = blocking(AsyncClient.call)
     status = blocking(AsyncClient.status)
     statuses = blocking(AsyncClient.statuses)
@@ -248,7 +201,7 @@ class Client:
     create_queue = blocking(AsyncClient.create_queue)
     pause_queue = blocking(AsyncClient.pause_queue)
     resume_queue = blocking(AsyncClient.resume_queue)
-    purge_queue = waited(purge_queue)
+    purge_queue = blocking(AsyncClient.purge_queue)
     delete_queue = blocking(AsyncClient.delete_queue)
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)
@@ -300,7 +253,7 @@ class Client:
         name: str = "",
         concurrency: int = 1,
         heartbeat_interval: Duration = 15.0,
-        on_cancel: Callable[[CancelRequested], None] | None = None,
+        on_cancel: Callable[[CancelNotice], None] | None = None,
     ) -> WorkerSession:
         """A worker session with a new random worker id, for programs that claim tasks by
         themselves.
@@ -309,7 +262,7 @@ class Client:
         background thread and must return quickly.
         """
 
-        async def make() -> AsyncWorkerSession:
+        async def make(_: AsyncClient) -> AsyncWorkerSession:
             return self.core.worker(
                 name=name,
                 concurrency=concurrency,
@@ -317,7 +270,36 @@ class Client:
                 on_cancel=on_cancel,
             )
 
-        return WorkerSession(run_for(self.core, make()))
+        return WorkerSession(blocking(on_loop)(self, make, self.core.channel.timeout))
+
+
+def awaited(client: Client) -> AsyncClient:
+    """The core of a blocking client, for coroutines on any event loop."""
+    return for_caller(client.core, Caller.OTHER_LOOP)
+
+
+# A pipeline's handles read ahead only as long as nobody has replaced this method.
+_RESULT = Client.result
+
+
+def _of_session(
+    method: Callable[Concatenate[AsyncWorkerSession, P], Coroutine[Any, Any, Value]],
+    default_timeout: float | None = None,
+) -> Callable[Concatenate[Any, P], Value]:
+    """The blocking form of a session's method. A session's state belongs to the event loop, so the
+    whole method runs there."""
+    place = list(inspect.signature(method).parameters).index("timeout") - 1
+
+    @functools.wraps(method)
+    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
+        given: dict[str, Any] = kwargs
+        timeout: Any = args[place] if place < len(args) else given.get("timeout")
+        core = for_caller(self.core._client, Caller.THREAD)
+        seconds = deadline_of(core, default_timeout if timeout is None else timeout)
+        seconds += seconds_of(given.get("wait") or 0, "wait")
+        return finish(on_loop(core, lambda _: method(self.core, *args, **kwargs), seconds))
+
+    return waits
 
 
 class WorkerSession:
@@ -334,15 +316,12 @@ class WorkerSession:
         """The worker's id: 16 random bytes, new for each session and in a forked child."""
         return self.core.worker_id
 
-    register = blocking(AsyncWorkerSession.register)
-    deregister = blocking(AsyncWorkerSession.deregister)
-    claim = blocking(AsyncWorkerSession.claim)
-    complete = blocking(AsyncWorkerSession.complete)
-    complete_many = blocking(AsyncWorkerSession.complete_many)
-    fail = blocking(AsyncWorkerSession.fail)
-    release = blocking(AsyncWorkerSession.release)
-    extend = blocking(AsyncWorkerSession.extend)
-    heartbeat = blocking(
-        AsyncWorkerSession.heartbeat,
-        lambda _, timeout: call_stall_timeout(HEARTBEAT_SECONDS, timeout),
-    )
+    register = _of_session(AsyncWorkerSession.register)
+    deregister = _of_session(AsyncWorkerSession.deregister)
+    claim = _of_session(AsyncWorkerSession.claim)
+    complete = _of_session(AsyncWorkerSession.complete)
+    complete_many = _of_session(AsyncWorkerSession.complete_many)
+    fail = _of_session(AsyncWorkerSession.fail)
+    release = _of_session(AsyncWorkerSession.release)
+    extend = _of_session(AsyncWorkerSession.extend)
+    heartbeat = _of_session(AsyncWorkerSession.heartbeat, HEARTBEAT_SECONDS)

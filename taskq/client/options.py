@@ -12,7 +12,9 @@ from datetime import datetime
 from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
-from taskq.client.features.terms import (
+from taskq.client.identifier import TaskIdLike, task_id_bytes
+from taskq.client.keywords import Option, keywords, option, options_of, unconverted
+from taskq.client.terms import (
     as_count,
     as_flag,
     as_label,
@@ -21,8 +23,6 @@ from taskq.client.features.terms import (
     as_tags,
     as_text,
 )
-from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import Option, keywords, option, options_of, unconverted
 from taskq.commands import SubmitTask
 from taskq.limits import (
     BACKOFF_MAX_MS_DEFAULT,

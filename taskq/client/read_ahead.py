@@ -1,4 +1,4 @@
-"""Fetches results ahead for a program that collects those of a pipeline in order.
+"""The source of a pipeline's handles. It fetches results ahead if they are collected in order.
 
 Each question costs a round trip, and the leader one to another node. Many at once cost little more.
 Only the results of completed tasks are kept, because those never change. A fetch is no larger than
@@ -13,10 +13,16 @@ import asyncio
 import math
 import time
 import weakref
-from abc import ABC, abstractmethod
 from contextlib import suppress
+from copy import copy
+from typing import Any
 
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.core import Caller, Core, after_pipeline, finish, for_caller, switch
+from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
+from taskq.client.network.direct import ANSWER_SECONDS
+from taskq.client.pipeline import PipelinedSubmit, PipelineSender
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.commands import QueryStatus
@@ -38,64 +44,99 @@ FRESH_SECONDS = 1.0
 _forgotten_at = -math.inf
 
 
-class Ticket(ABC):
-    """A submit in a pipeline, kept by its handle. `answer`: its task's id and whether that is an
-    earlier task; the error; or None, as long as the pipeline has it."""
+class InPipeline(Source):
+    """A submit in a pipeline. `plain_result` is `Client.result` as taskq defines it."""
 
-    __slots__ = ("__weakref__", "answer", "fetched", "following", "row")
+    __slots__ = ("__weakref__", "_plain_result", "_sender", "fetched", "following", "row", "submit")
 
-    def __init__(self) -> None:
-        self.answer: tuple[bytes, bool] | TaskqError | None = None
-        self.following: weakref.ref[Ticket] | None = None  # the client's next submit
+    def __init__(self, sender: PipelineSender, submit: PipelinedSubmit, plain_result: Any) -> None:
+        self._sender = sender
+        self._plain_result = plain_result
+        self.submit = submit
+        self.following: weakref.ref[InPipeline] | None = None  # the client's next submit
         self.row = 0  # how many results were collected in order just before this one
         self.fetched: tuple[float, bytes | None] | None = None  # when, and the result
 
-    @abstractmethod
-    def task(self, deadline: float | None = None) -> tuple[bytes, bool]:
-        """The answer, for a request about the task. Waits for it until `deadline`."""
+    @property
+    def task_id(self) -> bytes:
+        """Waits for the answer. Raises the error of a submit that has failed."""
+        return self._answer()[0]
 
-    @abstractmethod
-    def has_identity(self) -> bool:
-        """Whether `identity` returns without waiting."""
+    def _answer(self) -> tuple[bytes, bool]:
+        self._sender.wait(self.submit.is_answered)
+        if isinstance(answer := self.submit.answer, tuple):
+            return answer
+        if answer is None:
+            raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
+        raise copy(answer)
 
-    @abstractmethod
     def identity(self) -> tuple[bytes, bool]:
-        """The answer, for the handle's attributes."""
+        """Waits only for a submit with a unique key. One that has failed keeps the id that it was
+        sent with."""
+        if self.submit.may_join:
+            self._sender.wait(self.submit.is_answered)
+            if not isinstance(self.submit.answer, TaskqError):
+                return self._answer()
+        return self.submit.id, False
 
-    def next(self) -> Ticket | None:
+    def has_identity(self) -> bool:
+        return not self.submit.may_join or self.submit.is_answered()
+
+    async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:
+        seconds = 0.0 if timeout is None else seconds_of(timeout, "timeout")
+        deadline = time.monotonic() + seconds if seconds else None
+        await after_pipeline(core, deadline)
+        if wait := self._sender.wait_for(self.submit.is_answered, deadline):
+            await switch(core, *wait)
+        return timeout if deadline is None else round(max(0.0, deadline - time.monotonic()), 3)
+
+    def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
+        if getattr(client.result, "__func__", None) is not self._plain_result:
+            return super().result(client, timeout)  # a subclass or a mock must see each call
+        timeout = finish(self.arrive(for_caller(client.core, Caller.THREAD), timeout))
+        fetched = None
+        if timeout is None or seconds_of(timeout, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
+            fetched = self._fetched_result()
+        result = fetched[0] if fetched else super().result(client, timeout)
+        if (following := self.next()) is not None:
+            following.row = min(self.row + 1, COUNT_MAX, SIZE_MAX // (len(result or b"") + 1))
+        self.row = 0
+        return result
+
+    def next(self) -> InPipeline | None:
         """The next submit, if the program still has its handle."""
         return None if self.following is None else self.following()
 
+    def _fetched_result(self) -> tuple[bytes | None] | None:
+        """The result, if it was fetched ahead or can be now. It is returned only once."""
+        if self.fetched is None and self.row >= ROW_MIN:
+            with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
+                loop_thread().run(_fetch(self, self._sender.channel), StallTimeout(FETCH_SECONDS))
+            if self.fetched is None:
+                self.row = 0
+        fetched, self.fetched = self.fetched, None
+        if fetched is None:
+            return None
+        if time.monotonic() - fetched[0] > FRESH_SECONDS or fetched[0] <= _forgotten_at:
+            self.row = 0
+            return None
+        return (fetched[1],)
+
 
 class ReadAhead:
-    """See the module. Threads may share it: their submits then make no rows."""
+    """Links a client's pipelined submits in their order. Threads may share it: their submits then
+    make no rows."""
 
     def __init__(self) -> None:
-        self._last: weakref.ref[Ticket] | None = None
+        self._last: weakref.ref[InPipeline] | None = None
 
-    def submitted(self, ticket: Ticket) -> Ticket:
+    def submitted(self, source: InPipeline) -> InPipeline:
         """Notes the latest submit, and returns it."""
         before = None if self._last is None else self._last()
-        self._last = weakref.ref(ticket)
+        self._last = weakref.ref(source)
         if before is not None:
             before.following = self._last
-        return ticket
-
-
-def fetched_result(ticket: Ticket, channel: Channel) -> tuple[bytes | None] | None:
-    """The result, if it was fetched ahead or can be now. It is returned only once."""
-    if ticket.fetched is None and ticket.row >= ROW_MIN:
-        with suppress(ConnectionFailed, OutcomeUnknown):  # the loop has stalled
-            loop_thread().run(_fetch(ticket, channel), StallTimeout(FETCH_SECONDS))
-        if ticket.fetched is None:
-            ticket.row = 0
-    fetched, ticket.fetched = ticket.fetched, None
-    if fetched is None:
-        return None
-    if time.monotonic() - fetched[0] > FRESH_SECONDS or fetched[0] <= _forgotten_at:
-        ticket.row = 0
-        return None
-    return (fetched[1],)
+        return source
 
 
 def forget_fetched() -> None:
@@ -104,21 +145,16 @@ def forget_fetched() -> None:
     _forgotten_at = time.monotonic()
 
 
-def collected(ticket: Ticket, result: bytes | None) -> None:
-    """The program has got this result. It may ask for the next one."""
-    if (following := ticket.next()) is not None:
-        following.row = min(ticket.row + 1, COUNT_MAX, SIZE_MAX // (len(result or b"") + 1))
-    ticket.row = 0
-
-
-async def _fetch(first: Ticket, channel: Channel) -> None:
-    asked: dict[Ticket, asyncio.Future[TaskView]] = {}
-    ticket: Ticket | None = first
+async def _fetch(first: InPipeline, channel: Channel) -> None:
+    asked: list[InPipeline] = []
+    futures: list[asyncio.Future[TaskView]] = []
+    source: InPipeline | None = first
     began = time.monotonic()
-    while ticket is not None and isinstance(ticket.answer, tuple) and len(asked) < first.row:
-        asked[ticket] = channel.send(QueryStatus(ticket.answer[0]), FETCH_SECONDS)
-        ticket = ticket.next()
-    views = await asyncio.gather(*asked.values(), return_exceptions=True)
+    while source is not None and isinstance(source.submit.answer, tuple) and len(asked) < first.row:
+        asked.append(source)
+        futures.append(channel.send(QueryStatus(source.submit.answer[0]), FETCH_SECONDS))
+        source = source.next()
+    views = await asyncio.gather(*futures, return_exceptions=True)
     for one, view in zip(asked, views, strict=True):
         if type(view) is TaskView and view.state == TaskState.COMPLETED:
             one.fetched = began, view.result

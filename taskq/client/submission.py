@@ -8,10 +8,10 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range
-from taskq.client.features.terms import with_terms
 from taskq.client.identifier import new_task_id
 from taskq.client.keywords import keywords, unexpected
 from taskq.client.options import OPTIONS, SubmitOptions, without_aliases
+from taskq.client.terms import with_terms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.messages.flow import Enqueue, NewTask, Submit
@@ -41,8 +41,7 @@ _WIRE = {
 
 @keywords
 class _Content:
-    # Only in a spec that a task of an app has made: that task, with its options. It is no field.
-    __slots__ = ("_source",)
+    __slots__ = ("_maker",)  # no field; see `maker_of`
 
     queue: str
     payload: bytes = b""
@@ -92,6 +91,17 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
         defaults = {name: one.default for name, one in OPTIONS.items()}
         for name, value in (defaults | (state[0] or {}) | state[1]).items():
             setattr(self, name, value)
+
+
+def maker_of(spec: TaskSpec[Any]) -> Any:
+    """The task of an app that has made a spec, with its options. None for a spec that was made by
+    hand, or copied."""
+    return getattr(spec, "_maker", None)
+
+
+def set_maker(spec: TaskSpec[Any], task: Any) -> None:
+    """Notes which task has made a spec."""
+    spec._maker = task  # type: ignore[attr-defined]
 
 
 def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:

@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
+from typing import Any, TypeVar
 from uuid import UUID
 
-from taskq.client.forms import FILTER_WORDS, PYTHON, converted
-from taskq.client.output.items import Progress
-from taskq.client.waiting import WaitReason, wait_reason
+from taskq.client.calls.moment import datetime_of
+from taskq.client.notation import FILTER_WORDS, PYTHON, converted
+from taskq.client.output import Progress
+from taskq.client.shown_arguments import shown_arguments
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
-from taskq.results import FINAL_STATES, QueueView, TaskDetails, TaskState, TaskView, WorkerView
+from taskq.results import (
+    FINAL_STATES,
+    Cause,
+    FailureGroup,
+    QueueView,
+    TaskDetails,
+    TaskState,
+    TaskView,
+    WorkerView,
+)
 from taskq.terms import read_tags
+from taskq.text.waiting_text import waiting_text, waiting_words
+
+Status = TypeVar("Status")
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,12 +189,7 @@ class CancelStatus:
 
 def arguments_of(payload: bytes | None, size: int, headers: Mapping[str, str]) -> str | None:
     """The arguments in the beginning of a payload, as the call is written."""
-    if payload is None:
-        return None
-    # The worker's side knows the client: imported at the top, each would wait for the other.
-    from taskq.functions.shown_arguments import shown_arguments
-
-    return shown_arguments(payload, size, headers)
+    return None if payload is None else shown_arguments(payload, size, headers)
 
 
 def state_filter(state: TaskState | str) -> int:
@@ -247,4 +256,125 @@ def outcome_of(view: TaskView) -> bytes | None:
         raise TaskCancelled(task_id, view.reason or f"task {task_id} was cancelled")
     raise TaskExpired(
         task_id, view.reason or f"the TTL of task {task_id} ended before it could run"
+    )
+
+
+def status_of(kind: type[Status], view: Any, /, **converted: Any) -> Status:
+    """A dataclass with the `converted` fields, and the view's own values in all others."""
+    same = {one.name for one in fields(kind)} - converted.keys()  # type: ignore[arg-type]
+    return kind(**{name: getattr(view, name) for name in same}, **converted)
+
+
+@dataclass(frozen=True, slots=True)
+class WaitReason:
+    """Why a task waits, or the next task of a queue.
+
+    `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
+    running, disk_full, no_leader, blocked, lane_full, lane_rate_used, limit_full, rate_used,
+    limit_closed, key_held, reserved, steps_full, suspended; a later version may add some. `held_by`
+    names the block, lane, limit or task that holds it back. `text` says the same as a sentence,
+    `words` in a few words. What does not belong to the code is None, 0 or empty.
+
+    `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
+    queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
+    queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
+    `note` is that of a block, or of a closed limit. A suspended workflow waits for its `note`, and
+    has `used` open children. `deadlock`: a run waits for this task, which cannot end as long as the
+    runs that hold it up go on waiting.
+    """
+
+    code: str
+    text: str
+    words: str
+    queue: str
+    since: datetime | None
+    until: datetime | None
+    ready: int
+    ahead: int | None
+    more_ahead: bool
+    workers: int
+    busy: int | None
+    unheard: bool
+    worker: str
+    worker_name: str
+    unknown_releases: int
+    error: str
+    held_by: str = ""
+    used: int = 0
+    allowed: int = 0
+    period_ms: int = 0
+    note: str = ""
+    deadlock: bool = False
+
+
+def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
+    """The public view of a cause, told at `wall_ms`; None for what waits for nothing."""
+    if not cause.code:
+        return None
+    return status_of(
+        WaitReason,
+        cause,
+        text=waiting_text(cause, wall_ms),
+        words=waiting_words(cause),
+        since=datetime_of(cause.since_wall_ms),
+        until=datetime_of(cause.until_wall_ms),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Tasks of one name that failed alike: with the same `error` (type of the exception) and the
+    same `message`, in which numbers, ids and addresses are `#`. `dead` of them failed for good,
+    `retrying` are tried again. `task_id` is the one that failed last."""
+
+    name: str
+    error: str
+    message: str
+    dead: int
+    retrying: int
+    first_at: datetime | None
+    last_at: datetime | None
+    task_id: UUID
+
+    @property
+    def count(self) -> int:
+        """How many tasks."""
+        return self.dead + self.retrying
+
+
+@dataclass(frozen=True, slots=True)
+class Failures:
+    """What failed, the largest groups first. `complete` false: only the latest `seen` tasks were
+    looked at, so that each count is "at least"."""
+
+    groups: tuple[Failure, ...]
+    complete: bool
+    seen: int
+
+
+def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
+    """The groups of several pages as one list, the largest first."""
+    known: dict[tuple[str, str, str], FailureGroup] = {}
+    for group in pages:
+        key = (group.name, group.error, group.message)
+        other = known.get(key)
+        if other is None:
+            known[key] = group
+            continue
+        last = max(group, other, key=lambda one: one.last_wall_ms)
+        known[key] = last._replace(
+            dead=group.dead + other.dead,
+            retrying=group.retrying + other.retrying,
+            first_wall_ms=min(group.first_wall_ms, other.first_wall_ms),
+        )
+    ordered = sorted(known.values(), key=lambda one: (-one.dead - one.retrying, one[:3]))
+    return tuple(
+        status_of(
+            Failure,
+            group,
+            first_at=datetime_of(group.first_wall_ms),
+            last_at=datetime_of(group.last_wall_ms),
+            task_id=UUID(bytes=group.task_id),
+        )
+        for group in ordered
     )

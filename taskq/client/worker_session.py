@@ -54,6 +54,13 @@ CLAIM_SIZE_DEFAULT = 10
 _RETURN_SECONDS = 1.0
 
 
+class CancelNotice(CancelRequested):
+    """What `on_cancel` of a worker session gets: the task `task_id`, which the worker holds with
+    `token`, is asked to stop."""
+
+    __slots__ = ()
+
+
 class InCluster(Protocol):
     """Something that knows the cluster it speaks to."""
 
@@ -87,7 +94,7 @@ class AsyncWorkerSession:
         name: str = "",
         concurrency: int = 1,
         heartbeat_interval: Duration = 15.0,
-        on_cancel: Callable[[CancelRequested], None] | None = None,
+        on_cancel: Callable[[CancelNotice], None] | None = None,
     ) -> None:
         self._worker_id = os.urandom(16)
         self._pid = os.getpid()
@@ -211,9 +218,9 @@ class AsyncWorkerSession:
         self._last_number = number
         self._unanswered[number] = None
         try:
-            with receiving(queues, self._name) as told:
+            with receiving(queues, self._name) as observed:
                 claimed = await shielded(future)
-                tasks = told(claimed.tasks)
+                tasks = observed(claimed.tasks)
             if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
                 self.claim_size = claimed.max_tasks
             self._heard_at = _now()
@@ -257,8 +264,8 @@ class AsyncWorkerSession:
     async def _settle(
         self, task: ClaimedTask, command: Ack | TaskResult, timeout: Duration | None
     ) -> TaskState:
-        with settling([task], self._name) as told:
-            (state,) = told([state_of((await self._client.send(command, timeout)).state)])
+        with settling([task], self._name) as observed:
+            (state,) = observed([state_of((await self._client.send(command, timeout)).state)])
         return state
 
     async def complete_many(
@@ -332,7 +339,7 @@ class AsyncWorkerSession:
     def pushed(self, command: Any) -> None:
         """Called by the link with each message that a node sends without a request."""
         if isinstance(command, CancelRequested) and self.on_cancel is not None:
-            self.on_cancel(command)
+            self.on_cancel(CancelNotice(*command))
 
     def _release_late(self, reply: Claimed) -> None:
         """Gives back tasks that nobody has seen. If that is lost, the leases end by themselves."""

@@ -13,7 +13,7 @@ from taskq.compiled.tools import CannotCompile
 
 
 def main(arguments: list[str]) -> None:
-    """See the module."""
+    """Builds the extension if it is missing or out of date."""
     if arguments:
         sys.exit(__doc__)
     try:

@@ -22,17 +22,15 @@ import os
 import re
 from collections.abc import Iterable, Mapping
 from copy import copy
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgpack
 
 from taskq import sealed
+from taskq.client.submission import TaskSpec, maker_of, set_maker
 from taskq.errors import TaskqError
-from taskq.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, codec_named
 from taskq.primitives.tracebacks import hides_variables
-
-if TYPE_CHECKING:
-    from taskq.client.submission import TaskSpec
+from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, codec_named
 
 # By this prefix people, and scanners for leaked secrets, recognise a key.
 KEY_PREFIX = "tqe_"
@@ -265,8 +263,7 @@ def opened_spec(encryption: Encrypted | None, spec: TaskSpec[Any]) -> TaskSpec[A
     clear.headers = headers = {**(spec.headers or {}), CONTENT_TYPE_HEADER: place[-1].decode()}
     if headers[CONTENT_TYPE_HEADER] == CONTENT_TYPE_JSON:
         del headers[CONTENT_TYPE_HEADER]
-    if hasattr(spec, "_source"):
-        clear._source = spec._source  # type: ignore[attr-defined]
+    set_maker(clear, maker_of(spec))
     return clear
 
 

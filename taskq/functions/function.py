@@ -18,16 +18,17 @@ Knows neither processes nor the network; the parent and the pool processes both 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
+import queue
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from taskq import sealed
 from taskq.client.current_run import current_run
-from taskq.functions.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
 from taskq.functions.context import TaskContext
 from taskq.functions.encryption import (
     DecryptionError,
@@ -37,7 +38,7 @@ from taskq.functions.encryption import (
     place_of_payload,
 )
 from taskq.functions.failure import describe
-from taskq.functions.hooks.around import around, around_async
+from taskq.functions.hooks.around import Outcome, around, around_async, capture_async
 from taskq.functions.hooks.django import with_connections
 from taskq.functions.hooks.sentry import own_scope
 from taskq.functions.interruption import (
@@ -45,18 +46,23 @@ from taskq.functions.interruption import (
     STOPPING_REASON,
     Interruption,
     RunStopped,
+    await_within,
+    call_within,
+    soft_limit_ms,
 )
-from taskq.functions.kept_log import keep_log
-from taskq.functions.returned_coroutine import finish
+from taskq.functions.output import keep_log
 from taskq.functions.rules import Pause, Retry, Rules
-from taskq.functions.soft_limit import await_within, call_within, soft_limit_ms
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.telemetry.points import running
+from taskq.typed.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
 from taskq.typed.shape import Mismatch, is_secret, log
 from taskq.warning import warn_once
 
 # A larger result fits no frame, whatever the broker's `result_size_max` allows.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
+
+# A thread gets RunStopped only between two waits.
+LOOK_SECS = 0.05
 
 _RAW_MARK = "__taskq_raw__"
 
@@ -130,6 +136,10 @@ def _codec(headers: Mapping[str, str]) -> Codec:
     return codec
 
 
+def _current() -> TaskContext | None:
+    return cast("TaskContext | None", current_run.get(None))
+
+
 class Call:
     """One call of a function: from a task's payload to the outcome.
 
@@ -159,7 +169,7 @@ class Call:
         self.payload = payload
         self.headers = headers
         self.rules = rules
-        run = run or cast("TaskContext | None", current_run.get(None))
+        run = run or _current()
         self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
         if rules.log_level:
             keep_log(self.run, rules.log_level)
@@ -262,7 +272,7 @@ def run(
     """
     call = kind(function, payload, headers, rules)
     call.run._interruption = interruption
-    with running(current_run.get(None), rules.workflow is not None) as told, own_scope():
+    with running(_current(), rules.workflow is not None) as observed, own_scope():
         try:
             try:
                 value = _call(call, interruption)
@@ -274,7 +284,7 @@ def run(
             ended = call.raised(error)
         while call.failures:
             rules.hooks.failed(*call.failures.pop(0))
-        return told(ended)
+        return observed(ended)
 
 
 def _call(call: Call, interruption: Interruption | None) -> Any:
@@ -323,7 +333,7 @@ async def run_coroutine(
 ) -> Ended:
     """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
     call = kind(function, payload, headers, rules)
-    with running(current_run.get(None), rules.workflow is not None) as told, own_scope():
+    with running(_current(), rules.workflow is not None) as observed, own_scope():
         try:
             ended = call.returned(await with_connections(_awaitable(call)))
         except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
@@ -332,7 +342,7 @@ async def run_coroutine(
             ended = call.raised(error)
         while call.failures:
             await rules.hooks.failed_async(*call.failures.pop(0))
-        return told(ended)
+        return observed(ended)
 
 
 def _awaitable(call: Call) -> Any:
@@ -368,3 +378,41 @@ def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008
     if isinstance(error, PayloadError):
         return Ended(ok=False, error=str(error), retry=False)
     return Ended(ok=False, error=describe(error), retry=rules.retries(error))
+
+
+def finish(
+    coroutine: Coroutine[Any, Any, Any],
+    run: TaskContext,
+    limit_ms: int,
+    loop: asyncio.AbstractEventLoop,
+) -> Any:
+    """Runs a coroutine that a plain function has returned: an async task below a plain decorator.
+    That cannot be known before the call, as other plain decorators run the coroutine themselves.
+
+    Waits while it runs on `loop`, with a soft time limit unless that is 0. If the run is stopped,
+    the coroutine is cancelled, and its `finally` is waited for.
+    """
+    tasks: list[Any] = []
+    outcomes: list[Outcome] = []
+    # Not a Future: its locks are Python code, which RunStopped could leave half done.
+    ended: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    async def body() -> None:
+        tasks.append(asyncio.current_task())
+        limited = await_within(limit_ms, coroutine) if limit_ms else coroutine
+        outcomes.append(await capture_async(with_connections, limited))
+        ended.put(None)
+
+    asyncio.run_coroutine_threadsafe(body(), loop)
+    while not outcomes:
+        try:
+            if run.is_cancelled and tasks:
+                loop.call_soon_threadsafe(tasks.pop().cancel)
+            with contextlib.suppress(queue.Empty):
+                ended.get(timeout=LOOK_SECS)
+        except RunStopped as stopped:
+            run.cancel(run.stop_reason or str(stopped))
+    (outcome,) = outcomes
+    if isinstance(outcome.error, asyncio.CancelledError) and run.is_cancelled:
+        raise RunStopped(run.stop_reason).with_traceback(outcome.error.__traceback__)
+    return outcome.unwrap()

@@ -9,19 +9,21 @@ RunStopped may be raised anywhere in this code, and any thread may call it, so i
 from __future__ import annotations
 
 import asyncio
+import logging
 import numbers
 import os
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from taskq import sealed
-from taskq.client.current_run import current_workflow
+from taskq.client.current_run import current_run, current_workflow
 from taskq.commands import Nack
 from taskq.limits import KIB, MIB
 from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT
 from taskq.messages.steps import Wait
+from taskq.primitives.exact import exact
 from taskq.results import U63
 
 if TYPE_CHECKING:
@@ -223,3 +225,69 @@ def _amount(value: Any, name: str) -> float:
     if not 0 <= amount <= U63:
         raise ValueError(f"{name}: must be a number from 0 to 2**63 - 1, not {value!r:.50}")
     return abs(amount)  # -0.0
+
+
+# --- the option `keep_logs`: what a run logs is also kept with its task ---------------------------
+
+
+def kept_level(keep_logs: object) -> int:
+    """The lowest level that is kept; 0 for none. Raises ValueError."""
+    given = exact(keep_logs)
+    if isinstance(given, bool):
+        return int(given)
+    level = logging.getLevelNamesMapping().get(given.upper()) if type(given) is str else given
+    if type(level) is not int or level < 0:
+        raise ValueError(
+            f'keep_logs: must be True, False or a level such as "WARNING", not {keep_logs!r}'
+        )
+    return max(level, 1)
+
+
+class _Lines(logging.Formatter):
+    """A record with its time in UTC, and its traceback below."""
+
+    converter = staticmethod(time.gmtime)
+    default_time_format = "%Y-%m-%dT%H:%M:%S"
+    default_msec_format = "%s.%03dZ"
+
+
+class _ToTask(logging.Handler):
+    """Hands each record to the run in whose context it was made."""
+
+    def handle(self, record: logging.LogRecord) -> bool:
+        """Takes no lock, which RunStopped could leave held."""
+        run = cast("TaskContext | None", current_run.get(None))
+        if run is None or not 0 < run._log_level <= record.levelno:
+            return False
+        # Our event loops serve all runs, in whichever context they were last woken.
+        if record.name in ("taskq.worker", "taskq.client"):
+            return False
+        try:
+            text = self.format(record)
+        except Exception:  # noqa: BLE001 - as other handlers: a bad record breaks no task
+            self.handleError(record)
+            return True
+        outputs, workflow = run._outputs(), current_workflow.get(None)
+        for output in outputs:
+            if workflow is not None and is_repeated():
+                output.withhold(text, len(workflow.steps.used))
+                if record.levelno >= logging.ERROR:
+                    output.release(len(workflow.steps.used))
+            else:
+                output.log(text, len(outputs))
+        return True
+
+
+_HANDLER = _ToTask()
+_HANDLER.setFormatter(_Lines("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+
+
+def keep_log(run: TaskContext, level: int) -> None:
+    """Keeps the records of a run that begins. The app may have replaced the handlers since the
+    last one."""
+    run._log_level = level
+    root = logging.getLogger()
+    if _HANDLER not in root.handlers:
+        if not root.handlers and logging.lastResort is not None:
+            root.addHandler(logging.lastResort)  # Python uses it only while there is no handler
+        root.addHandler(_HANDLER)

@@ -12,6 +12,7 @@ from taskq.app.application import App
 from taskq.app.apps import APPS, app_for
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.signals import SignalSpec
+from taskq.app.task import origin_of
 from taskq.client import Client
 from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
 from taskq.client.submission import TaskSpec
@@ -20,7 +21,7 @@ from taskq.outbox.awaiting import must_be_awaited
 from taskq.outbox.connections import DRIVERS, is_async, join, library_of, on_async_driver, unwrapped
 from taskq.outbox.delivery import Fate
 from taskq.outbox.entries import Entry, SignalEntry, encode, subject_of
-from taskq.outbox.handle import Arriving, AsyncOutboxHandle, OutboxHandle
+from taskq.outbox.handle import InOutbox
 from taskq.outbox.rounds import run_round
 from taskq.outbox.table import State, Table, insertion, schema
 from taskq.telemetry.points import sending
@@ -60,7 +61,7 @@ def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: b
     connection = unwrapped(connection)
     if is_async(connection):
         return add_async(connection, spec_or_signal, app=app, wake=wake)
-    with _new_row(spec_or_signal, app, OutboxHandle) as row:
+    with _new_row(spec_or_signal, app, Handle) as row:
         _insert(connection, row, wake)
     return row.handle
 
@@ -86,7 +87,7 @@ async def add_async(
     connection = unwrapped(connection)
     if not is_async(connection):
         raise TypeError(f"connection: {type(connection).__name__} is not async; use outbox.add")
-    with _new_row(spec_or_signal, app, AsyncOutboxHandle) as row:
+    with _new_row(spec_or_signal, app, AsyncHandle) as row:
         if dialect := DRIVERS.get(library_of(connection)):
             values = {"subject": row.subject, "body": row.body}
             await on_async_driver(connection, insertion(dialect, wake=wake), values)
@@ -104,36 +105,36 @@ def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
 
 
 @contextmanager
-def _new_row(given: object, app: App | None, kind: type[Arriving[Any]]) -> Iterator[_NewRow]:
+def _new_row(given: object, app: App | None, kind: type[Handle | AsyncHandle]) -> Iterator[_NewRow]:
     """The row of a spec. The block inserts it, inside the span of a submit."""
     refuse_in_workflow("outbox.add")
     if isinstance(given, SignalSpec):
         entry, subject = _signal_entry(given)
-        client = given._client if isinstance(given._client, Client) else None
+        client = given.client if isinstance(given.client, Client) else None
         yield _NewRow(subject, encode(entry), client, None)
         return
     if not isinstance(given, TaskSpec):
         kinds = "task.spec(...), graph.spec(...) or signal.spec(...)"
         raise TypeError(f"spec_or_signal: must be {kinds}, not {type(given).__name__}")
-    source = getattr(given, "_source", None)
-    app = _app(app) if source is None or app is not None else source._app
+    origin, decode = origin_of(given) or (None, None)
+    app = _app(app or origin)
     task = given.command()
     if isinstance(task, NewTask) and "unique" in task.terms and (run := current_run.get(None)):
         tokens = write_tokens(one.token for one in runs_of(run))
         task = task._replace(terms=task.terms | {SUBMITTER: tokens})
-    handle = kind(app, task, None if source is None else source._arguments.result)
+    handle = kind(app.client, InOutbox(task), decode, app)
     with sending([task], app.client.core.channel.name) as sent:
         yield _NewRow(subject_of(task), encode(sent.commands[0]), app.client, handle)
 
 
 def _signal_entry(signal: SignalSpec) -> tuple[Entry, str]:
-    to, address, key = signal._target, signal._to, signal._key or uuid4().hex
-    if isinstance(to, Arriving):
+    to, address, key = signal.source, signal.to, signal.key or uuid4().hex
+    if isinstance(to, InOutbox):
         # An encrypted value cannot be bound to the id of a submit that may join another task.
-        value = signal.sealed(b"" if to._may_join else to._submit_id)
-        return SignalEntry(to._submit_id, to._queue, "", signal._name, key, value), to._subject
+        value = signal.sealed(b"" if to.may_join else to.submit_id)
+        return SignalEntry(to.submit_id, to.queue, "", signal.name, key, value), to.subject
     place = (address.bytes, "default", "") if isinstance(address, UUID) else (b"", *address)
-    entry = SignalEntry(*place, signal._name, key, signal.sealed(place[0]))
+    entry = SignalEntry(*place, signal.name, key, signal.sealed(place[0]))
     return entry, subject_of(entry)
 
 

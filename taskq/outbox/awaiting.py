@@ -20,7 +20,8 @@ from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.outbox")
 
-_PATIENCE_SECS = 5.0
+# A call that has not been awaited after so long is reported.
+_REPORT_AFTER_SECS = 5.0
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
@@ -35,7 +36,7 @@ class _Watched(Coroutine[Any, Any, Any]):
         self._is_settled = False  # started, or reported
         with suppress(RuntimeError):  # a caller that keeps it as a handle never lets it be deleted
             own, loop = weakref.ref(self), asyncio.get_running_loop()
-            loop.call_later(_PATIENCE_SECS, lambda: _report(own()))
+            loop.call_later(_REPORT_AFTER_SECS, lambda: _report(own()))
             # A task that is made of it now, as by `gather`, begins in the first of these rounds.
             loop.call_soon(loop.call_soon, lambda: _note_late(own()))
 

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq.client.calls.batch import batch_answers, batch_of, in_frames
-from taskq.client.features.terms import with_upgrade_hint
 from taskq.client.network.channel import Channel
+from taskq.client.terms import with_upgrade_hint
 from taskq.errors import (
     ErrorCode,
     NotFound,

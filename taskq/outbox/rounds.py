@@ -8,10 +8,10 @@ from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
 
-from taskq.client.features.terms import names_a_cap
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
+from taskq.client.terms import names_a_cap
 from taskq.errors import TaskqError
 from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, Outcome
 from taskq.outbox.entries import describe

@@ -60,7 +60,7 @@ def count_sent(queue: str, count: int, error_type: str | None = None) -> None:
 
 
 def measure_outbox(database: str, counts: Mapping[str, tuple[int, float]] | None) -> None:
-    """See `points.outbox_counted`."""
+    """For each state of an outbox's rows, how many there are and the age of the first."""
     _outbox_up.set(int(counts is not None), {"database": database})
     for state, (count, secs) in (counts or {}).items():
         _outbox_rows.set(count, {"database": database, "state": state})

@@ -10,7 +10,7 @@ from taskq.client.leases.contact import PAUSE_SECS, is_temporary
 from taskq.client.leases.held import Held, Holding, Phase
 from taskq.client.leases.link import WorkerLink
 from taskq.client.network.channel import Channel
-from taskq.client.network.direct_socket import Miss
+from taskq.client.network.direct import Miss
 from taskq.errors import ErrorCode, QueueFull, Refusal, StaleToken
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.workflows.host import Done

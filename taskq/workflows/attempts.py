@@ -23,8 +23,8 @@ from taskq.client.keywords import keywords, option, unexpected
 from taskq.client.options import OPTIONS
 from taskq.functions.context import RunningStep, current_step
 from taskq.functions.failure import describe, first_line
+from taskq.functions.interruption import SoftTimeout
 from taskq.functions.rules import Exceptions, Retry, exceptions
-from taskq.functions.soft_limit import SoftTimeout
 from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_delay_ms
 from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult, Timer
 from taskq.telemetry.points import stepping

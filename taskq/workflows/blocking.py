@@ -8,9 +8,9 @@ from types import CoroutineType
 from typing import Any
 
 from taskq.client.current_run import current_workflow
-from taskq.client.runtime.bell import Bell
+from taskq.client.runtime.loop_thread import Bell
 from taskq.functions.context import current_step
-from taskq.functions.returned_coroutine import LOOK_SECS
+from taskq.functions.function import LOOK_SECS
 from taskq.workflows.errors import Suspended
 from taskq.workflows.run import Run
 from taskq.workflows.waits import Need

@@ -10,6 +10,7 @@ from taskq.functions.context import TaskContext
 from taskq.functions.function import Call, Ended, is_raw, raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Rules
+from taskq.messages.steps import RESUMED_HEADER
 from taskq.registry import MESSAGE_OF
 from taskq.typed.reading import Reading
 from taskq.workflows.blocking import drive
@@ -17,7 +18,6 @@ from taskq.workflows.conductor import Conductor
 from taskq.workflows.defaults import ARGUMENTS, store_defaults, stored_defaults
 from taskq.workflows.errors import Suspended
 from taskq.workflows.history import History
-from taskq.workflows.host import RESUMED_HEADER
 from taskq.workflows.run import Run
 
 

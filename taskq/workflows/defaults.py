@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from taskq import sealed
-from taskq.functions.codec import Codec
 from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult
+from taskq.typed.codec import Codec
 from taskq.typed.reading import Reading
 from taskq.warning import warn_once
 from taskq.workflows.history import NOTE, note_of

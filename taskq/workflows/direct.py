@@ -19,12 +19,12 @@ from typing import Any
 from taskq.client.calls.moment import wall_ms
 from taskq.client.current_run import current_workflow
 from taskq.client.identifier import new_task_id
-from taskq.functions.codec import CONTENT_TYPE_HEADER, Codec
 from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Call, Ended, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored
 from taskq.results import TaskState
+from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec
 from taskq.workflows.blocking import drive
 from taskq.workflows.conductor import Conductor
 from taskq.workflows.errors import Suspended

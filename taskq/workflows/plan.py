@@ -19,10 +19,10 @@ from typing import Any, NamedTuple
 from taskq.client.options import OPTIONS
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest
-from taskq.functions.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.limits import MIB
 from taskq.messages.steps import GRAPH_NAME, NAME_SIZE_MAX, STEP_COUNT_MAX, is_name
 from taskq.text.duration import parse_duration
+from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.typed.placeholder import Placeholder
 
 PLAN_SIZE_MAX = MIB

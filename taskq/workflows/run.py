@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from taskq.client.submission import TaskSpec
 from taskq.commands import Nack
 from taskq.errors import ErrorCode
-from taskq.functions.codec import Codec
 from taskq.functions.context import TaskContext, current_step
 from taskq.functions.failure import describe, first_line
 from taskq.functions.hooks.around import FindLoop
 from taskq.functions.rules import NoRetry, Rules
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
+from taskq.typed.codec import Codec
 from taskq.workflows.cancel import Cancel
 from taskq.workflows.errors import Suspended, causes, leaves
 from taskq.workflows.exchange import Exchange

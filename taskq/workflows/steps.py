@@ -20,8 +20,13 @@ from taskq.client.keywords import documents, takes
 from taskq.functions.context import current_step
 from taskq.functions.hooks.around import Outcome, capture, is_coroutine
 from taskq.functions.hooks.django import close_connections
-from taskq.functions.interruption import Interruption, ThreadInterruption
-from taskq.functions.soft_limit import SoftTimeout, await_within, call_within
+from taskq.functions.interruption import (
+    Interruption,
+    SoftTimeout,
+    ThreadInterruption,
+    await_within,
+    call_within,
+)
 from taskq.messages.steps import Step, StepResult
 from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run

@@ -9,7 +9,6 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from taskq import sealed
-from taskq.functions.codec import Codec
 from taskq.functions.encryption import (
     DecryptionError,
     Encrypted,
@@ -21,6 +20,7 @@ from taskq.functions.encryption import (
 )
 from taskq.messages.steps import SEPARATOR, Step, StepResult
 from taskq.typed.annotations import Shapes
+from taskq.typed.codec import Codec
 from taskq.typed.difference import MASK, differences
 from taskq.typed.misfits import Anything, marked, takes, unmarked
 from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole

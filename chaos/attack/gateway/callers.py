@@ -21,7 +21,7 @@ from chaos.attack.stranger import TIMEOUT_SECS
 from cluster.gateway.grpc.messages import class_of, message_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE, reply_name
 from cluster.gateway.grpc.statuses import CODE_KEY
-from taskq.client.forms import REST, converter, name_in
+from taskq.client.notation import REST, converter, name_in
 from taskq.fields import Content, core_of, kinds_of, record_in
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 

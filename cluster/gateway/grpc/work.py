@@ -25,7 +25,7 @@ from cluster.gateway.grpc.messages import class_of, command_of, message_of
 from cluster.gateway.grpc.requests import decode, first_message, next_message
 from cluster.gateway.grpc.statuses import RETRY_SECS, Context, node_stops, served
 from cluster.gateway.node_client import NodeClient
-from taskq.client.calls.belief import doubted
+from taskq.client.calls.refusals import doubted
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report

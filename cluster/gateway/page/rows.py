@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskq.client.forms import PAGE, converted
-from taskq.functions.shown_arguments import shown_arguments
+from taskq.client.notation import PAGE, converted
+from taskq.client.shown_arguments import shown_arguments
 from taskq.messages.search import TaskRow
 from taskq.results import Attempt, TaskDetails, TaskView
 from taskq.terms import read_tags

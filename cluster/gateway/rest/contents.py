@@ -26,7 +26,7 @@ from cluster.gateway.rest.json_text import (
     write_json,
 )
 from taskq.app.arguments import CONTENT_TYPE_BYTES
-from taskq.functions.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, codec_of
+from taskq.typed.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, codec_of
 
 # The properties of a submit that become its payload together.
 CALL_NAMES = ("args", "kwargs")

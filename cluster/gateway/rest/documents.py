@@ -16,7 +16,7 @@ from cluster.gateway.rest.contents import content_text, read_content, read_paylo
 from cluster.gateway.rest.fields import Field, fields_of
 from taskq import sealed
 from taskq.app.arguments import CONTENT_TYPE_BYTES
-from taskq.client.forms import REST, converted, name_in
+from taskq.client.notation import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
     Content,
@@ -30,7 +30,6 @@ from taskq.fields import (
     kinds_of,
     record_in,
 )
-from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.flow import PutLimit
 from taskq.messages.output import Entry, LogLine
@@ -38,6 +37,7 @@ from taskq.messages.steps import GRAPH_NAME, Step
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text
+from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.workflows.plan import reading
 
 # Far more than any message has.

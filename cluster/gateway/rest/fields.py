@@ -1,5 +1,5 @@
 """Reads the fields of a request from JSON, and describes them as schemas. The kind of a field
-decides. `taskq/client/forms.py` writes them, and `contents.py` has payloads and results."""
+decides. `taskq/client/notation.py` writes them, and `contents.py` has payloads and results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from uuid import UUID
 
 from taskq import fields as kinds
-from taskq.client.forms import FILTER_WORDS, REST, converter, name_in
+from taskq.client.notation import FILTER_WORDS, REST, converter, name_in
 from taskq.client.options import PRIORITIES
 from taskq.fields import Kind, Maybe, Text, compile_kind, kinds_of
 

@@ -29,9 +29,8 @@ from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams, event_text
 from taskq import sealed
-from taskq.client.forms import STATE_WORDS
-from taskq.client.output.follower import Follower, place_of
-from taskq.client.output.items import Again, Item, Piece, Progress
+from taskq.client.notation import STATE_WORDS
+from taskq.client.output import Again, Follower, Item, Piece, Progress, place_of
 from taskq.commands import Number
 from taskq.errors import ErrorCode, TaskqError
 from taskq.fields import ListOf, Text

@@ -24,10 +24,9 @@ from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.ids import id_field_of, is_repeatable, with_ids
 from cluster.gateway.rest.json_text import is_short
-from taskq.client.forms import REST, name_in
+from taskq.client.notation import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
-from taskq.functions.codec import CONTENT_TYPE_HEADER
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
 from taskq.limits import KIB
@@ -35,6 +34,7 @@ from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.steps import Signal
 from taskq.results import BatchReply, MemberView
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
+from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 KEY_SIZE_MAX = 255
 KEY_AND_ID = "cannot be combined with the header Idempotency-Key"

@@ -50,7 +50,7 @@ from cluster.gateway.rest.requests import (
 from cluster.gateway.rest.streams import Streams, hung_up
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.warnings import warning_headers
-from taskq.client.forms import REST, converted
+from taskq.client.notation import REST, converted
 from taskq.commands import ClaimTask, Ping, SubmitTask
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown
 from taskq.messages.maps import Pair, SetKey

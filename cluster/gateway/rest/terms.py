@@ -8,7 +8,7 @@ from collections.abc import Container, Mapping
 from typing import Annotated, Any, NamedTuple
 
 from cluster.gateway.rest.fields import fields_of
-from taskq.client.forms import REST, name_in
+from taskq.client.notation import REST, name_in
 from taskq.client.options import OPTION_OF_TERM, OPTIONS
 from taskq.commands import SubmitTask
 from taskq.fields import JsonName, ListOf, Maybe

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 
 from cluster.gateway.rest.contents import write_content
 from cluster.gateway.rest.json_text import write_json
-from taskq.client.forms import time_text
+from taskq.client.notation import time_text
 from taskq.limits import KIB
 from taskq.results import TaskView
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from taskq.cli.terminal.output import state_text
 from taskq.cli.terminal.quantity import count_text
-from taskq.client.features.schedule_status import ScheduledRun, ScheduleStatus
+from taskq.client.features.schedules import ScheduledRun, ScheduleStatus
 from taskq.text.duration import duration_text
 
 

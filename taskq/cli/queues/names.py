@@ -9,7 +9,7 @@ from taskq.cli.completion import queue_names
 from taskq.cli.terminal.output import note, print_json, show
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
-from taskq.client.operations.task_names import TaskNameStatus
+from taskq.client.features.search import TaskNameStatus
 from taskq.text.duration import duration_text
 
 _NUMBERS = (

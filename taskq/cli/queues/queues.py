@@ -16,10 +16,9 @@ from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.progress import working
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
-from taskq.client.operations.actions import purge
+from taskq.client.features.actions import purge
 from taskq.client.operations.steps import waited
-from taskq.client.views import QueueStatus
-from taskq.client.waiting import WaitReason
+from taskq.client.views import QueueStatus, WaitReason
 from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound
 from taskq.messages.actions import LEVEL

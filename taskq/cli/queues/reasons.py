@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from taskq.client import Client
-from taskq.client.views import QueueStatus
-from taskq.client.waiting import WaitReason
+from taskq.client.views import QueueStatus, WaitReason
 from taskq.errors import ErrorCode, InvalidRequest
 
 

@@ -6,8 +6,8 @@ import json
 import os
 from typing import Any
 
-from taskq.functions.codec import JSON
 from taskq.text.spelling import is_quoted, strange_signs
+from taskq.typed.codec import JSON
 
 _OTHER_QUOTES = "“”„‘’«»"
 

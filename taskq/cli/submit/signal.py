@@ -24,8 +24,8 @@ from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import print_answer
 from taskq.client import Client
 from taskq.errors import OutcomeUnknown
-from taskq.functions.codec import JSON
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
+from taskq.typed.codec import JSON
 
 
 @click.command("signal", cls=Command)

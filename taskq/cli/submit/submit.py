@@ -28,7 +28,7 @@ from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client.handle import TaskHandle
 from taskq.client.options import OPTION_OF_TERM
 from taskq.client.submission import TaskSpec, make_command
-from taskq.functions.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
+from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 
 BYTES = "application/octet-stream"
 

@@ -12,10 +12,10 @@ from taskq import sealed
 from taskq.cli.command import Function
 from taskq.client import Client
 from taskq.client.features.steps import StepStatus, TaskSteps
-from taskq.client.output.follower import plain_text
+from taskq.client.output import plain_text
+from taskq.client.shown_arguments import shown_arguments
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask
-from taskq.functions.codec import CONTENT_TYPE_HEADER
 from taskq.functions.encryption import (
     DecryptionError,
     Encrypted,
@@ -24,8 +24,8 @@ from taskq.functions.encryption import (
     opened,
     place_of_payload,
 )
-from taskq.functions.shown_arguments import shown_arguments
 from taskq.messages.steps import VALUE_SIZE_MAX, StepKind
+from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 
 class Keys:

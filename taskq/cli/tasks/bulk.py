@@ -18,8 +18,8 @@ from taskq.cli.terminal.output import note, print_answer
 from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
 from taskq.client import Client
-from taskq.client.operations.actions import ActionResult
-from taskq.client.operations.search import cluster_time
+from taskq.client.features.actions import ActionResult
+from taskq.client.features.search import cluster_time
 from taskq.client.operations.steps import waited
 from taskq.messages.actions import Action, SkipReason
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from taskq.cli.terminal.output import note
 from taskq.cli.terminal.quantity import count_text, counted
-from taskq.client.operations.search import TaskCount
+from taskq.client.features.search import TaskCount
 
 
 class Examined:

@@ -30,7 +30,7 @@ from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line, working
 from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
-from taskq.client.operations.search import cluster_time
+from taskq.client.features.search import cluster_time
 from taskq.client.operations.steps import waited
 from taskq.client.views import TaskStatus
 from taskq.commands import GetCluster

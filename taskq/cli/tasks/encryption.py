@@ -19,10 +19,9 @@ from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import AsyncClient, Client
-from taskq.client.blocking_methods import run_for
-from taskq.client.operations.search import FoundTask
-from taskq.client.output.follower import Follower
-from taskq.client.output.log import log_of_async
+from taskq.client.core import run_for
+from taskq.client.features.search import FoundTask
+from taskq.client.output import Follower, log_of_async
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted

@@ -10,8 +10,7 @@ from taskq import sealed
 from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
-from taskq.client.output.items import TaskLog
-from taskq.client.output.log import log_of
+from taskq.client.output import TaskLog, log_of
 from taskq.client.views import TaskStatus
 from taskq.limits import ATTEMPT_HISTORY_MAX
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from taskq.cli.terminal.output import PIPE_WIDTH, console, show, state_name, state_text
 from taskq.cli.terminal.quantity import age_text, moment_text
-from taskq.client.operations.search import FoundTask
+from taskq.client.features.search import FoundTask
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
 from taskq.text.visible import visible_line

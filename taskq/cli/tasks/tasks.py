@@ -18,7 +18,7 @@ from taskq.cli.tasks.task import task_document
 from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.cli.terminal.progress import status_line
 from taskq.client import Client
-from taskq.client.operations.search import FoundTask
+from taskq.client.features.search import FoundTask
 from taskq.client.views import TaskStatus
 from taskq.errors import InvalidRequest
 from taskq.text.tag import ANY_LABEL, has_value

@@ -18,12 +18,12 @@ from taskq.client import Client
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
-from taskq.functions.codec import codec_of
 from taskq.limits import KIB
 from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
+from taskq.typed.codec import codec_of
 from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 

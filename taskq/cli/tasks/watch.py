@@ -15,9 +15,7 @@ from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.terminal.live_output import PAUSE_SECS, live_output
 from taskq.cli.terminal.output import print_json_line
 from taskq.client import Client
-from taskq.client.output.follower import Follower
-from taskq.client.output.items import Again, Item, Piece, Progress
-from taskq.client.output.stream import WAIT_SECONDS
+from taskq.client.output import WAIT_SECONDS, Again, Follower, Item, Piece, Progress
 from taskq.errors import ErrorCode, InvalidRequest, NotFound
 
 

@@ -28,7 +28,7 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.cli.workers.replayer import Replayer, Stalled, Unchecked
 from taskq.client import AsyncClient, Client
-from taskq.client.blocking_methods import run_for
+from taskq.client.core import run_for
 from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
 from taskq.errors import NotFound

@@ -22,12 +22,12 @@ from taskq.functions.context import TaskContext, enter
 from taskq.functions.function import Ended
 from taskq.functions.interruption import STOPPING_REASON, RunStopped, ThreadInterruption
 from taskq.functions.target import WorkerError
+from taskq.messages.steps import RESUMED_HEADER
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import CancelReply, TaskState
 from taskq.worker.executors.shared_loop import SharedLoop
 from taskq.worker.functions.workload import Runnable, Workload
 from taskq.workflows.checking import CheckedCall, Replay
-from taskq.workflows.host import RESUMED_HEADER
 
 # A replay is given up if its code comes to no further step for so long.
 STALL_SECS = 5.0

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import repeat
 from typing import Any, Final
 
-from taskq.client.calls.belief import doubted
+from taskq.client.calls.refusals import doubted
 from taskq.commands import SubmitTasks, TaskResult, TaskResults
 from taskq.errors import (
     RETRYABLE,

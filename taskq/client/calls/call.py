@@ -12,12 +12,13 @@ times are passed in.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any, cast
 
 from taskq.client.calls.batch import doubt_batch
-from taskq.client.calls.belief import doubted, is_passing
-from taskq.client.calls.growth import doubled
+from taskq.client.calls.refusals import doubted, is_passing
 from taskq.errors import (
     ConnectionFailed,
     OutcomeUnknown,
@@ -182,3 +183,55 @@ class Call:
             self.fail(ConnectionFailed(f"{name}: no answer within {timeout_text}{reason}"))
         else:
             self.fail(ConnectionFailed(f"{name}: not sent within {timeout_text}{reason}"))
+
+
+# 2 to this power is more than any limit allows; a float overflows at 1,024.
+_DOUBLINGS_MAX = 60
+
+
+def doubled(first: float, count: int, most: float) -> float:
+    """`first`, doubled `count` times, but at most `most`."""
+    return float(min(first * 2 ** max(0, min(count, _DOUBLINGS_MAX)), most))
+
+
+class Unsent:
+    """Calls that wait to be sent. Claims and reads that the node may hold back have queues of
+    their own, because each kind has its own share of a connection."""
+
+    def __init__(self) -> None:
+        self.calls: deque[Call] = deque()
+        self.claims: deque[Call] = deque()
+        self.reads: deque[Call] = deque()
+
+    def add(self, call: Call) -> None:
+        self._queue_of(call).append(call)
+
+    def _queue_of(self, call: Call) -> deque[Call]:
+        if not call.parks:
+            return self.calls
+        return self.claims if call.changes_state else self.reads
+
+    def give_back(self, calls: list[Call]) -> None:
+        """Puts calls that were sent already before all others, in their order."""
+        for call in reversed(calls):
+            self._queue_of(call).appendleft(call)
+
+    def take_all(self) -> list[Call]:
+        calls = list(self)
+        self.calls.clear()
+        self.claims.clear()
+        self.reads.clear()
+        return calls
+
+    def prune(self) -> None:
+        """Drops calls that ended while they waited. Without a connection they would stay here."""
+        for calls in (self.calls, self.claims, self.reads):
+            alive = [call for call in calls if not call.future.done()]
+            calls.clear()
+            calls.extend(alive)
+
+    def __iter__(self) -> Iterator[Call]:
+        return chain(self.calls, self.claims, self.reads)
+
+    def __bool__(self) -> bool:
+        return bool(self.calls or self.claims or self.reads)

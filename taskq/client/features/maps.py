@@ -6,10 +6,18 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from taskq.client.blocking_methods import blocking, iterating
 from taskq.client.calls.moment import Duration, field_ms, seconds_of
+from taskq.client.core import (
+    ClientPart,
+    Core,
+    blocking,
+    deadline_of,
+    iterating,
+    on_loop,
+    request,
+)
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import as_bytes
 from taskq.limits import LIST_LIMIT_MAX, WAIT_MS_MAX
@@ -27,15 +35,12 @@ from taskq.messages.maps import (
     appended_key,
 )
 
-if TYPE_CHECKING:
-    from taskq.client.asynchronous import AsyncClient
 
-
-class AsyncMap:
+class AsyncMap(ClientPart):
     """One map, for asyncio code. Each change happens once, even if the client has to repeat it."""
 
-    def __init__(self, client: AsyncClient, name: str) -> None:
-        self._client = client
+    def __init__(self, client: Core, name: str) -> None:
+        super().__init__(client)
         self.name = name
 
     async def get(
@@ -68,7 +73,7 @@ class AsyncMap:
         values: dict[str, bytes] = {}
         while start < len(wanted):
             question = GetKeys(self.name, wanted[start : start + KEY_COUNT_MAX])
-            found = await self._client.send(question, timeout)
+            found = await self._client.call(question, timeout)
             values.update((pair.key, pair.value) for pair in found.pairs)
             start += found.looked_at
         return values
@@ -102,7 +107,7 @@ class AsyncMap:
             evictable=evictable,
             change_id=new_task_id(),
         )
-        reply = await self._client.send(command, timeout, retry_full=retry_full)
+        reply = await request(self._client, command, timeout, retry_full=retry_full)
         return int(reply.version) if reply.changed else None
 
     async def append(
@@ -113,7 +118,7 @@ class AsyncMap:
         command = SetKey(
             self.name, None, as_bytes(value, "value"), _ttl_ms(ttl), change_id=new_task_id()
         )
-        return appended_key((await self._client.send(command, timeout)).version)
+        return appended_key((await self._client.call(command, timeout)).version)
 
     async def add(
         self,
@@ -126,14 +131,14 @@ class AsyncMap:
         """Adds to a counter and returns the sum. A missing key counts as 0 and gets `ttl`; a key
         that exists keeps its TTL. Raises RequestRefused (`WRONG_STATE`) if it holds no number."""
         command = AddToKey(self.name, key, amount, _ttl_ms(ttl), new_task_id())
-        return int((await self._client.send(command, timeout)).sum)
+        return int((await self._client.call(command, timeout)).sum)
 
     async def delete(
         self, key: str, *, if_version: int | None = None, timeout: Duration | None = None
     ) -> bool:
         """Deletes a key, with `if_version` only if it has that version. Returns whether it did."""
         command = DeleteKey(self.name, key, if_version, new_task_id())
-        return bool((await self._client.send(command, timeout)).changed)
+        return bool((await self._client.call(command, timeout)).changed)
 
     async def pairs(
         self,
@@ -160,10 +165,14 @@ class AsyncMap:
         """Deletes all keys and returns how many there were. With `up_to_version`, keys of a greater
         version stay. `timeout` is for each thousand."""
         if up_to_version is not None:
-            return await self._clear_old(up_to_version, timeout)
+            return await on_loop(
+                self._client,
+                lambda own: AsyncMap(own, self.name)._clear_old(up_to_version, timeout),
+                deadline_of(self._client, timeout),
+            )
         count = 0
         while True:
-            cleared = await self._client.send(ClearMap(self.name, new_task_id()), timeout)
+            cleared = await self._client.call(ClearMap(self.name, new_task_id()), timeout)
             count += int(cleared.deleted)
             if not cleared.more:
                 return count
@@ -171,7 +180,7 @@ class AsyncMap:
     async def _clear_old(self, version: int, timeout: Duration | None) -> int:
         count, after = 0, None
         while True:
-            page = await self._client.send(ListKeys(self.name, "", after, LIST_LIMIT_MAX), timeout)
+            page = await self._client.call(ListKeys(self.name, "", after, LIST_LIMIT_MAX), timeout)
             deletes = [
                 self.delete(pair.key, if_version=pair.version, timeout=timeout)
                 for pair in page.pairs
@@ -190,19 +199,16 @@ class AsyncMap:
         while True:
             wait_ms = min(math.ceil(rest * 1000), WAIT_MS_MAX)
             waiting = question._replace(wait_ms=wait_ms)
-            reply = await self._client.send(waiting, timeout, wait=wait_ms / 1000)
+            reply = await request(self._client, waiting, timeout, wait=wait_ms / 1000)
             if reply.pairs or wait_ms < WAIT_MS_MAX or getattr(reply, "after", None):
                 return reply
             rest = max(0.0, deadline - time.monotonic())
 
 
-class AsyncMaps:
+class AsyncMaps(ClientPart):
     """The maps of a cluster, for asyncio code. `maps[name]` is one of them; that sends nothing."""
 
     __iter__ = None  # otherwise Python would ask for the maps 0, 1, 2 ... without end
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
 
     def __getitem__(self, name: str) -> AsyncMap:
         return AsyncMap(self._client, name)

@@ -8,7 +8,6 @@ from typing import Literal, Protocol, TypedDict
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range, wall_ms
 from taskq.client.submission import TaskSpec
-from taskq.client.warning import warn_caller
 from taskq.cron.due_times import check_cron, zone_of
 from taskq.cron.schedules import canonical, put_warnings, timing_of
 from taskq.messages.schedules import GRACE_MS_DEFAULT, PutSchedule, check_schedule
@@ -16,6 +15,7 @@ from taskq.primitives.exact import all_exact, exact
 from taskq.registry import MESSAGE_OF
 from taskq.text.duration import duration_warning, parse_duration
 from taskq.text.spelling import plain
+from taskq.warning import warn_caller
 
 # The options of a submit that the task of a schedule cannot have.
 SET_BY_SCHEDULE = ("delay", "run_at", "at", "task_id")

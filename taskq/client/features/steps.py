@@ -6,16 +6,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any
 from uuid import UUID, uuid4
 
-from taskq.client.blocking_methods import blocking
 from taskq.client.calls.moment import Duration, datetime_of
-from taskq.client.forms import PYTHON, converted
+from taskq.client.core import (
+    ClientPart,
+    blocking,
+)
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
-from taskq.client.operations.steps import explained
+from taskq.client.notation import PYTHON, converted
 from taskq.client.submission import as_bytes
-from taskq.errors import InvalidRequest
 from taskq.limits import KIB
 from taskq.messages.steps import (
     VALUE_SIZE_MAX,
@@ -28,9 +28,6 @@ from taskq.messages.steps import (
     StepPage,
 )
 from taskq.results import TaskState
-
-if TYPE_CHECKING:
-    from taskq.client.asynchronous import AsyncClient
 
 # Signals and the request to cancel may have the name of another step.
 _NAMED_APART = (StepKind.SIGNAL, StepKind.CANCEL)
@@ -132,17 +129,8 @@ async def read_pages(
     )
 
 
-class AsyncSteps:
+class AsyncSteps(ClientPart):
     """`Steps` for asyncio code."""
-
-    def __init__(self, client: AsyncClient) -> None:
-        self._client = client
-
-    async def _send(self, command: Any, timeout: Duration | None) -> Any:
-        try:
-            return await self._client.send(command, timeout)
-        except InvalidRequest as error:
-            raise explained(error) from None
 
     async def read(
         self,
@@ -157,7 +145,7 @@ class AsyncSteps:
         if limit is not None and limit < 1:
             raise ValueError(f"limit: must be at least 1, not {limit}")
         first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, VALUE_SIZE_MAX))
-        return await read_pages(partial(self._send, timeout=timeout), first, limit)
+        return await read_pages(partial(self._client.call, timeout=timeout), first, limit)
 
     async def signal(
         self,
@@ -176,12 +164,12 @@ class AsyncSteps:
         """
         key = uuid4().hex if key is None else key
         command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
-        return not (await self._send(command, timeout)).known
+        return not (await self._client.call(command, timeout)).known
 
     async def holder(self, queue: str, unique: str, *, timeout: Duration | None = None) -> UUID:
         """The id of the unfinished task that has a unique key. Raises NotFound. Signal that id, so
         that a repeat cannot reach the key's next task."""
-        return UUID(bytes=(await self._send(FindKey(queue, unique), timeout)).task_id)
+        return UUID(bytes=(await self._client.call(FindKey(queue, unique), timeout)).task_id)
 
     async def redrive(
         self, task_id: TaskIdLike, *, from_step: str = "", timeout: Duration | None = None
@@ -193,7 +181,7 @@ class AsyncSteps:
         with `keep_args`.
         """
         command = RedriveFrom(task_id_bytes(task_id), from_step, new_task_id())
-        await self._send(command, timeout)
+        await self._client.call(command, timeout)
 
 
 class Steps:

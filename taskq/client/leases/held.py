@@ -23,7 +23,7 @@ TIMEOUT_MARGIN_SECS = 0.25
 
 
 class Phase(Enum):
-    """See the module."""
+    """Whether a lease is in use, being given up, or no longer valid."""
 
     OPEN = auto()
     SENDING = auto()

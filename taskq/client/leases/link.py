@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from taskq.client.calls.batch import state_of, states_in
-from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession
-from taskq.commands import CancelRequested, ExtendLease, Nack, TaskResult, TaskResults
+from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
+from taskq.commands import ExtendLease, Nack, TaskResult, TaskResults
 from taskq.errors import QueueFull, TaskqError
 from taskq.messages.flow import PauseRun, RetryAfter, ReturnTasks
 from taskq.messages.steps import Restart, Wait, without_children
@@ -113,7 +113,7 @@ class SessionLink:
         self._client = client
         self._lease_secs = lease_secs
 
-    def _cancelled(self, push: CancelRequested) -> None:
+    def _cancelled(self, push: CancelNotice) -> None:
         if self.on_cancel is not None:
             self.on_cancel(push.token)
 

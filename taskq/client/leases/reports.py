@@ -84,8 +84,8 @@ class Reports:
         tasks = (self._held[outcome.token].task for outcome in batch)
         answers: list[Any]
         try:
-            with settling(tasks, self._name) as told:
-                answers = told(await self._link.send(batch))
+            with settling(tasks, self._name) as observed:
+                answers = observed(await self._link.send(batch))
             self._contact.answered()
         except FAILURES as error:
             if len(batch) > 1 and _may_concern_one(error):
@@ -103,8 +103,8 @@ class Reports:
         answer: Any
         try:
             if isinstance(report, RetryAfter):
-                with settling([self._held[report.token].task], self._name) as told:
-                    (answer,) = told([await self._link.retry_after(report)])
+                with settling([self._held[report.token].task], self._name) as observed:
+                    (answer,) = observed([await self._link.retry_after(report)])
             else:
                 (answer,) = await self._link.release([report]) or [TaskState.READY]
             self._contact.answered()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+import time
 import warnings
 import zlib
 from collections.abc import Callable
@@ -16,18 +17,19 @@ from dataclasses import replace
 from typing import Any, ClassVar
 from weakref import WeakSet
 
-from taskq.client.calls.belief import Earlier
+from taskq.client.calls.refusals import Earlier, doubted, is_passing
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
-from taskq.client.network.direct import Direct
-from taskq.client.network.direct_socket import Miss
+from taskq.client.network.direct import Direct, Miss
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, Listener
 from taskq.client.network.tls import ClientTls, TlsFiles
 from taskq.client.runtime.loop_thread import is_shared, loop_thread
-from taskq.errors import ConnectionFailed
+from taskq.client.runtime.watch import StallTimeout
+from taskq.errors import ConnectionFailed, OutcomeUnknown, Refusal, as_exception
 from taskq.limits import WAIT_MS_MAX
 from taskq.primitives.tracebacks import hides_variables
+from taskq.registry import MESSAGE_OF, Sort
 
 # However many reads are idle, a client renews between so many and twice as many in a second.
 RENEWAL_RATE = 50
@@ -136,6 +138,40 @@ class Channel:
     def is_full(self) -> bool:
         """Whether a read that may wait would be sent only when others have ended."""
         return self._link is not None and self._link.overflow.has_failed
+
+    def request(
+        self,
+        command: Any,
+        timeout: float | None = None,
+        *,
+        wait: float = 0.0,
+        retry_full: bool = False,
+    ) -> Any:
+        """`send` for a blocking caller: in its own thread if that succeeds, else on the loop. Not
+        for the commands of a worker session: a node pushes to the connection on which they came."""
+        seconds = (self.timeout if timeout is None else timeout) + wait
+        began, cluster_id = time.monotonic(), self.cluster_id
+        answer = self.ask_directly(command, seconds)
+        earlier: Earlier | None
+        if type(answer) is Refusal:
+            if not answer.unknown and not is_passing(answer, retry_full=retry_full):
+                raise as_exception(doubted(answer, unknown=False, command=command))
+            earlier = Earlier(began, cluster_id, answer.unknown)
+        elif type(answer) is Miss:
+            earlier = Earlier(began, cluster_id, unknown=True) if answer is Miss.LOST else None
+        else:
+            return answer
+
+        async def send() -> Any:
+            return await self.send(command, seconds, retry_full=retry_full, earlier=earlier)
+
+        try:
+            return loop_thread().run(send(), StallTimeout(seconds))
+        except ConnectionFailed as error:  # the client is closed, or its loop has stalled
+            row = MESSAGE_OF[type(command)]
+            if earlier is not None and earlier.unknown and row.sort is Sort.COMMAND:
+                raise OutcomeUnknown(f"{row.name}: may have been carried out: {error}") from None
+            raise
 
     def ask_directly(self, command: Any, seconds: float) -> Any:
         """For a blocking caller; see `Direct.ask`."""

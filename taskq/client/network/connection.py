@@ -13,10 +13,9 @@ import asyncio
 from collections import deque
 from typing import Any, Protocol, cast
 
-from taskq.client.calls.belief import NOT_KNOWN, not_known
-from taskq.client.calls.call import Call
+from taskq.client.calls.call import Call, Unsent
 from taskq.client.calls.joining import join, split
-from taskq.client.calls.unsent import Unsent
+from taskq.client.calls.refusals import NOT_KNOWN, not_known
 from taskq.client.network.address import Address
 from taskq.client.network.tls import TLS_ALERT, UNHEARD, WANTS_TLS, TlsRefused, failure
 from taskq.commands import Ping, Withdraw
@@ -240,7 +239,7 @@ class Connection(asyncio.Protocol):
             self._greeted(value)
             return
         if request_id == NO_REQUEST:
-            self._told(value)
+            self._on_notice(value)
             return
         calls = self._in_flight.get(request_id)
         if calls is None:
@@ -268,7 +267,7 @@ class Connection(asyncio.Protocol):
         else:
             call.succeed(value)
 
-    def _told(self, value: Any) -> None:
+    def _on_notice(self, value: Any) -> None:
         """Handles a message without a request: the node closes the connection, or names the new
         leader."""
         if isinstance(value, Refusal):

@@ -22,8 +22,8 @@ FILE_SIZE_MAX = 8 * KEY_LENGTH_MAX
 
 
 class Credential:
-    """See the module. Raises ValueError if the variable holds neither a key nor the name of a file
-    with one."""
+    """Gives the key for each new connection. Raises ValueError if the variable holds neither a key
+    nor the name of a file with one."""
 
     def __init__(self, url_key: str | None, environment: Mapping[str, str]) -> None:
         self._key = url_key

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 
-from taskq.client.calls.growth import doubled
+from taskq.client.calls.call import doubled
 from taskq.client.network.address import Address, Target, parse_address
 from taskq.client.network.connection import Connection
 from taskq.client.network.known_cluster import KnownCluster

@@ -1,29 +1,52 @@
-"""A second connection for a blocking client that makes many calls in a row.
+"""A second connection, which the thread of a busy blocking client uses by itself.
+
+A blocking call normally hands its request to the event loop's thread, and sleeps until that thread
+wakes it with the answer. For a small request, these two switches cost more than all the rest. So a
+client that makes many calls in a row opens a plain socket to the node that its link is connected
+to, and one thread at a time sends its request there and reads the answer.
 
     closed --many calls--> opening --> open --idle, no answer, or the link has moved--> closed
 
-Handing a call to the event loop's thread and back costs more than the rest of the call. So one
-thread at a time sends its request and reads the answer itself. Whatever does not succeed at once
-goes to the link, which knows how to repeat it. A node that is full closes the connection to make
-room for another client.
+The socket is only a shortcut. It looks for no leader, repeats nothing, and sends no pings, so the
+link remains the only place that knows how to recover. An attempt has one of four outcomes, and
+`Channel.request` goes on accordingly:
+
+    a reply         the call is done
+    a refusal       raised, unless it is temporary: then the link tries again
+    Miss.NOT_SENT   the socket is closed or in use, or the request is large: the link sends it
+    Miss.LOST       the node may have it: the link sends it as a repeat, which the cluster knows
+
+Two rules keep it safe. Neither a caller nor the loop ever waits for the socket's lock, so a thread
+that hangs in a call delays nobody. And after any exception the socket is closed, because a signal
+handler may have raised it between a request and its answer. A node that is full may also close the
+connection to make room for another client.
 """
 
 from __future__ import annotations
 
 import asyncio
 import select
+import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Any
 
+from taskq.client.network.address import Address
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
-from taskq.client.network.direct_socket import DirectSocket, Miss
+from taskq.client.network.dial import CONNECT_SECONDS
 from taskq.client.network.tls import ClientTls
 from taskq.client.runtime.green import has_green_sockets, start_thread
-from taskq.errors import TaskqError
+from taskq.errors import ConnectionFailed, ProtocolError, Refusal, TaskqError
+from taskq.limits import DURATION_MS_MAX, KIB
+from taskq.protocol.codec import NO_REQUEST, Reply
+from taskq.protocol.connection import ClientConnection
+from taskq.registry import MESSAGE_OF
+from taskq.results import HelloReply
 
 # The connection is opened after so many calls within so many seconds.
 BUSY_COUNT = 16
@@ -38,9 +61,26 @@ DEADLINE_SECONDS_MIN = 1.0
 # The least time between two attempts to open it.
 REOPEN_SECONDS = 5.0
 
+_select: Any = select  # Windows has no `poll`, and uses no such connection
+
+# A frame of this size fits into the empty buffer of a socket.
+FRAME_SIZE_MAX = 16 * KIB
+# More than a record of TLS, so that nothing stays where `poll` does not see it.
+_READ_SIZE = 64 * KIB
+
+
+class Miss(Enum):
+    """Why there is no answer."""
+
+    NOT_SENT = auto()
+    LOST = auto()  # the request may have been carried out
+
 
 class Direct:
-    """See the module. `current()` returns the link's connection. `ask` is for any thread."""
+    """Opens the second connection when calls are frequent, and closes it when they stop.
+
+    `current()` returns the link's connection. `ask` is for any thread.
+    """
 
     def __init__(
         self,
@@ -59,7 +99,9 @@ class Direct:
         self._using = threading.Lock()
         self._socket: DirectSocket | None = None
         self._beside: Connection | None = None  # the link's connection to the same node
-        self._was_used = False
+        self._was_used = False  # since the last look for idleness
+        # Calls that have found no socket, and since when they are counted. A time in the future
+        # keeps the socket closed until then.
         self._call_count = 0
         self._counted_since = 0.0
         self._is_stopped = False
@@ -162,3 +204,86 @@ class Direct:
 def _is_possible() -> bool:
     """Windows has no `poll`. Greenlets switch cheaply, and their sockets belong to one thread."""
     return hasattr(select, "poll") and not has_green_sockets()
+
+
+class DirectSocket:
+    """The socket, for one request at a time.
+
+    Making it blocks until the node at `place` has accepted it, and raises OSError or TaskqError.
+    `host` is the name in the node's certificate.
+    """
+
+    def __init__(
+        self, place: Address, host: str, tls: ssl.SSLContext | None, client: str, key: str | None
+    ) -> None:
+        self._wire = ClientConnection()
+        self._socket = socket.socket(socket.AF_INET6 if ":" in place.host else socket.AF_INET)
+        try:
+            self._socket.settimeout(CONNECT_SECONDS)
+            self._socket.connect((place.host, place.port))
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if tls is not None:
+                self._socket = tls.wrap_socket(self._socket, server_hostname=host)
+            self.hello = self._greet(client, key)
+        except BaseException:
+            self.close()
+            raise
+        self._socket.setblocking(False)
+        self._poll = _select.poll()
+        self._poll.register(self._socket, _select.POLLIN)
+
+    def _greet(self, client: str, key: str | None) -> HelloReply:
+        self._socket.sendall(self._wire.greet(client, key))
+        while (data := self._socket.recv(_READ_SIZE)) and not self._wire.receive(data):
+            pass
+        if self._wire.hello is None:
+            raise ConnectionFailed("the node did not accept the connection")
+        return self._wire.hello
+
+    def close(self) -> None:
+        """Closes the socket. The node drops a request that waits."""
+        self._socket.close()
+
+    def has_news(self) -> bool:
+        """Whether the node has closed the connection, or announced a leader."""
+        return bool(self._poll.poll(0))
+
+    def ask(self, command: Any, deadline_seconds: float, wait_seconds: float) -> Any:
+        """The reply, a `Refusal` or a `Miss`. Waits at most `wait_seconds` for it."""
+        try:
+            deadline_ms = min(int(deadline_seconds * 1000), DURATION_MS_MAX)
+            request_id, frame = self._wire.request(command, deadline_ms)
+        except (ProtocolError, TypeError, ValueError, OverflowError):
+            return Miss.NOT_SENT
+        if len(frame) > FRAME_SIZE_MAX:
+            return Miss.NOT_SENT
+        try:
+            if self._socket.send(frame) < len(frame):
+                return Miss.LOST
+            answer = self._answer(request_id, wait_seconds)
+        except ProtocolError:
+            return Miss.LOST
+        except OSError as error:
+            if error.errno is None:
+                raise  # a signal handler's, such as TimeoutError
+            return Miss.LOST
+        return answer if type(answer) in (MESSAGE_OF[type(command)].reply, Refusal) else Miss.LOST
+
+    def _answer(self, request_id: int, seconds: float) -> Any:
+        """None if none comes."""
+        until = time.monotonic() + seconds
+        while seconds > 0 and self._poll.poll(seconds * 1000):
+            try:
+                data = self._socket.recv(_READ_SIZE)
+            except (BlockingIOError, ssl.SSLWantReadError):
+                pass
+            else:
+                if not data:
+                    break
+                for event in self._wire.receive(data):
+                    if type(event) is not Reply or event.request_id not in (request_id, NO_REQUEST):
+                        return None
+                    if event.request_id == request_id:
+                        return event.value
+            seconds = until - time.monotonic()
+        return None

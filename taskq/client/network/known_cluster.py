@@ -27,13 +27,13 @@ class OtherCluster(ConnectionFailed):
 
 
 class KnownCluster:
-    """See the module. `id` is empty until a node has named its cluster."""
+    """Accepts or rejects a node by its cluster. `id` is empty until a node has named one."""
 
     def __init__(self) -> None:
         self.id = ""
         self._others: dict[Address, str] = {}  # address -> the other cluster that answered there
         self._others_since: float | None = None
-        self._told: set[tuple[Address, str]] = set()
+        self._reported: set[tuple[Address, str]] = set()
 
     def met(self, cluster_id: str) -> None:
         """A node of the known cluster has answered, or the first node ever. `cluster_id` is empty
@@ -54,8 +54,8 @@ class KnownCluster:
         self._others[address] = cluster_id
         if self._others_since is None:
             self._others_since = now
-        if (address, cluster_id) not in self._told:
-            self._told.add((address, cluster_id))
+        if (address, cluster_id) not in self._reported:
+            self._reported.add((address, cluster_id))
             _log.warning(
                 "%s belongs to cluster %s. This client uses cluster %s and will try its other"
                 " addresses.",
@@ -86,6 +86,6 @@ class KnownCluster:
             address,
             before,
         )
-        self._told.clear()
+        self._reported.clear()
         self.met(self.id)
         return True

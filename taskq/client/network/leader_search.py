@@ -38,8 +38,8 @@ ASK_SECONDS = 0.5
 
 
 class LeaderSearch:
-    """See the module. `current()` returns the connection in use; `adopt(connection)` replaces
-    it."""
+    """Asks nodes for the leader, and connects to it. `current()` returns the connection in use;
+    `adopt(connection)` replaces it."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class LeaderSearch:
         self._leaderless: tuple[Connection, asyncio.TimerHandle] | None = None
         self._leaderless_seconds = LEADERLESS_SECONDS
         self._stopped = False
-        self._told = False
+        self._has_warned = False
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
@@ -129,8 +129,8 @@ class LeaderSearch:
                 better.drain()
         except TaskqError as error:
             self._seek(connection)  # meanwhile the connected node forwards requests
-            if isinstance(error, TlsRefused) and not self._told:
-                self._told = True
+            if isinstance(error, TlsRefused) and not self._has_warned:
+                self._has_warned = True
                 _log.warning("the leader, %s, is unreachable: %s", leader, error)
         finally:
             self._moving = None

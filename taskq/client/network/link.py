@@ -18,11 +18,9 @@ from copy import copy
 from functools import partial
 from typing import Any, Protocol
 
-from taskq.client.calls.belief import Earlier
-from taskq.client.calls.call import Call
+from taskq.client.calls.call import Call, Unsent, doubled
 from taskq.client.calls.deadlines import Deadlines
-from taskq.client.calls.growth import doubled
-from taskq.client.calls.unsent import Unsent
+from taskq.client.calls.refusals import Earlier
 from taskq.client.network.address import Address, Target
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential

@@ -15,7 +15,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from taskq.client.calls.unsent import Unsent
+from taskq.client.calls.call import Unsent
 from taskq.client.network.connection import Connection
 from taskq.errors import ConnectionFailed, TaskqError
 from taskq.warning import warn_once

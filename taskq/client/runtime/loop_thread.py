@@ -17,7 +17,6 @@ from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
-from taskq.client.runtime.bell import Bell
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
 from taskq.client.runtime.watch import StallTimeout, Watch
 
@@ -230,3 +229,25 @@ def _forget_parent() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_parent)
+
+
+class Bell:
+    """One thread rings, and one waits. A ring is kept until the next wait.
+
+    A signal handler may raise an exception anywhere in the waiting thread. In a `Future`, an
+    `Event` or a `Queue` that can leave a lock held, on which the ringing thread then blocks for
+    ever. Ringing a bell never blocks. It also works between the threads of gevent's pool.
+    """
+
+    def __init__(self) -> None:
+        self._silent = threading.Lock()
+        self._silent.acquire()
+
+    def ring(self) -> None:
+        """Ends the current wait, or the next one."""
+        if self._silent.locked():
+            self._silent.release()
+
+    def wait(self, seconds: float) -> None:
+        """Returns after a ring, or after `seconds`."""
+        self._silent.acquire(timeout=seconds)

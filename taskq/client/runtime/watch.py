@@ -14,7 +14,6 @@ from concurrent.futures import CancelledError
 from contextlib import AbstractContextManager
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from taskq.client.calls.moment import Duration, seconds_of
 from taskq.errors import ConnectionFailed, OutcomeUnknown
 
 Reply = TypeVar("Reply")
@@ -41,22 +40,6 @@ class StallTimeout(NamedTuple):
     is_deadline: bool = True
     # The call waits for a result with a time-out, and ends with TimeoutError.
     times_out: bool = False
-
-
-def call_stall_timeout(
-    default: float, timeout: Duration | None, wait: Duration = 0.0
-) -> StallTimeout:
-    """For a call with these arguments. `default`: the client's time-out. Raises TypeError or
-    ValueError."""
-    seconds = default if timeout is None else seconds_of(timeout, "timeout")
-    return StallTimeout(seconds + seconds_of(wait, "wait") if wait else seconds)
-
-
-def result_stall_timeout(default: float, timeout: Duration | None) -> StallTimeout:
-    """The same for `result`: without a time-out it has no deadline, and with 0 it asks once."""
-    if timeout is None:
-        return StallTimeout(default, is_deadline=False)
-    return StallTimeout(seconds_of(timeout, "timeout") or default, times_out=True)
 
 
 class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):

@@ -38,7 +38,6 @@ from taskq.contrib.django.options import TaskWithOptions, read_options
 from taskq.contrib.django.outbox import join
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
-from taskq.functions.codec import JSON
 from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
 from taskq.limits import FRAME_SIZE_MAX, KIB, MIB, PRIORITY_DEFAULT
 from taskq.messages.flow import NewTask
@@ -47,6 +46,7 @@ from taskq.outbox.entries import decode
 from taskq.outbox.table import State
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
+from taskq.typed.codec import JSON
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
 _ASKED_SIZE_MIN = 64 * KIB

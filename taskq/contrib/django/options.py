@@ -8,7 +8,7 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
-from taskq.app.tags import Tags
+from taskq.app.keys import Tags
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
@@ -18,7 +18,7 @@ from taskq.contrib.django.outbox import check_database
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
 from taskq.functions.encryption import Encrypted
-from taskq.functions.kept_log import kept_level
+from taskq.functions.output import kept_level
 from taskq.primitives.tracebacks import hides_variables
 
 

@@ -22,9 +22,9 @@ from django.utils import timezone
 
 from taskq.client.views import TaskStatus
 from taskq.contrib.django.framework import Task, TaskError, TaskResult, TaskResultStatus
-from taskq.functions.codec import JSON
 from taskq.limits import KIB, MIB
 from taskq.results import TaskState
+from taskq.typed.codec import JSON
 
 # Larger arguments are not repeated: they would take the room of the return value.
 REPEATED_SIZE_MAX = 64 * KIB

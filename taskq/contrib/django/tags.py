@@ -7,9 +7,9 @@ from functools import partial
 from typing import Any
 
 from taskq.app.arguments import Arguments
-from taskq.app.tags import check_names, fixed_tags, tags_of_call
+from taskq.app.keys import check_names, fixed_tags, tags_of_call
 from taskq.contrib.django.framework import Task
-from taskq.functions.codec import JSON, json_data
+from taskq.typed.codec import JSON, json_data
 from taskq.typed.signature import Types
 
 

@@ -14,8 +14,7 @@ from pydantic_ai import Agent, ModelResponse
 from taskq.contrib.pydantic_ai.names import AgentRun
 from taskq.functions.context import current_step
 from taskq.functions.hooks.around import capture, capture_async
-from taskq.functions.interruption import ThreadInterruption
-from taskq.functions.soft_limit import await_within, call_within
+from taskq.functions.interruption import ThreadInterruption, await_within, call_within
 from taskq.workflows.run import Run
 from taskq.workflows.steps import cancel_requested
 

@@ -12,8 +12,8 @@ from typing import Any
 from pydantic_ai import exceptions
 from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
-from taskq.functions.codec import JSON
 from taskq.functions.rules import Exceptions, Retry
+from taskq.typed.codec import JSON
 from taskq.workflows.attempts import StepOptions
 from taskq.workflows.errors import StepFailed, leaves
 from taskq.workflows.run import Run

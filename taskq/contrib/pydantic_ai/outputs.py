@@ -23,8 +23,8 @@ from taskq.contrib.pydantic_ai.calls import RESPONSE, refusals
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.replay import Companion
 from taskq.contrib.pydantic_ai.steps import Data, read_note, write_note
-from taskq.functions.codec import JSON
 from taskq.functions.rules import NoRetry
+from taskq.typed.codec import JSON
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.values import form_of_type

@@ -12,10 +12,10 @@ from taskq.client.features.steps import TaskSteps
 from taskq.contrib.pydantic_ai.approvals import PendingCall, call_of
 from taskq.contrib.pydantic_ai.steps import unpacked
 from taskq.errors import TaskqError
-from taskq.functions.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.functions.encryption import opened
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
 from taskq.results import FINAL_STATES
+from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.workflows.history import CANCEL, OK, SIGNAL, STEP, TIMER, WAIT
 
 _ASK = re.compile(r": ask \d+\.")

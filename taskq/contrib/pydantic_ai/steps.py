@@ -16,9 +16,9 @@ from typing import Any
 
 from taskq.app.signals import Signal
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, fitted
-from taskq.functions.codec import JSON
 from taskq.limits import KIB
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
+from taskq.typed.codec import JSON
 from taskq.workflows.attempts import OF_WORKFLOW, StepOptions
 from taskq.workflows.history import NOTE, OK, STEP
 from taskq.workflows.run import Run

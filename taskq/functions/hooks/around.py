@@ -22,7 +22,7 @@ from contextvars import Token, copy_context
 from types import CoroutineType
 from typing import Any, NamedTuple
 
-from taskq.client.runtime.bell import Bell
+from taskq.client.runtime.loop_thread import Bell
 
 # Each wait has a limit: gevent raises LoopExit for one without it in a thread of its pool.
 _WAIT_SECONDS = 1.0

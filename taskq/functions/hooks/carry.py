@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from contextvars import Context, ContextVar, copy_context
 from typing import Any
 
-from taskq.functions.codec import JSON, json_data
 from taskq.limits import HEADER_SIZE_MAX
+from taskq.typed.codec import JSON, json_data
 
 _log = logging.getLogger("taskq.client")
 

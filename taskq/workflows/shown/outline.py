@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from taskq import sealed
 from taskq.client.features.steps import StepStatus, TaskSteps
-from taskq.functions.codec import codec_of
 from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
+from taskq.typed.codec import codec_of
 from taskq.workflows.history import (
     BACKOFF,
     CANCEL,

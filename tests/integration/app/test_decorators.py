@@ -11,8 +11,8 @@ from asgiref.sync import async_to_sync
 
 import taskq
 from taskq.app.arguments import read_result
-from taskq.functions.codec import JSON
 from taskq.functions.hooks.hooks import client_loop
+from taskq.typed.codec import JSON
 from taskq.typed.signature import Types
 from taskq.worker.functions.workload import Workload
 

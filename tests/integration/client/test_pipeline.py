@@ -14,7 +14,8 @@ import pytest
 
 import taskq
 from taskq import commands as c
-from taskq.client.pipeline import block, sender
+from taskq.client import pipeline as pipelining
+from taskq.client import pipeline as sender
 from taskq.client.runtime.loop_thread import LoopThread
 from taskq.errors import ErrorCode, refuse
 from taskq.messages.flow import Enqueue
@@ -181,7 +182,7 @@ def test_submits_before_an_exception_are_sent(client, node, kind, monkeypatch):
         submit_all(client, 3)
         raise kind
 
-    monkeypatch.setattr(block, "GRACE_SECONDS", 30.0)
+    monkeypatch.setattr(pipelining, "GRACE_SECONDS", 30.0)
     node.member_script = lambda task: FULL if task.payload == b"1" else None
     with pytest.raises(taskq.PipelineFailed if kind is SystemExit else kind) as raised:
         in_pipeline(client, body)
@@ -197,7 +198,7 @@ def test_ctrl_c_does_not_wait_for_a_silent_cluster(client, node, monkeypatch):
             submit_all(client, 1)
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(block, "GRACE_SECONDS", 0.01)
+    monkeypatch.setattr(pipelining, "GRACE_SECONDS", 0.01)
     hold_batches(node)
     pipeline = client.pipeline()
     with pytest.raises(KeyboardInterrupt):
@@ -268,7 +269,7 @@ def test_a_block_whose_end_was_interrupted_takes_no_later_submits(client, node, 
     def interrupted(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(block.Pipeline, "__exit__", interrupted)
+    monkeypatch.setattr(pipelining.Pipeline, "__exit__", interrupted)
     with suppress(KeyboardInterrupt), client.pipeline():
         pass
     node.script = lambda _: FULL

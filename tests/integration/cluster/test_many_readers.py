@@ -31,7 +31,7 @@ Read = Callable[[AsyncClient, Any], Awaitable[Any]]
 def _long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     """No place becomes free by itself while a test runs."""
     monkeypatch.setattr("taskq.client.asynchronous.RESULT_WAIT_SECONDS", 300)
-    monkeypatch.setattr("taskq.client.output.stream.WAIT_SECONDS", 300)
+    monkeypatch.setattr("taskq.client.output.WAIT_SECONDS", 300)
 
 
 async def result(client: AsyncClient, task_id: Any) -> None:

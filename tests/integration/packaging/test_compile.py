@@ -55,7 +55,7 @@ def test_it_compiles_in_place_and_an_upgrade_undoes_that(packages, tmp_path: Pat
     install = ("install", "--no-deps", "--no-index", "--no-compile", str(packages.wheel))
     pip(*install)
     modules = site / "taskq/compiled/modules.py"
-    modules.write_text('MODULES = ("taskq.client.calls.growth",)\n')
+    modules.write_text('MODULES = ("taskq.client.calls.call",)\n')
     assert build() == "build pure Python (not compiled)"
     before = set(site.iterdir())
 
@@ -67,7 +67,7 @@ def test_it_compiles_in_place_and_an_upgrade_undoes_that(packages, tmp_path: Pat
     assert set(site.iterdir()) == before
     assert "already compiled" in installed.run("taskq", "compile").stdout
 
-    modules.write_text('MODULES = ("taskq.client.calls.growth", "taskq.limits")\n')
+    modules.write_text('MODULES = ("taskq.client.calls.call", "taskq.limits")\n')
     assert build() == "build pure Python (compiled for another version of taskq)"
     pip(*install, "--force-reinstall")
     assert build() == "build pure Python (not compiled)"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client.calls.growth import doubled
+from taskq.client.calls.call import doubled
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,9 @@ def test_the_blocking_face_has_every_method_with_the_same_arguments():
         (AsyncTaskHandle, TaskHandle, set()),
     )
     for core, face, inner in pairs:
-        assert public(core) - inner == public(face) - {"pipeline"}, face
+        assert (public(core) | public(core.__base__)) - inner - public(face.__base__) == public(
+            face
+        ) - {"pipeline"}, face
         for name in public(core) & public(face):
             ours, theirs = getattr(core, name), getattr(face, name)
             if callable(ours):

@@ -1,7 +1,7 @@
 import pytest
 
 from taskq import TaskSpec
-from taskq.client.features.terms import with_upgrade_hint
+from taskq.client.terms import with_upgrade_hint
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest
 from taskq.fields import kinds_of

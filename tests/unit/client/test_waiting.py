@@ -3,7 +3,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from uuid import UUID
 
-from taskq.client.waiting import added_up, wait_reason
+from taskq.client.views import added_up, wait_reason
 from taskq.results import Cause, FailureGroup
 
 ONE, TWO = bytes(15) + b"1", bytes(15) + b"2"

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from taskq.functions.codec import DEPTH_MAX, JSON, MSGPACK, Codec, codec_of
+from taskq.typed.codec import DEPTH_MAX, JSON, MSGPACK, Codec, codec_of
 
 texts = st.text(st.characters(exclude_categories=["Cs"]))
 scalars = st.none() | st.booleans() | texts | st.floats(allow_nan=False, allow_infinity=False)

@@ -10,7 +10,7 @@ import pytest
 from opentelemetry import trace
 
 from taskq.functions.function import Ended
-from taskq.telemetry import guard
+from taskq.telemetry import observer
 from taskq.telemetry.points import process_died, receiving, running, sending, settling
 from tests.recorded import PROVIDER, Recorded
 from tests.unit.telemetry.made import claimed, command, running_task
@@ -27,7 +27,7 @@ def test_errors_of_a_span_processor_are_logged_once(
         raise RuntimeError("the processor is broken")
 
     monkeypatch.setattr(PROVIDER._active_span_processor, moment, fail)
-    monkeypatch.setattr(guard, "_logged", False)
+    monkeypatch.setattr(observer, "_logged", False)
     task, ended = command(), Ended(True)
     with sending([task], "shop") as sent:
         assert sent(["an answer"]) == ["an answer"]

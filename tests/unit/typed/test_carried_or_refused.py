@@ -25,8 +25,8 @@ from sqlalchemy import orm
 from typing_extensions import TypeAliasType
 
 from taskq import App
-from taskq.functions.codec import CODECS
 from taskq.functions.function import run
+from taskq.typed.codec import CODECS
 from tests.unit.typed.test_typed_calls import ID, NOW, echo, travel
 
 DAY = NOW.date()

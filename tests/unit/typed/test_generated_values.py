@@ -5,8 +5,8 @@ import re
 import pytest
 
 from taskq.app.arguments import read_result
-from taskq.functions.codec import CODECS
 from taskq.functions.function import run
+from taskq.typed.codec import CODECS
 from tests.unit.typed.generated import case
 from tests.unit.typed.test_typed_calls import echo
 

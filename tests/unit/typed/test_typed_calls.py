@@ -32,8 +32,8 @@ from typing_extensions import TypeAliasType
 
 from taskq import App, Task
 from taskq.app.arguments import read_result
-from taskq.functions.codec import CODECS
 from taskq.functions.function import run
+from taskq.typed.codec import CODECS
 
 NOW, ID = datetime(2030, 1, 2, 3, 4, 5, 6, UTC), UUID(int=7)
 T = TypeVar("T")

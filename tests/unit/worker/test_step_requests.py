@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from taskq.client.leases.held import Held, Holding, Phase
-from taskq.client.network.direct_socket import Miss
+from taskq.client.network.direct import Miss
 from taskq.errors import ErrorCode, refuse
 from taskq.messages.steps import LoadSteps, PutSteps
 from taskq.worker.step_requests import ask, ask_directly, lease_lost

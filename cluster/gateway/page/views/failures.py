@@ -9,7 +9,7 @@ from typing import Any
 
 from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, queue_of
 from cluster.gateway.page.survey import Survey
-from taskq.client.waiting import Failure, added_up
+from taskq.client.views import Failure, added_up
 from taskq.commands import ListFailures, ListTasks
 from taskq.limits import FAILURE_SCAN_MAX
 from taskq.machine.reads.failures import split_error

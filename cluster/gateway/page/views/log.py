@@ -7,7 +7,7 @@ from typing import Any
 
 from cluster.gateway.page.asking import Asker
 from taskq import sealed
-from taskq.client.output.log import log_of_async
+from taskq.client.output import log_of_async
 from taskq.results import TaskView
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from cluster.gateway.page.asking import JOINED_COUNT, Asked, Asker, page_of, queue_of
 from cluster.gateway.page.survey import Survey
-from taskq.client.forms import PAGE, converted
+from taskq.client.notation import PAGE, converted
 from taskq.limits import LIST_LIMIT_MAX
 from taskq.messages.actions import LEVEL, ListTaskNames, TaskNameView
 

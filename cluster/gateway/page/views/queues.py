@@ -10,7 +10,7 @@ from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cur
 from cluster.gateway.page.rows import brief
 from cluster.gateway.page.sentences import why_text, why_words
 from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
-from taskq.client.forms import FILTER_WORDS
+from taskq.client.notation import FILTER_WORDS
 from taskq.commands import ExplainTasks, ListTasks
 from taskq.errors import ErrorCode
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX

@@ -13,9 +13,9 @@ from cluster.gateway.page.views.log import log
 from cluster.gateway.page.views.workflow import workflow
 from cluster.gateway.rest.terms import shown_terms
 from taskq import sealed
-from taskq.client.forms import PAGE, converted
+from taskq.client.notation import PAGE, converted
+from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.commands import DescribeTask, QueryStatus
-from taskq.functions.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.results import Attempt
 
 # How much of a payload and of a result is shown. Bytes.

@@ -8,7 +8,7 @@ from typing import Any
 
 from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cursor_text
 from cluster.gateway.page.survey import Survey
-from taskq.client.forms import PAGE, converted
+from taskq.client.notation import PAGE, converted
 from taskq.commands import ListTasks, ListWorkers
 from taskq.results import TaskState, WorkerView
 

@@ -16,7 +16,7 @@ from cluster.gateway.rest.documents import (
     makes_task,
 )
 from cluster.gateway.rest.fields import Field, Schema
-from taskq.client.forms import REST, name_in
+from taskq.client.notation import REST, name_in
 from taskq.fields import ListOf, Maybe, TermTexts, Time, kinds_of, meaning_of, record_in
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.flow import PutLimit

@@ -14,7 +14,7 @@ import pytest
 import taskq as library
 from taskq.cli.terminal import progress
 from taskq.client import Client
-from taskq.client.features.terms import with_upgrade_hint
+from taskq.client.terms import with_upgrade_hint
 from taskq.commands import PurgeQueue
 from taskq.errors import ConnectionFailed, ErrorCode, InvalidRequest
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks

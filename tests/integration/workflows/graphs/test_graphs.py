@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import taskq
-from taskq.app.graphs import running
+from taskq.app import graph_run
 from taskq.testing import Broker
 from tests.integration.workflows.conftest import Work, error_of, state_of
 
@@ -284,7 +284,7 @@ def test_a_placeholder_cannot_be_compared(shop: Shop) -> None:
 def test_copies_of_a_large_result_do_not_fill_the_memory(
     app: taskq.App, broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(running, "_HELD_SIZE_MAX", 150_000)
+    monkeypatch.setattr(graph_run, "_HELD_SIZE_MAX", 150_000)
     large = app.task(name="large")(lambda: "x" * 100_000)
     size = app.task(name="size")(lambda text: len(text))  # noqa: PLW0108
     many = taskq.chain(large, taskq.group([size] * 5)).submit()

@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 
-from taskq.client.views import RunningTask, WorkerStatus
-from taskq.client.waiting import Failure, Failures, wait_reason
+from taskq.client.views import Failure, Failures, RunningTask, WorkerStatus, wait_reason
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.results import Cause, TaskState
 from tests.unit.cli.tasks.test_tasks import ID, NOW, queue, status

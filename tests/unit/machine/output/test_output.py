@@ -3,7 +3,7 @@
 import pytest
 
 from taskq import Again, Gap, Progress, commands, sealed
-from taskq.client.output.follower import Follower
+from taskq.client.output import Follower
 from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER, KIB, MIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.account import Account
 from taskq.machine.output import marks, ring

@@ -6,7 +6,7 @@ from collections import defaultdict
 import pytest
 
 from taskq import Again, Gap, commands
-from taskq.client.output.follower import Follower
+from taskq.client.output import Follower
 from taskq.messages.steps import RedriveFrom, Restart
 from tests.unit.machine.output.writers import Writers, make_rings_small
 

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from taskq.client.output.follower import Follower
+from taskq.client.output import Follower
 from taskq.errors import Refusal
 from taskq.machine.output import questions, ring
 from taskq.machine.output.memory import ERASURE, HEAD, PART

@@ -17,13 +17,13 @@ from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskFailed
-from taskq.functions.codec import JSON, MSGPACK, Codec, codec_of
 from taskq.functions.encryption import Key, seal_spec
 from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
 from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
+from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of
 from taskq.typed.misfits import is_marked, unmarked
 from taskq.typed.scalars import Base64
 from taskq.typed.shape import Mismatch

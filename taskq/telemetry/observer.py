@@ -1,18 +1,68 @@
-"""Keeps errors of spans and metrics away from the work that they describe. A sampler or a span
-processor is code of the program, and may fail."""
+"""Observers of operations, and the guard that keeps their errors away from the work that they
+describe. A sampler or a span processor is code of the program, and may fail."""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Protocol, TypeVar
+from uuid import UUID
 
-from taskq.telemetry.points import Sent, Told, Value
+Value = TypeVar("Value")
 
 _log = logging.getLogger("taskq.telemetry")
 # The first error has its traceback in the log; one for each task would fill it.
 _logged = False
+
+
+class ObservedRun(Protocol):
+    """What a span says of a run. `TaskContext` has it."""
+
+    queue: str
+    name: str
+    attempt: int
+    headers: Mapping[str, str]
+
+    @property
+    def id(self) -> UUID: ...
+
+
+class RunOutcome(Protocol):
+    """How a run has ended."""
+
+    @property
+    def ok(self) -> bool: ...
+    @property
+    def error(self) -> str: ...
+
+
+class Observer:
+    """An operation under way that nobody observes. Called with its outcome, it returns that."""
+
+    __slots__ = ()
+
+    def __enter__(self) -> Observer:
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        """The operation has ended, with an error or without."""
+
+    def __call__(self, value: Value) -> Value:
+        """Takes the outcome."""
+        return value
+
+
+class SendObserver(Observer):
+    """A submit that nobody observes. `commands` are what is to be sent."""
+
+    __slots__ = ("commands",)
+
+    def __init__(self, commands: list[Any]) -> None:
+        self.commands = commands
+
+    def __enter__(self) -> SendObserver:
+        return self
 
 
 @contextmanager
@@ -21,7 +71,7 @@ def harmless() -> Iterator[None]:
     global _logged  # noqa: PLW0603 - one for the process is its purpose
     try:
         yield
-    except Exception:  # noqa: BLE001 - see the module
+    except Exception:  # noqa: BLE001 - no task may fail for its span
         if not _logged:
             _logged = True
             _log.exception(
@@ -29,13 +79,13 @@ def harmless() -> Iterator[None]:
             )
 
 
-class Guarded(Told):
+class Guarded(Observer):
     """An operation that is observed by what `make` returns, until that fails."""
 
     __slots__ = ("inner",)
 
-    def __init__(self, make: Callable[[], Told]) -> None:
-        self.inner: Told | None = None
+    def __init__(self, make: Callable[[], Observer]) -> None:
+        self.inner: Observer | None = None
         with harmless():
             self.inner = make()
 
@@ -59,18 +109,18 @@ class Guarded(Told):
                 self.inner.__exit__(kind, error, trace)
 
 
-class GuardedSend(Sent):
+class GuardedSend(SendObserver):
     """The same for a submit. If it fails, the commands are sent as they were."""
 
     __slots__ = ("_guarded",)
 
-    def __init__(self, commands: list[Any], make: Callable[[], Sent]) -> None:
+    def __init__(self, commands: list[Any], make: Callable[[], SendObserver]) -> None:
         super().__init__(commands)
         self._guarded = Guarded(make)
 
     def __enter__(self) -> GuardedSend:
         self._guarded.__enter__()
-        if isinstance(self._guarded.inner, Sent):
+        if isinstance(self._guarded.inner, SendObserver):
             self.commands = self._guarded.inner.commands
         return self
 

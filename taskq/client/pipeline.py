@@ -1,28 +1,32 @@
-"""Sends the submits of a pipeline in the background, on the clients' event loop.
+"""Submits that return at once, and are on disk when their `with` block ends.
 
-One batch is under way at a time, because the cluster keeps no order between requests. What is
-submitted meanwhile goes into the next one. The caller's thread only appends to `_waiting`; all else
-happens on the loop, so the two share no lock.
+They are sent in the background, on the clients' event loop. One batch is under way at a time,
+because the cluster keeps no order between requests. What is submitted meanwhile goes into the next
+one. The caller's thread only appends to the sender's `_waiting`; all else happens on the loop, so
+the two share no lock.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import threading
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Coroutine
-from contextvars import copy_context
-from copy import copy
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from contextvars import ContextVar, copy_context
+from functools import partial
+from typing import Annotated, Any, NamedTuple, NoReturn, Self
 from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
 from taskq.client.current_run import pause_for_room, room_seconds
-from taskq.client.features.terms import with_upgrade_hint
-from taskq.client.read_ahead import Ticket
+from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
+from taskq.client.submitter import Sending, send_submits
+from taskq.client.terms import with_upgrade_hint
 from taskq.errors import (
     ConnectionFailed,
     InvalidRequest,
@@ -33,10 +37,7 @@ from taskq.errors import (
 )
 from taskq.limits import BATCH_COUNT_MAX, MIB
 from taskq.messages.flow import NewTask, Submit
-from taskq.telemetry.points import sending
-
-if TYPE_CHECKING:
-    from taskq.client.asynchronous import AsyncClient
+from taskq.telemetry.points import sending, traced
 
 # A submit blocks while so many others, or so many bytes, wait to be sent.
 WAITING_COUNT_MAX = 10_000
@@ -46,6 +47,16 @@ FAILURE_COUNT_MAX = 10_000
 
 # After these nothing more is sent either: each further batch would wait for its whole time-out.
 _OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
+# After Ctrl-C in the block, the submits before it are still sent for so long.
+GRACE_SECONDS = 2.0
+# The message of an error names so many submits.
+NAMED_COUNT_MAX = 3
+# These end a block like its last line. They show no traceback that could tell of failures.
+_QUIET_ENDS = (SystemExit, GeneratorExit)
+
+# The innermost comes first. A copy of the context may outlive them, or move to another thread.
+# Weak: a signal handler's exception can skip `__exit__`, and the block must not stay open for ever.
+_entered: ContextVar[tuple[weakref.ref[Pipeline], ...]] = ContextVar("taskq_pipelines", default=())
 
 
 class FailedSubmit(NamedTuple):
@@ -58,67 +69,131 @@ class FailedSubmit(NamedTuple):
     error: Annotated[TaskqError, "what a submit outside of a pipeline would have raised"]
 
 
-class Pipelined(Ticket):
+class PipelineFailed(TaskqError):
+    """Submits of a pipeline have failed. `failures` has a FailedSubmit for each, in order. The
+    others of its `count` submits are on disk."""
+
+    def __init__(self, failures: list[FailedSubmit], count: int) -> None:
+        lines = [f"{len(failures)} of {count} submits in the pipeline failed:"]
+        for one in failures[:NAMED_COUNT_MAX]:
+            task = f"{one.name or 'a task'} in the queue {one.queue}"
+            lines.append(
+                f"  submit {one.position} ({task}): {type(one.error).__name__}: {one.error}"
+            )
+        if len(failures) > NAMED_COUNT_MAX:
+            lines.append(f"  and {len(failures) - NAMED_COUNT_MAX} more; see `failures`")
+        super().__init__("\n".join(lines))
+        self.failures = failures
+        self.count = count
+
+    def __reduce__(self) -> tuple[type, tuple[list[FailedSubmit], int]]:
+        return type(self), (self.failures, self.count)
+
+
+class Pipeline:
+    """A `with` block in which submits return at once. Made by `App.pipeline` and
+    `Client.pipeline`."""
+
+    def __init__(self, core: Sending, seconds: float, *, retry_full: bool) -> None:
+        self._new_sender = partial(PipelineSender, core, seconds, retry_full)
+        self._sender = self._new_sender()
+        self._owner: tuple[int, int] | None = None  # process and thread, while it is open
+
+    @property
+    def failures(self) -> list[FailedSubmit]:
+        """The submits that have failed so far, in order. Read it if another exception has ended
+        the block."""
+        return sorted(self._sender.failures)
+
+    def __enter__(self) -> Self:
+        if self._owner is not None:
+            raise RuntimeError("this pipeline is already open; make a new one for each block")
+        if (outer := current_pipeline(self._sender.channel)) is not None:
+            outer.wait(outer.is_done)
+        self._sender = self._new_sender()
+        self._owner = os.getpid(), threading.get_ident()
+        _entered.set((weakref.ref(self), *_entered.get()))
+        return self
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        sender, self._owner = self._sender, None
+        _entered.set(tuple(one for one in _entered.get() if one() not in (self, None)))
+        if sender.pid != os.getpid():
+            return  # the parent sends what was submitted before the fork
+        if error is None or isinstance(error, (Exception, *_QUIET_ENDS)):
+            try:
+                sender.wait(sender.is_done)
+            except BaseException as interruption:
+                sender.abandon(0.0)
+                self._note(interruption)
+                raise
+        else:
+            sender.abandon(GRACE_SECONDS)
+        if not sender.failures:
+            return
+        if error is None or isinstance(error, _QUIET_ENDS):
+            sender.fail()
+        self._note(error)
+
+    def _note(self, error: BaseException) -> None:
+        """Another exception ends the block. Its traceback tells of the failures, too."""
+        failures = self.failures
+        if failures and not (isinstance(error, PipelineFailed) and error.failures == failures):
+            error.add_note(str(PipelineFailed(failures, self._sender.count)))
+
+
+def current_pipeline(channel: Channel) -> PipelineSender | None:
+    """The sender of the innermost pipeline that this thread has open for a client."""
+    for entered in _entered.get():
+        one = entered()
+        if one is None or one._sender.channel is not channel:
+            continue
+        if one._owner == (os.getpid(), threading.get_ident()):
+            return one._sender
+    return None
+
+
+class PipelinedSubmit:
     """A submit whose answer comes later."""
 
-    __slots__ = ("command", "how", "id", "may_join", "position", "sender", "size")
+    __slots__ = ("answer", "command", "how", "id", "may_join", "position", "size")
 
-    def __init__(self, sender: Sender, command: Submit, seconds: float, retry_full: bool) -> None:
-        super().__init__()
+    def __init__(self, command: Submit, position: int, seconds: float, retry_full: bool) -> None:
         assert command.id is not None
         terms = command.terms if type(command) is NewTask else {}
-        self.sender = sender
+        # Its task's id and whether that is an earlier task, or the error. None until then.
+        self.answer: tuple[bytes, bool] | TaskqError | None = None
         self.command: Any = command  # until it is answered
         self.id = command.id
         self.may_join = "unique" in terms
         # Submits share a batch only if this is equal. A node refuses a whole request for a URL that
         # may not be notified.
         self.how = seconds, retry_full, terms.get("notify")
-        self.position = sender.count
+        self.position = position
         self.size = len(command.payload) + sum(map(len, command.headers.values()))
 
-    def _is_answered(self) -> bool:
+    def is_answered(self) -> bool:
+        """Whether it has its `answer`."""
         return self.answer is not None
 
-    async def wait_async(self, deadline: float | None) -> None:
-        """Waits for the answer, on any event loop. `deadline`: see `Sender.wait`."""
-        await self.sender.wait_async(self._is_answered, deadline)
 
-    def task(self, deadline: float | None = None) -> tuple[bytes, bool]:
-        """Waits for the answer, and returns it. Raises the error of a submit that failed."""
-        self.sender.wait(self._is_answered, deadline)
-        if isinstance(self.answer, tuple):
-            return self.answer
-        if self.answer is None:
-            raise OutcomeUnknown("the task was submitted in a pipeline of the parent process")
-        raise copy(self.answer)
+class PipelineSender:
+    """Sends the submits of one `with` block, in the context in which it was made. `seconds` and
+    `retry_full` are the block's."""
 
-    def has_identity(self) -> bool:
-        return not self.may_join or self._is_answered()
-
-    def identity(self) -> tuple[bytes, bool]:
-        """As `task`, but it waits only for a submit with a unique key. One that has failed keeps
-        the id that it was sent with."""
-        if self.may_join:
-            self.sender.wait(self._is_answered)
-            if not isinstance(self.answer, TaskqError):
-                return self.task()
-        return self.id, False
-
-
-class Sender:
-    """See the module. It sends in the context in which it was made."""
-
-    def __init__(self, core: AsyncClient) -> None:
+    def __init__(self, core: Sending, seconds: float, retry_full: bool) -> None:
+        self.channel = core.channel
         self.count = 0
         self.failures: list[FailedSubmit] = []
         self.stop_reason = ""  # why nothing more is sent
         self.pid = os.getpid()
-        self._core = core
+        self._send = partial(send_submits, core)
+        self._seconds = seconds
+        self._retry_full = retry_full
         self._stall = StallTimeout(core.channel.timeout, is_deadline=False)
         self._context = copy_context()
-        self._waiting: deque[Pipelined] = deque()
-        self._batch: list[Pipelined] = []
+        self._waiting: deque[PipelinedSubmit] = deque()
+        self._batch: list[PipelinedSubmit] = []
         self._put_size = self._taken_size = 0
         self._is_awake = False  # the loop will look at `_waiting` by itself
         self._task: asyncio.Task[None] | None = None
@@ -126,11 +201,16 @@ class Sender:
 
     # --- for callers ------------------------------------------------------------------------------
 
-    def put(self, command: Submit, seconds: float, retry_full: bool) -> Pipelined:
-        """Takes a submit. Blocks while too many wait."""
+    def put(self, command: Submit, seconds: float | None, retry_full: bool) -> PipelinedSubmit:
+        """Takes a submit. Blocks while too many wait. Raises PipelineFailed if nothing more is
+        sent."""
+        if self.stop_reason:
+            self.wait(self.is_done)
+            self.fail()
         if not self._has_room():
             self.wait(self._has_room)
-        one = Pipelined(self, command, seconds, retry_full)
+        seconds = self._seconds if seconds is None else seconds
+        one = PipelinedSubmit(traced(command), self.count, seconds, retry_full or self._retry_full)
         self.count += 1
         self._put_size += one.size
         self._waiting.append(one)
@@ -148,20 +228,23 @@ class Sender:
         """Whether every submit has its answer."""
         return not self._waiting and self._task is None
 
-    def wait(self, done: Callable[[], bool], deadline: float | None = None) -> None:
-        """Blocks until `done()`. Returns at once in a forked child, where nothing is sent. Raises
-        TimeoutError at the `deadline` of a wait for a result, a time of `time.monotonic`."""
-        if not done() and self.pid == os.getpid():
-            loop_thread().run(*self._wait(done, deadline))
+    def fail(self) -> NoReturn:
+        """Raises PipelineFailed."""
+        failures = sorted(self.failures)
+        raise PipelineFailed(failures, self.count) from failures[0].error
 
-    async def wait_async(self, done: Callable[[], bool], deadline: float | None = None) -> None:
-        """The same for a caller on an event loop."""
-        if not done() and self.pid == os.getpid():
-            await loop_thread().run_async(*self._wait(done, deadline))
+    def wait(self, done: Callable[[], bool]) -> None:
+        """Blocks until `done()`."""
+        if wait := self.wait_for(done):
+            loop_thread().run(*wait)
 
-    def _wait(
-        self, done: Callable[[], bool], deadline: float | None
-    ) -> tuple[Coroutine[Any, Any, None], StallTimeout]:
+    def wait_for(
+        self, done: Callable[[], bool], deadline: float | None = None
+    ) -> tuple[Coroutine[Any, Any, None], StallTimeout] | None:
+        """What to run on the loop to wait until `done()`. It raises TimeoutError at the `deadline`
+        of a wait for a result. None if there is nothing to wait for, as in a forked child."""
+        if done() or self.pid != os.getpid():
+            return None
         if deadline is None:
             return self._until(done), self._stall
         seconds = max(0.0, deadline - time.monotonic())
@@ -248,7 +331,7 @@ class Sender:
         seconds, retry_full, _ = self._batch[0].how
         # A refusal is unknown if the answer to an earlier attempt was lost.
         passing = (QueueFull, OutcomeUnknown) if room_seconds(seconds, retry_full) > 0 else ()
-        rest: dict[Pipelined, Any] = dict.fromkeys(self._batch)  # with the last refusal
+        rest: dict[PipelinedSubmit, Any] = dict.fromkeys(self._batch)  # with the last refusal
         deadline = now() + room_seconds(seconds, retry_full)
         left = seconds
         while True:
@@ -266,14 +349,14 @@ class Sender:
                 break
             self._changed.set()
             await pause_for_room(pause)
-            if not retry_full:  # `Submitter` has to know when a run's wait is about to end
+            if not retry_full:  # `send_submits` has to know when a run's wait is about to end
                 left = min(max(deadline - now(), 0) + 1, seconds)
         for one, refusal in rest.items():
             self._settle(one, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
 
     async def _request(self, commands: list[Any], seconds: float) -> list[Any]:
-        with sending(commands, self._core.channel.name) as sent:
+        with sending(commands, self.channel.name) as sent:
             answers = await self._submit(sent.commands, seconds)
             first = answers[0]
             if isinstance(first, InvalidRequest) and all(one is first for one in answers):
@@ -287,11 +370,11 @@ class Sender:
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
         try:
-            return await submit_all(commands, self._core._send_submits, seconds)
+            return await submit_all(commands, self._send, seconds)
         except ConnectionFailed as error:  # the client is closed
             return [error] * len(commands)
 
-    def _settle(self, one: Pipelined, answer: Any) -> None:
+    def _settle(self, one: PipelinedSubmit, answer: Any) -> None:
         command, one.command = one.command, None
         if not isinstance(answer, TaskqError):
             one.answer = answer[0], one.may_join and answer[1]

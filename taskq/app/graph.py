@@ -1,26 +1,34 @@
-"""From a graph to the submit of its plan. Graphs inside it are flattened."""
+"""Graphs: tasks that need each other's results, as programs build them.
+
+Nothing is sent or checked against a cluster before the submit. Then the graph is written as a plan
+(`taskq/workflows/plan.py`), the payload of one built-in workflow (`graph_run.py`).
+"""
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from datetime import timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
 from taskq import sealed
-from taskq.app.apps import APPS, app_for, encryption_for, source_of
-from taskq.app.arguments import Arguments
-from taskq.app.given_options import GivenOptions
-from taskq.app.open_spec import OpenSpec
+from taskq.app.apps import APPS, app_for, encryption_for, task_of
+from taskq.app.arguments import Arguments, OpenSpec
+from taskq.app.given_options import UNCHANGED, GivenOptions
+from taskq.app.handle import AsyncHandle, Handle
+from taskq.app.options import CallOptions
 from taskq.app.task import Submission
 from taskq.client.identifier import task_id_bytes
-from taskq.client.submission import TaskSpec, options_set_in
-from taskq.functions.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
+from taskq.client.keywords import takes
+from taskq.client.submission import Result, TaskSpec, maker_of, options_set_in
 from taskq.functions.encryption import Encrypted, find_key, opened_spec
 from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.steps import GRAPH_NAME
+from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
@@ -29,7 +37,238 @@ from taskq.workflows.values import Form
 
 if TYPE_CHECKING:
     from taskq.app.application import App
-    from taskq.app.graphs.building import Graph, Part
+
+A = TypeVar("A")
+B = TypeVar("B")
+C = TypeVar("C")
+D = TypeVar("D")
+E = TypeVar("E")
+Argument_contra = TypeVar("Argument_contra", contravariant=True)
+Returned_co = TypeVar("Returned_co", covariant=True)
+
+
+class Part(Generic[Result]):
+    """A task in a graph, or a graph in a graph. Made by `Graph.add`."""
+
+    __module__ = "taskq"
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)
+
+    def __init__(
+        self,
+        work: Any,
+        after: Iterable[Part[Any]] = (),
+        name: str | None = None,
+        fed: Part[Any] | None = None,
+    ) -> None:
+        if isinstance(work, Graph):  # as it is now
+            work = work._with(_parts=list(work._parts))
+        elif not (isinstance(work, TaskSpec | Submission) or callable(work)):
+            kind = type(work).__name__
+            raise TypeError(f"a part of a graph must be task.spec(...) or a graph, not {kind}")
+        self._work, self._after, self._name = work, tuple(after), name
+        # The part whose result a task or function is called with.
+        self._fed = fed
+
+    def __repr__(self) -> str:
+        name = self._name or getattr(self._work, "name", None)
+        return f"<Part {name or repr(self._work)}>"
+
+    @property
+    def value(self) -> Result:
+        """A placeholder for the part's result. Pass it to the `spec` of later parts: as an
+        argument, or inside a list, dict or dataclass. It has no value of its own."""
+        return cast("Result", Placeholder(self))
+
+
+class Graph(Generic[Result]):
+    """Tasks that need each other's results, submitted as one task. Made by `App.graph`, `chain`
+    and `group`; see [Graphs](graphs.md).
+
+    `submit`, `spec` and `s` take the last part, whose result is that of the graph. They leave the
+    graph as it is, and raise TypeError or ValueError if it cannot be written or is too large.
+    """
+
+    __module__ = "taskq"
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)
+
+    def __init__(self, app: App | None = None) -> None:
+        self._app = app
+        self._parts: list[Part[Any]] = []
+        # None, a placeholder, or a list of them.
+        self._result: Any = None
+        self._options: tuple[Mapping[str, Any], ...] = ()
+
+    def __repr__(self) -> str:
+        return f"<Graph of {len(self._parts)} parts>"
+
+    def add(
+        self,
+        work: TaskSpec[A] | Graph[A],
+        /,
+        *,
+        after: Part[Any] | Iterable[Part[Any]] = (),
+        name: str | None = None,
+    ) -> Part[A]:
+        """Adds `task.spec(...)`, or the parts of another graph. It starts when the parts whose
+        `value` it takes have completed, and those in `after`. `name` is that of its step; by
+        default the task's name, with a number from its second use."""
+        earlier = [after] if isinstance(after, Part) else list(after)
+        for one in earlier:
+            if not isinstance(one, Part):
+                raise TypeError(f"after: must be parts of the graph, not {type(one).__name__}")
+        part: Part[A] = Part(work, earlier, name)
+        self._parts.append(part)
+        return part
+
+    @takes(CallOptions, default=UNCHANGED)
+    def options(self, **options: Any) -> Graph[Result]:
+        checked = {name: one for name, one in options.items() if name != "step"}
+        GivenOptions({"queue": ""}).changed(checked, GRAPH_NAME)
+        return self._with(_options=(*self._options, options))
+
+    @overload
+    def submit(self, /) -> Handle[Result]: ...
+    @overload
+    def submit(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> Handle[A]: ...
+
+    def submit(self, last: Any = None, /) -> Handle:
+        """Submits the graph. In the code of a workflow it makes a child."""
+        submission, plan = _PlanWriter(self._ending_with(last)).submission()
+        return submission.submit(**plan)
+
+    @overload
+    async def submit_async(self, /) -> AsyncHandle[Result]: ...
+    @overload
+    async def submit_async(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> AsyncHandle[A]: ...
+
+    async def submit_async(self, last: Any = None, /) -> AsyncHandle:
+        """`submit` for asyncio code."""
+        submission, plan = _PlanWriter(self._ending_with(last)).submission()
+        return await submission.submit_async(**plan)
+
+    @overload
+    def spec(self, /) -> TaskSpec[Result]: ...
+    @overload
+    def spec(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> TaskSpec[A]: ...
+
+    def spec(self, last: Any = None, /) -> TaskSpec:
+        """The graph as one task, for `gather`, `App.submit_many` or another graph."""
+        submission, plan = _PlanWriter(self._ending_with(last)).submission()
+        return submission.spec(**plan)
+
+    def s(self, last: TaskSpec | Graph | Part | None = None, /) -> TaskSpec:
+        """The graph as one task for a schedule; see `Task.s`."""
+        submission, plan = _PlanWriter(self._ending_with(last), is_bare=True).submission()
+        return submission.s(**plan)
+
+    def _ending_with(self, last: Any) -> Graph[Any]:
+        if last is None:
+            return self
+        if isinstance(last, Part):
+            return self._with(_result=last.value)
+        part: Part[Any] = Part(last)
+        return self._with(_parts=[*self._parts, part], _result=part.value)
+
+    def _with(self, **changes: Any) -> Graph[Any]:
+        other = copy(self)
+        vars(other).update(changes)
+        return other
+
+
+class _TakesOne(Protocol[Argument_contra, Returned_co]):
+    """A task that can be called with one argument. A graph has such a `spec`, but no name."""
+
+    _name: str
+
+    def spec(self, value: Argument_contra, /) -> TaskSpec[Returned_co]: ...
+
+
+class _TakesNone(Protocol[Returned_co]):
+    """A task that needs no argument, or a graph."""
+
+    def spec(self, /) -> TaskSpec[Returned_co]: ...
+
+
+if TYPE_CHECKING:
+    # These begin a chain or are members of a group.
+    _First = TaskSpec[A] | Graph[A] | _TakesNone[A]
+    # These follow a result of type A.
+    _Link = _TakesOne[A, B] | TaskSpec[B] | Graph[B] | Callable[[A], TaskSpec[B] | Graph[B]]
+
+
+@overload
+def chain(first: _First[A], /) -> Graph[A]: ...
+@overload
+def chain(first: _First[A], second: _Link[A, B], /) -> Graph[B]: ...
+@overload
+def chain(first: _First[A], second: _Link[A, B], third: _Link[B, C], /) -> Graph[C]: ...
+@overload
+def chain(
+    first: _First[A], second: _Link[A, B], third: _Link[B, C], fourth: _Link[C, D], /
+) -> Graph[D]: ...
+@overload
+def chain(
+    first: _First[A],
+    second: _Link[A, B],
+    third: _Link[B, C],
+    fourth: _Link[C, D],
+    fifth: _Link[D, E],
+    /,
+) -> Graph[E]: ...
+@overload
+def chain(a: Any, b: Any, c: Any, d: Any, e: Any, f: Any, /, *more: Any) -> Graph[Any]: ...
+@overload
+def chain(first: _TakesOne[Any, Any], /, *links: Any) -> Graph[Any]: ...
+@overload
+def chain(links: Iterable[Any] = (), /) -> Graph[Any]: ...
+
+
+def chain(*links: Any) -> Graph[Any]:
+    """A graph whose parts run one after the other. Its result is that of the last.
+
+    A task is called with the result before it, and so is a function that returns a spec or graph:
+    `chain(fetch.spec(url), lambda image: thumb.spec(image, 64), store)`. A spec has all its
+    arguments already. The links may also be passed as one iterable.
+    """
+    graph: Graph[Any] = Graph()
+    before: Part[Any] | None = None
+    for link in _listed(links):
+        before = Part(link, () if before is None else [before], fed=before)
+        graph._parts.append(before)
+        graph._result = before.value
+    return graph
+
+
+@overload
+def group(members: Iterable[_First[A]], /) -> Graph[list[A]]: ...
+@overload
+def group(*members: _First[A]) -> Graph[list[A]]: ...
+@overload
+def group(*members: _Link[Any, A]) -> Graph[list[A]]: ...
+
+
+def group(*members: Any) -> Graph[list[Any]]:
+    """A graph whose parts run side by side. Its result is the list of theirs, in the same order.
+
+    The members are specs or graphs, and may be passed as one iterable. In a chain they may also be
+    tasks or functions, which all get the result before the group.
+    """
+    graph: Graph[list[Any]] = Graph()
+    graph._parts = [Part(member) for member in _listed(members)]
+    graph._result = [part.value for part in graph._parts]
+    return graph
+
+
+def _listed(given: tuple[Any, ...]) -> Iterable[Any]:
+    is_iterable = len(given) == 1 and isinstance(given[0], Iterable)
+    return (
+        cast("Iterable[Any]", given[0]) if is_iterable and not isinstance(given[0], str) else given
+    )
+
+
+# --- from a graph to its plan ---------------------------------------------------------------------
 
 # Where a value comes from: the index of a part of the plan, a list of such, or None.
 _Origin = Any
@@ -42,8 +281,9 @@ def _plan(parts: Any, result: Any) -> None:
 _PLAN_TYPES = Types(_plan)
 
 
-class Writer:
-    """Writes one plan. With `is_bare`, no hook sees a part, and no variable is carried.
+class _PlanWriter:
+    """Writes one plan, with the graphs inside it flattened. With `is_bare`, no hook sees a part,
+    and no variable is carried.
 
     Raises TypeError or ValueError.
     """
@@ -141,7 +381,7 @@ class Writer:
             work = work.s(*args) if self._is_bare else work.spec(*args)
         elif callable(work):
             work, fed = work(*args), None
-        if isinstance(work, type(self._graph)):
+        if isinstance(work, Graph):
             if name is None and not work._options:
                 return self._add_graph(work, after, fed)
             work = work.s() if self._is_bare else work.spec()
@@ -162,7 +402,7 @@ class Writer:
     # --- one part ---------------------------------------------------------------------------------
 
     def _add_spec(self, spec: TaskSpec[Any], name: str | None, after: list[int]) -> None:
-        source = source_of(self._graph._app, spec)
+        source = task_of(self._graph._app, spec)
         part: dict[str, Any] = {"name": spec.name, "queue": spec.queue}
         encryption = None if source is None else source._arguments.encryption
         if sealed.is_encrypted(spec.headers or {}):  # the plan is encrypted as a whole
@@ -194,7 +434,7 @@ class Writer:
         body: dict[str, Any]
         if isinstance(spec, OpenSpec):
             body = spec.body if codec is not None else {"payload": spec.body}
-        elif codec is None or not hasattr(spec, "_source"):
+        elif codec is None or maker_of(spec) is None:
             spec.command()  # nothing has checked it yet
             return {"payload_base64": base64.b64encode(spec.payload).decode()}
         else:

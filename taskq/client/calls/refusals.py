@@ -34,6 +34,7 @@ _PASSING = frozenset(
 )
 _FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
+UPGRADE_ADVICE = "update all nodes, then run `taskq cluster upgrade`"
 # How a node begins its answer to a request of a type that it does not know.
 _NO_SUCH = "message type"
 NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, _NO_SUCH)
@@ -95,7 +96,7 @@ def _too_old(refusal: Refusal, command: Any, how: str) -> Refusal:
     """The refusal of a node that does not know a question, in words that say what to do."""
     name = MESSAGE_OF[type(command)].name
     text = f"the node runs an older version that does not support {name}{how}"
-    return refusal._replace(message=f"{text}: upgrade the cluster")
+    return refusal._replace(message=f"{text}: {UPGRADE_ADVICE}")
 
 
 def _completes(command: Any) -> bool:

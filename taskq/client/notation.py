@@ -30,7 +30,7 @@ FILTER_WORDS = STATE_WORDS | {ONLY_SUSPENDED: "suspended"}
 
 
 @dataclass(frozen=True, eq=False)
-class Form:
+class Notation:
     """The names and values of one interface."""
 
     # Replaces `_wall_ms` in the name of a time.
@@ -69,12 +69,12 @@ _PYTHON: dict[type[fields.Kind], Convert] = {
     fields.Time: datetime_of,
     fields.Duration: lambda ms: ms / 1000,
 }
-REST = Form("_at", {}, _WORDS | _REST)
-PAGE = Form("", {"task_id": "id"}, _WORDS)
-PYTHON = Form("_at", {"task_id": "id"}, _PYTHON)
+REST = Notation("_at", {}, _WORDS | _REST)
+PAGE = Notation("", {"task_id": "id"}, _WORDS)
+PYTHON = Notation("_at", {"task_id": "id"}, _PYTHON)
 
 
-def converted(record: Any, form: Form) -> dict[str, Any]:
+def converted(record: Any, form: Notation) -> dict[str, Any]:
     """The fields of a reply or record. Payloads, results and nested records stay as they are."""
     names, converters = _plan(record.__class__, form)
     found = dict(zip(names, record, strict=True))
@@ -84,12 +84,12 @@ def converted(record: Any, form: Form) -> dict[str, Any]:
 
 
 @cache
-def _plan(shape: type, form: Form) -> tuple[list[str], list[tuple[str, Convert]]]:
+def _plan(shape: type, form: Notation) -> tuple[list[str], list[tuple[str, Convert]]]:
     kinds = {name_in(form, shape, field): kind for field, kind in fields.kinds_of(shape).items()}
     return list(kinds), [(name, way) for name in kinds if (way := converter(kinds[name], form))]
 
 
-def name_in(form: Form, shape: type, field: str) -> str:
+def name_in(form: Notation, shape: type, field: str) -> str:
     """The name of a field. Times and durations lose their unit, which is the same for all."""
     if stated := fields.notes_of(shape, fields.JsonName).get(field):
         return str(stated.name)
@@ -101,7 +101,7 @@ def name_in(form: Form, shape: type, field: str) -> str:
     return form.names.get(field, field)
 
 
-def converter(kind: fields.Kind, form: Form) -> Convert | None:
+def converter(kind: fields.Kind, form: Notation) -> Convert | None:
     """What converts the values of a kind; None if they stay as they are."""
     if not isinstance(kind, fields.Maybe | fields.ListOf):
         return form.values.get(type(kind))

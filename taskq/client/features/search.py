@@ -1,20 +1,20 @@
-"""`client.search` and `client.count`, and the filter that selects tasks."""
+"""`client.search`, `client.count` and `client.task_names`, and the filter that selects tasks."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
-from taskq.client.blocking_methods import PAGE_COUNT
 from taskq.client.calls.moment import Duration, datetime_of, wall_ms
-from taskq.client.features.terms import as_label, as_text
-from taskq.client.forms import PYTHON, converted
-from taskq.client.operations.steps import Request, Steps, Stream, next_page
-from taskq.client.views import arguments_of, state_filter
+from taskq.client.core import PAGE_COUNT, Core, next_page
+from taskq.client.notation import PYTHON, converted
+from taskq.client.terms import as_label, as_text
+from taskq.client.views import arguments_of, state_filter, status_of
 from taskq.limits import KIB
+from taskq.messages.actions import ListTaskNames, TaskNameView
 from taskq.messages.search import CountTasks, SearchTasks
 from taskq.primitives.exact import exact
 from taskq.results import TaskState
@@ -128,14 +128,15 @@ def _with_page(before: TaskCount | None, page: Any, count: int) -> TaskCount:
     )
 
 
-def search(
+async def search(
+    self: Core,
     *,
     limit: int | None = None,
     args: bool = True,
     progress: Callable[[TaskCount], object] | None = None,
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
-) -> Stream[FoundTask]:
+) -> AsyncIterator[FoundTask]:
     """The tasks that meet all conditions, the newest first, at most `limit`.
 
     - `queue`, `state`, `name`: only tasks with this one. `state` may also be "suspended".
@@ -152,7 +153,7 @@ def search(
     so_far: TaskCount | None = None
     while limit is None or limit > 0:
         count_max = PAGE_COUNT if limit is None else min(limit, PAGE_COUNT)
-        page = yield Request(command._replace(limit=count_max), timeout)
+        page = await self.call(command._replace(limit=count_max), timeout)
         so_far = _with_page(so_far, page, len(page.tasks))
         if progress is not None:
             progress(so_far)
@@ -164,26 +165,88 @@ def search(
         limit = None if limit is None else limit - len(page.tasks)
 
 
-def cluster_time() -> Steps[datetime]:
+async def cluster_time(core: Core) -> datetime:
     """The `as_of` for an action on tasks that are read next."""
-    page = yield Request(SearchTasks(limit=1, payload_size_max=0), None)
+    page = await core.call(SearchTasks(limit=1, payload_size_max=0))
     return _with_page(None, page, 0).as_of
 
 
-def count(
+async def count(
+    self: Core,
     *,
     progress: Callable[[TaskCount], object] | None = None,
     timeout: Duration | None = None,
     **where: Unpack[TaskFilter],
-) -> Steps[TaskCount]:
+) -> TaskCount:
     """Counts all tasks that meet the conditions. The arguments are those of `search`."""
     command = CountTasks(**filter_fields(where))
     so_far: TaskCount | None = None
     while True:
-        page = yield Request(command, timeout)
+        page = await self.call(command, timeout)
         so_far = _with_page(so_far, page, page.matched)
         if progress is not None:
             progress(so_far)
         if page.after is None:
             return so_far
         command = next_page(command, page.after)
+
+
+@dataclass(frozen=True, slots=True)
+class TaskNameStatus:
+    """The tasks of one name. The counts by state are of the tasks that the cluster keeps now. Runs
+    are counted from `since` on. The times are those of completed runs, in seconds, or None if there
+    was none; the percentiles are estimates."""
+
+    name: str
+    scheduled: int
+    ready: int
+    leased: int
+    retrying: int
+    completed: int
+    dead: int
+    cancelled: int
+    expired: int
+    since: datetime | None
+    completed_runs: int
+    failed_runs: int
+    mean: float | None
+    p50: float | None
+    p95: float | None
+    p99: float | None
+    max: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class TaskNames:
+    """Task names in alphabetical order. `unlisted`: at least so many tasks are in no entry, because
+    there are too many names. `counting`: tasks from before an upgrade are still being counted, so
+    each count is "at least"."""
+
+    names: tuple[TaskNameStatus, ...]
+    unlisted: int
+    counting: bool
+
+
+async def task_names(
+    self: Core, *, queue: str | None = None, timeout: Duration | None = None
+) -> TaskNames:
+    """Counts by state, failures and run times for each task name, in one queue or in all. It needs
+    feature level 3."""
+    command = ListTaskNames(queue, limit=PAGE_COUNT)
+    names: list[TaskNameStatus] = []
+    unlisted, counting = 0, False
+    while True:
+        page = await self.call(command, timeout)
+        names += map(_status, page.names)
+        unlisted, counting = max(unlisted, page.unlisted), counting or page.counting
+        if page.after is None:
+            return TaskNames(tuple(names), unlisted, counting)
+        command = next_page(command, page.after)
+
+
+def _status(view: TaskNameView) -> TaskNameStatus:
+    times = {
+        name: getattr(view, f"{name}_ms") / 1000 if view.completed_runs else None
+        for name in ("mean", "p50", "p95", "p99", "max")
+    }
+    return status_of(TaskNameStatus, view, since=datetime_of(view.since_wall_ms), **times)

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client.calls.belief import doubted
+from taskq.client.calls.refusals import doubted
 from taskq.commands import (
     Ack,
     CancelTask,
@@ -66,4 +66,4 @@ def test_a_node_that_does_not_know_a_question_is_of_an_older_version():
     refusal = refuse(ErrorCode.UNKNOWN_MESSAGE, "message type 0x24")
     told = doubted(refusal, unknown=False, command=ExplainTasks([ID]))
     assert told.code == refusal.code
-    assert "does not support ExplainTasks: upgrade the cluster" in told.message
+    assert "does not support ExplainTasks: update all nodes, then run" in told.message

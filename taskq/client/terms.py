@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from taskq.client.warning import warn_caller
+from taskq.client.calls.refusals import UPGRADE_ADVICE
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.messages.flow import NewTask, Submit
@@ -13,6 +13,7 @@ from taskq.primitives.exact import exact
 from taskq.terms import PAST_CAPS, read_terms, write_tags
 from taskq.text.duration import duration_warning
 from taskq.text.rate import plain_rate
+from taskq.warning import warn_caller
 
 
 def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
@@ -28,10 +29,12 @@ def with_terms(command: SubmitTask, terms: dict[str, str]) -> NewTask:
 
 def with_upgrade_hint(error: TaskqError) -> TaskqError:
     """The refusal of a submit, with what to do if the cluster does not know one of its terms."""
-    if isinstance(error, InvalidRequest) and re.search("(no such|unknown) term", error.message):
-        hint = "update all nodes, then run `taskq cluster upgrade`"
-        if "taskq cluster upgrade" not in error.message:
-            return InvalidRequest(error.code, f"{error.message}; {hint}")
+    if (
+        isinstance(error, InvalidRequest)
+        and re.search("(no such|unknown) term", error.message)
+        and "taskq cluster upgrade" not in error.message
+    ):
+        return InvalidRequest(error.code, f"{error.message}; {UPGRADE_ADVICE}")
     return error
 
 

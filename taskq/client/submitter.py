@@ -1,4 +1,4 @@
-"""Sends the submits that are made inside a run.
+"""Sends submits. Inside the run of a task, that takes more than one request.
 
 A submit with a unique key names its run, so that it does not join itself. A submit that a cap
 refuses waits for room, unless its own run holds up the tasks that would make the room.
@@ -11,11 +11,13 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
+from weakref import WeakKeyDictionary
 
 from taskq.client.calls.batch import RETRY_SECONDS
 from taskq.client.current_run import WaitingRun, current_run, pause_for_room, room_seconds, runs_of
-from taskq.client.features.terms import names_a_cap, past_caps
+from taskq.client.network.channel import Channel
+from taskq.client.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
 from taskq.messages.flow import Enqueue, NewTask
@@ -29,71 +31,68 @@ REFUSED_SECONDS = 30.0
 # With less time left to wait for room, an attempt may be the last.
 _LAST_SECONDS = 1.0
 
+# By channel, until when the term is left out.
+_refused_until: WeakKeyDictionary[Channel, float] = WeakKeyDictionary()
 
-class Submitter:
-    """Sends the submits of a client."""
 
-    def __init__(self) -> None:
-        self._refused_until = 0.0
+class Sending(Protocol):
+    """A client, on its own loop."""
 
-    def send(
-        self,
-        send: Callable[..., asyncio.Future[Any]],
-        command: Any,
-        seconds: float,
-        **how: Any,
-    ) -> asyncio.Future[Any]:
-        """As `send(command, seconds, **how)`."""
-        if (run := current_run.get(None)) is None:
-            return send(command, seconds, **how)
-        attempt = partial(self._attempt, run, send)
-        if "retry_full" in how:  # else the caller has a loop of its own
-            room = room_seconds(seconds, how["retry_full"])
-            return asyncio.ensure_future(_until_room(attempt, command, seconds, room))
-        return asyncio.ensure_future(attempt(command, seconds))
+    channel: Channel
 
-    async def _attempt(
-        self, run: WaitingRun, send: Callable[..., asyncio.Future[Any]], command: Any, secs: float
-    ) -> Any:
-        """If a cap refuses tasks that the run holds up, sends them again past the cap."""
-        deadline = time.monotonic() + secs
+    def send(self, command: Any, timeout: float, **how: Any) -> asyncio.Future[Any]: ...
+
+
+def send_submits(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
+    """The future of the reply to a request that submits tasks. It does not wait for room."""
+    if (run := current_run.get(None)) is None:
+        return client.send(command, seconds)
+    return asyncio.ensure_future(_attempt(client, run, command, seconds))
+
+
+async def send_until_room(client: Sending, command: Any, seconds: float, retry_full: bool) -> Any:
+    """The reply to such a request. It waits for room with `retry_full`, and inside a run."""
+    if (run := current_run.get(None)) is None:
+        return await client.send(command, seconds, retry_full=retry_full)
+    room = room_seconds(seconds, retry_full)
+    return await _until_room(partial(_attempt, client, run), command, seconds, room)
+
+
+async def _attempt(client: Sending, run: WaitingRun, command: Any, secs: float) -> Any:
+    """If a cap refuses tasks that the run holds up, sends them again past the cap."""
+    deadline = time.monotonic() + secs
+    try:
+        reply = await _send_from(client, run, command, secs)
+        refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
+        if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run, secs))):
+            return reply
+    except QueueFull as error:
+        if not (names_a_cap(error) and (again := _unblocked(command, run, secs))):
+            raise
+    reply = await _send_from(client, run, again, max(0.0, deadline - time.monotonic()))
+    if type(command) is SubmitTasks:  # its answers have only the id
+        return BatchReply([[ok, one[:1] if ok else one] for ok, one in reply.answers])
+    return reply
+
+
+async def _send_from(client: Sending, run: WaitingRun, command: Any, seconds: float) -> Any:
+    if type(command) is not Enqueue or not any("unique" in one.terms for one in command.tasks):
+        return await client.send(command, seconds)
+    began = time.monotonic()
+    reply: BatchReply
+    if began >= _refused_until.get(client.channel, 0.0):
         try:
-            reply = await self._send_from(run, send, command, secs)
-            refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
-            if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run, secs))):
+            reply = await client.send(_with_submitter(command, run), seconds)
+            if not any(_names_it(one) for ok, one in reply.answers if not ok):
                 return reply
-        except QueueFull as error:
-            if not (names_a_cap(error) and (again := _unblocked(command, run, secs))):
+        except InvalidRequest as error:
+            if SUBMITTER not in str(error):
                 raise
-        reply = await self._send_from(run, send, again, max(0.0, deadline - time.monotonic()))
-        if type(command) is SubmitTasks:  # its answers have only the id
-            return BatchReply([[ok, one[:1] if ok else one] for ok, one in reply.answers])
-        return reply
-
-    async def _send_from(
-        self,
-        run: WaitingRun,
-        send: Callable[..., asyncio.Future[Any]],
-        command: Any,
-        seconds: float,
-    ) -> Any:
-        if type(command) is not Enqueue or not any("unique" in one.terms for one in command.tasks):
-            return await send(command, seconds)
-        began = time.monotonic()
-        reply: BatchReply
-        if began >= self._refused_until:
-            try:
-                reply = await send(_with_submitter(command, run), seconds)
-                if not any(_names_it(one) for ok, one in reply.answers if not ok):
-                    return reply
-            except InvalidRequest as error:
-                if SUBMITTER not in str(error):
-                    raise
-            self._refused_until = began + REFUSED_SECONDS
-        left = max(0.0, seconds - (time.monotonic() - began))
-        reply = await send(command, left)  # the tasks that were taken are repeats
-        _warn_if_joined_itself(run, reply)
-        return reply
+        _refused_until[client.channel] = began + REFUSED_SECONDS
+    left = max(0.0, seconds - (time.monotonic() - began))
+    reply = await client.send(command, left)  # the tasks that were taken are repeats
+    _warn_if_joined_itself(run, reply)
+    return reply
 
 
 async def _until_room(

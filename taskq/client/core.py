@@ -1,0 +1,239 @@
+"""The core of all clients, and how callers outside its event loop use it.
+
+Every operation is written once, as a coroutine. Its code runs where it was called, so it may call
+the program's callbacks and warn at the program's line. Only its requests need the event loop that
+owns the connection, and `on_loop` takes them there:
+
+    the caller is                   for example         `on_loop`
+    a coroutine on that loop        AsyncClient.status  awaits
+    a coroutine on another loop     Task.submit_async   awaits the shared loop's thread
+    a plain function                Client.status       blocks for the shared loop's thread
+
+For a plain function, `on_loop` blocks instead of suspending, so the coroutine runs to its end in
+one step, without an event loop. `blocking` makes a method that does that.
+
+There is one rule for such coroutines: await only `call`, `pages`, `on_loop`, and other coroutines
+that keep this rule. Code that needs asyncio itself, such as `send` or `asyncio.gather`, goes into
+the coroutine that `on_loop` takes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import math
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from enum import Enum, auto
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.network.channel import Channel
+from taskq.client.pipeline import current_pipeline
+from taskq.client.runtime.loop_thread import loop_thread
+from taskq.client.runtime.watch import StallTimeout
+from taskq.errors import ProtocolError
+
+# Records that a listing asks for at once.
+PAGE_COUNT = 500
+
+P = ParamSpec("P")
+Value = TypeVar("Value")
+Shown = TypeVar("Shown")
+Owner = TypeVar("Owner")
+C = TypeVar("C", bound="Core")
+
+
+class Caller(Enum):
+    """Where the code that uses a core runs."""
+
+    OWN_LOOP = auto()
+    OTHER_LOOP = auto()
+    THREAD = auto()
+
+
+class Core:
+    """Sends requests through a channel. `AsyncClient` adds a method for each request."""
+
+    channel: Channel
+    _caller = Caller.OWN_LOOP
+
+    async def call(self, command: Any, timeout: Duration | None = None) -> Any:
+        """Sends any command of the registry and returns its reply. The other methods use it."""
+        return await request(self, command, timeout)
+
+    def send(
+        self, command: Any, timeout: Duration | None = None, **how: Any
+    ) -> asyncio.Future[Any]:
+        """Like `call`, but returns the future at once, so that many requests can be under way.
+
+        `how`: see `Channel.send`.
+        """
+        seconds = None if timeout is None else seconds_of(timeout, "timeout")
+        return self.channel.send(command, seconds, **how)
+
+    async def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
+        """The pages of a listing command as the node sends them, at most `limit` records."""
+        rest = math.inf if limit is None else limit
+        while rest > 0:
+            records, after = await self.call(command._replace(limit=int(min(rest, PAGE_COUNT))))
+            yield records[: int(min(rest, len(records)))]
+            rest -= len(records)
+            if after is None:
+                return
+            command = next_page(command, after)
+
+
+class ClientPart:
+    """The operations on one subject, such as `client.maps`."""
+
+    def __init__(self, client: Core) -> None:
+        self._client = client
+
+
+def next_page(command: Value, after: Any) -> Value:
+    """The request for the page behind a cursor."""
+    same: Any = command
+    if after == same.after:
+        raise ProtocolError("a listing returned the same cursor twice")
+    return same._replace(after=after)  # type: ignore[no-any-return]
+
+
+# --- from the caller to the loop ------------------------------------------------------------------
+
+
+def for_caller(core: Owner, caller: Caller) -> Owner:
+    """A copy of a `Core` or a `ClientPart` for another caller. It shares the channel."""
+    twin: Any = object.__new__(type(core))  # `copy` fails while Python shuts down
+    vars(twin).update(vars(core))
+    if isinstance(twin, ClientPart):
+        twin._client = for_caller(twin._client, caller)
+    else:
+        twin._caller = caller
+    return twin  # type: ignore[no-any-return]
+
+
+def blocks(core: Core) -> bool:
+    """Whether the caller is a plain function, whose thread may wait."""
+    return core._caller is Caller.THREAD
+
+
+def deadline_of(core: Core, timeout: Duration | None) -> float:
+    """The seconds that a request may take. Raises TypeError or ValueError."""
+    return core.channel.timeout if timeout is None else seconds_of(timeout, "timeout")
+
+
+async def request(core: Core, command: Any, timeout: Duration | None = None, **how: Any) -> Any:
+    """`Core.call` with the further arguments of `Channel.send`."""
+    if core._caller is Caller.OWN_LOOP:
+        return await core.send(command, timeout, **how)
+    seconds = deadline_of(core, timeout) + how.get("wait", 0.0)
+    return await on_loop(core, lambda own: own.send(command, timeout, **how), seconds)
+
+
+async def on_loop(
+    core: C, work: Callable[[C], Awaitable[Value]], deadline: float | StallTimeout
+) -> Value:
+    """Awaits `work(core)` on the loop that owns the connection, after the submits of the caller's
+    pipeline. `deadline` is that of the work's requests. The loop keeps it; the caller needs it only
+    to give up if that loop has stalled."""
+    if core._caller is Caller.OWN_LOOP:
+        return await work(core)
+
+    async def run() -> Value:
+        return await work(for_caller(core, Caller.OWN_LOOP))
+
+    await after_pipeline(core)
+    stall = deadline if isinstance(deadline, StallTimeout) else StallTimeout(deadline)
+    return await switch(core, run(), stall)
+
+
+async def after_pipeline(core: Core, deadline: float | None = None) -> None:
+    """Waits for the submits of the caller's pipeline, which no other request may overtake. Raises
+    TimeoutError at the `deadline`, a time of `time.monotonic`."""
+    pipeline = current_pipeline(core.channel)
+    if pipeline is not None and (wait := pipeline.wait_for(pipeline.is_done, deadline)):
+        await switch(core, *wait)
+
+
+async def switch(core: Core, coroutine: Coroutine[Any, Any, Value], stall: StallTimeout) -> Value:
+    """Runs a coroutine on the loop that all clients of the process share."""
+    if blocks(core):
+        return loop_thread().run(coroutine, stall)
+    return await loop_thread().run_async(coroutine, stall)
+
+
+# --- the blocking face ----------------------------------------------------------------------------
+
+
+def finish(awaitable: Awaitable[Value]) -> Value:
+    """The result of a coroutine whose core is for `Caller.THREAD`."""
+    try:
+        awaitable.__await__().send(None)
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+    raise AssertionError("a coroutine of the blocking face has used asyncio outside of on_loop")
+
+
+def blocking(
+    method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
+) -> Callable[Concatenate[Any, P], Value]:
+    """The blocking form of a coroutine function, as a method of an object with a `core`."""
+
+    @functools.wraps(method)
+    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
+        return finish(method(for_caller(self.core, Caller.THREAD), *args, **kwargs))
+
+    return waits
+
+
+def converting(
+    method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
+    convert: Callable[[Any, Value], Shown],
+) -> Callable[Concatenate[Any, P], Shown]:
+    """Like `blocking`, but the method returns `convert(self, value)`."""
+    value_of = blocking(method)
+
+    @functools.wraps(method)
+    def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Shown:
+        return convert(self, value_of(self, *args, **kwargs))
+
+    return _returning(waits, convert.__annotations__["return"])
+
+
+def iterating(
+    method: Callable[Concatenate[Owner, P], AsyncIterator[Value]],
+) -> Callable[Concatenate[Any, P], Iterator[Value]]:
+    """Like `blocking`, for a method that yields values."""
+
+    @functools.wraps(method)
+    def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
+        values = method(for_caller(self.core, Caller.THREAD), *args, **kwargs)
+        try:
+            yield _first(values)
+            while True:
+                yield finish(anext(values))
+        except StopAsyncIteration:
+            return
+
+    return _returning(iterates, method.__annotations__["return"].removeprefix("Async"))
+
+
+def _first(values: AsyncIterator[Value]) -> Value:
+    """An event loop that runs in this thread adopts each async generator at its first step, and
+    closes it when the loop ends. A blocking iterator may outlive that loop."""
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, None)
+    try:
+        return finish(anext(values))
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+
+
+def _returning(function: Callable[P, Shown], kind: str) -> Callable[P, Shown]:
+    """Sets the return type that editors and `help` show."""
+    function.__annotations__ = {**function.__annotations__, "return": kind}
+    signature = inspect.signature(function)
+    function.__signature__ = signature.replace(return_annotation=kind)  # type: ignore[attr-defined]
+    return function

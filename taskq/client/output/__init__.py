@@ -1,1 +1,0 @@
-"""Reads what a task tells while it runs: its output, its progress and its log."""

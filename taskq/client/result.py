@@ -1,0 +1,165 @@
+"""Waits for the result of a task.
+
+A question for a result waits at the node until the task has ended, and is renewed now and then.
+Inside the run of another task, the wait also looks whether it can ever end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Any
+from uuid import UUID
+
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.core import Core, after_pipeline, blocks, on_loop
+from taskq.client.current_run import WaitingRun, current_run, runs_of
+from taskq.client.network.direct import ANSWER_SECONDS
+from taskq.client.runtime.watch import StallTimeout
+from taskq.client.views import outcome_of, wait_reason
+from taskq.commands import ExplainTasks, ListWorkers, QueryStatus
+from taskq.errors import ConnectionFailed, InvalidRequest, TaskqError
+from taskq.limits import BATCH_COUNT_MAX
+from taskq.messages.flow import NoteWait
+from taskq.results import FINAL_STATES, TaskState, TaskView
+
+# How long one question for a result waits at the node, unless there are many. Then it is renewed.
+RESULT_WAIT_SECONDS = 20.0
+# How often a wait inside a task's run looks whether it can ever end.
+STUCK_LOOK_SECONDS = 1.0
+# How long a blocking caller's own thread waits for a result. After that the event loop does.
+_DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
+
+
+async def wait_for_result(core: Core, task: bytes, timeout: Duration | None) -> bytes | None:
+    """`Client.result` for the 16 bytes of an id."""
+    seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
+    deadline = time.monotonic() + seconds
+    if timeout is None:
+        stall = StallTimeout(core.channel.timeout, is_deadline=False)
+    else:
+        stall = StallTimeout(seconds or core.channel.timeout, times_out=True)
+    await after_pipeline(core, deadline if 0 < seconds < math.inf else None)
+    if seconds and blocks(core):
+        view = core.channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
+        if type(view) is TaskView and view.state in FINAL_STATES:
+            return outcome_of(view)
+
+    async def wait(own: Core) -> bytes | None:
+        left, run = deadline - time.monotonic(), current_run.get(None)
+        if run is None or not seconds:
+            return await _ask_until_end(own, task, seconds, left, None)
+        with _RunWait(own, run, task) as run_wait:
+            return await _ask_until_end(own, task, seconds, left, run_wait)
+
+    return await on_loop(core, wait, stall)
+
+
+async def _ask_until_end(
+    core: Core, task: bytes, timeout: float, left: float, run: _RunWait | None
+) -> bytes | None:
+    """`left` of the `timeout` are not over yet."""
+    loop, channel = asyncio.get_running_loop(), core.channel
+    deadline = loop.time() + left
+    may_wait = not channel.is_full  # a result that is stored needs no place to wait
+    while True:
+        rest = max(0.0, deadline - loop.time())
+        least = RESULT_WAIT_SECONDS if run is None else STUCK_LOOK_SECONDS
+        wait = min(rest, channel.wait_seconds(least, task)) if may_wait else 0.0
+        may_wait = True
+        seconds = wait + channel.timeout
+        if timeout:
+            seconds = min(rest, seconds)
+        try:
+            view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
+        except ConnectionFailed:
+            if seconds == rest and channel.connected:
+                raise _still_running(task, timeout) from None
+            raise
+        if view.state in FINAL_STATES:
+            if run is not None:
+                run.has_ended = True
+            return outcome_of(view)
+        if loop.time() >= deadline:
+            raise _still_running(task, timeout)
+        if run is not None:
+            await run.look(view.state, min(deadline - loop.time(), channel.timeout))
+
+
+def _still_running(task: bytes, timeout: float) -> TimeoutError:
+    return TimeoutError(f"task {UUID(bytes=task)} has not ended within {timeout} s")
+
+
+class _RunWait:
+    """The wait of a run for another task, as a context manager.
+
+    That task may lack a free slot, which the worker knows. Or it lacks room in a lane or limit, or
+    a unique key, that waiting runs have. From feature level 3 on the cluster finds that out, once
+    it has been told of the waits. Call `look` now and then while the task has not ended.
+    """
+
+    def __init__(self, client: Core, run: WaitingRun, task_id: bytes) -> None:
+        self._client = client
+        self._run = run
+        self._task_id = task_id
+        self._note: NoteWait | None = None  # once it was sent
+        self._is_noted = False
+        self._is_refused = False
+        self._was_warned = False
+        self.has_ended = False  # the task has
+
+    def __enter__(self) -> _RunWait:
+        self._run.wait_begins()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._run.wait_ends()
+        if self._note is not None and not self.has_ended:
+            try:
+                self._client.send(self._note._replace(waits=False)).add_done_callback(_ignore)
+            except TaskqError:
+                pass  # the client is closed; the note ends with the run
+
+    async def look(self, state: int, seconds: float) -> None:
+        """The task is in this state. Raises if it will never end; takes at most `seconds`."""
+        try:
+            async with asyncio.timeout(seconds):
+                error = await self._lacks_slot(state) or await self._deadlock()
+        except (TaskqError, TimeoutError):
+            return  # the wait itself finds out whether the cluster answers
+        if error is not None:
+            raise error
+
+    async def _lacks_slot(self, state: int) -> Exception | None:
+        if self._was_warned or not self._run.is_stuck or state != TaskState.READY:
+            return None
+        workers = [one async for page in self._client.pages(ListWorkers()) for one in page]
+        if not all(worker.leased >= worker.concurrency for worker in workers):
+            return None
+        self._was_warned = True
+        return self._run.stuck_error(self._task_id, alone=len(workers) < 2)
+
+    async def _deadlock(self) -> Exception | None:
+        if self._is_refused:
+            return None
+        if not self._is_noted:
+            tokens = [one.token for one in runs_of(self._run)][:BATCH_COUNT_MAX]
+            self._note = NoteWait(self._task_id, tokens)
+            try:
+                await self._client.send(self._note)
+            except InvalidRequest:  # below feature level 3
+                self._note, self._is_refused = None, True
+                return None
+            self._is_noted = True
+        explained = await self._client.send(ExplainTasks([self._task_id]))
+        reason = wait_reason(explained.causes[0], explained.wall_ms)
+        if reason is None or not reason.deadlock:
+            return None
+        return self._run.deadlock_error(self._task_id, reason.text)
+
+
+def _ignore(future: asyncio.Future[Any]) -> None:
+    """If the note cannot be taken back, it ends with the run."""
+    if not future.cancelled():
+        future.exception()
