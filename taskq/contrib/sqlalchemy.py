@@ -1,28 +1,14 @@
-"""The outbox in SQLAlchemy: its table for Alembic, and the transactions of sessions.
-
-outbox_table(Base.metadata)
-"""
+"""The outbox's table in SQLAlchemy, for Alembic: `outbox_table(Base.metadata)`."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary
 
 import sqlalchemy as sa
-from sqlalchemy import event
-from sqlalchemy.orm import Session
 
-from taskq.client import Client
-from taskq.outbox.after_commit import Added, leave_to_relay
-from taskq.outbox.connections import DRIVERS, Joined, library_of, on_cursor
-from taskq.outbox.table import INDEXES, NAME, Inserted, Table
+from taskq.outbox.table import INDEXES, NAME
 
 __all__ = ["outbox_table"]
-
-# For each session, the rows that it has added on each of its connections.
-_added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, Added]] = WeakKeyDictionary()
 
 
 def outbox_table(metadata: Any) -> Any:
@@ -43,71 +29,3 @@ def outbox_table(metadata: Any) -> Any:
         schema=sa.schema.BLANK_SCHEMA,
         sqlite_autoincrement=True,
     )
-
-
-def unscoped(given: Any) -> Any:
-    """The current session of a scoped session, the driver's connection of `raw_connection()`, or a
-    session or connection itself. Raises TypeError for anything else, such as an engine."""
-    driver = getattr(given, "dbapi_connection", None)
-    if library_of(driver) in DRIVERS:
-        return driver
-    given = given() if hasattr(given, "registry") else given
-    if not hasattr(given, "in_transaction"):
-        raise TypeError(
-            f"connection: must be a session or a connection, not {type(given).__name__}"
-        )
-    return getattr(given.in_transaction, "__self__", given)  # events need the object behind a proxy
-
-
-def join(given: Any) -> Joined:
-    """The transaction of a session or a connection."""
-    if not isinstance(given, Session):
-        return Joined(_table(given))
-    connection = given.connection()
-    # A session on a connection may be part of an outer transaction, which its commit does not end.
-    is_own = isinstance(given.get_bind(), sa.Engine)
-    return Joined(_table(connection), partial(_note, given, connection) if is_own else None)
-
-
-def _table(connection: Any) -> Table:
-    def execute(sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
-        result = connection.execute(sa.text(sql), parameters)
-        return [tuple(row) for row in result] if result.returns_rows else []
-
-    return Table(connection.dialect.name, execute)
-
-
-def _note(session: Any, connection: Any, client: Client, row: Inserted) -> None:
-    if session not in _added:
-        _added[session] = WeakKeyDictionary()
-        # An event cannot get a listener while it runs. In this one, a session cannot add rows.
-        event.listen(session, "after_commit", _after_commit)
-    _added[session].setdefault(connection, Added()).note(client, row)
-
-
-def _after_commit(session: Any) -> None:
-    """The session still holds its connections. This also runs for savepoints."""
-    for connection, added in list(_added[session].items()):
-        if added and not connection.closed and not connection.in_transaction():
-            try:
-                _send(connection, added)
-            except Exception as error:  # noqa: BLE001 - the commit has succeeded
-                leave_to_relay(error)
-            except BaseException:  # cancelled in the middle of a statement
-                connection.invalidate()
-                raise
-
-
-def _send(connection: Any, added: Added) -> None:
-    """Reads by DB-API, so that the application's listeners see no second transaction."""
-    driver = connection.connection.dbapi_connection
-    table = Table(connection.dialect.name, partial(on_cursor, driver))
-    if added.is_serializable and driver.autocommit:
-        added.send_in_autocommit(table)
-        return
-    try:
-        if added.is_serializable:
-            table.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
-        added.send(table)
-    finally:
-        driver.commit()  # after a rollback, psycopg would drop its prepared statements

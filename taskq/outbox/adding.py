@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from typing import Any, NamedTuple, TypeVar, overload
 from uuid import UUID, uuid4
 
@@ -18,12 +18,19 @@ from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
 from taskq.client.submission import TaskSpec
 from taskq.messages.flow import NewTask
 from taskq.outbox.awaiting import must_be_awaited
-from taskq.outbox.connections import DRIVERS, is_async, join, library_of, on_async_driver, unwrapped
-from taskq.outbox.delivery import Fate
+from taskq.outbox.connections import (
+    DRIVERS,
+    Joined,
+    is_async,
+    library_of,
+    on_async_driver,
+    on_cursor,
+    unwrapped,
+)
 from taskq.outbox.entries import Entry, SignalEntry, encode, subject_of
 from taskq.outbox.handle import InOutbox
-from taskq.outbox.rounds import run_round
-from taskq.outbox.table import State, Table, insertion, schema
+from taskq.outbox.rounds import flush_table
+from taskq.outbox.table import Table, insertion, schema
 from taskq.telemetry.points import sending
 from taskq.terms import SUBMITTER, write_tokens
 
@@ -96,8 +103,25 @@ async def add_async(
     return row.handle
 
 
+def _join(connection: Any) -> Joined:
+    """The transaction of a blocking connection or session. Raises TypeError.
+    A framework is imported only for one of its own connections."""
+    library = library_of(connection)
+    if is_async(connection):
+        raise TypeError("connection: must not be async here; with SQLAlchemy, use run_sync")
+    if library == "django":
+        from taskq.outbox.in_django import join as join_django
+
+        return join_django(connection)
+    if library == "sqlalchemy":
+        from taskq.outbox.in_sqlalchemy import join as join_sqlalchemy
+
+        return join_sqlalchemy(connection)
+    return Joined(Table(DRIVERS[library], partial(on_cursor, connection)))
+
+
 def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
-    table, on_added = join(connection)
+    table, on_added = _join(connection)
     if on_added is None or row.client is None:  # no answer is needed, so a pipeline does not wait
         table.run(insertion(table.dialect, wake=wake), subject=row.subject, body=row.body)
     elif inserted := table.insert(row.subject, row.body, wake=wake):
@@ -150,7 +174,7 @@ def _default_app() -> App:
 
 def create_table(connection: Any) -> None:
     """Creates the table and its indexes, unless they exist. Does not commit."""
-    table = join(unwrapped(connection)).table
+    table = _join(unwrapped(connection)).table
     for statement in schema(table.dialect):
         table.run(statement)
 
@@ -161,17 +185,4 @@ def flush(connection: Any, *, app: App | None = None) -> int:
 
     Raises the errors of the client if the cluster cannot be reached.
     """
-    return flush_table(join(unwrapped(connection)).table, _app(app).client)
-
-
-def flush_table(table: Table, client: Client) -> int:
-    """See `flush`."""
-    count = 0
-    for state in (State.WAITING, State.NEW):
-        while (done := run_round(table, client.core.channel, state)).last_id:
-            count += done.fates[Fate.SENT]
-            if done.failure is not None:
-                raise done.failure
-            if state is State.WAITING and done.is_held_up:
-                break
-    return count
+    return flush_table(_join(unwrapped(connection)).table, _app(app).client)

@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
-from functools import partial
 from typing import Any, NamedTuple
 
 from taskq.client import Client
@@ -20,6 +19,9 @@ DRIVERS = {
     "asyncpg": POSTGRESQL,
 }
 _PARAMETER = re.compile(r":(\w+)")
+
+
+Connect = Callable[[], Any]
 
 
 class Joined(NamedTuple):
@@ -49,9 +51,7 @@ def unwrapped(given: Any) -> Any:
     found = given if library_of(given) else _wrapped_by(given)
     library = library_of(found)
     if library == "sqlalchemy":
-        from taskq.contrib.sqlalchemy import unscoped
-
-        return unscoped(found)
+        return _unscoped(found)
     if library in DRIVERS and not hasattr(found, "cursor"):
         # The `connection` of an aiosqlite cursor is that of sqlite3, in another thread.
         found = None if library == "aiosqlite" else getattr(found, "connection", None)
@@ -61,6 +61,20 @@ def unwrapped(given: Any) -> Any:
             f" sqlite3 or aiosqlite, or a session of SQLAlchemy, not {type(given).__name__}"
         )
     return found
+
+
+def _unscoped(given: Any) -> Any:
+    """For an object of SQLAlchemy: the current session of a scoped session, the driver's connection
+    of `raw_connection()`, or a session or connection itself. Raises TypeError for an engine."""
+    driver = getattr(given, "dbapi_connection", None)
+    if library_of(driver) in DRIVERS:
+        return driver
+    given = given() if hasattr(given, "registry") else given
+    if not hasattr(given, "in_transaction"):
+        raise TypeError(
+            f"connection: must be a session or a connection, not {type(given).__name__}"
+        )
+    return getattr(given.in_transaction, "__self__", given)  # events need the object behind a proxy
 
 
 def _wrapped_by(given: Any) -> Any:
@@ -80,22 +94,6 @@ def is_async(connection: object) -> bool:
         or (package in ("psycopg", "sqlalchemy") and name.startswith("Async"))
         for package, name in _classes(connection)
     )
-
-
-def join(connection: Any) -> Joined:
-    """The transaction of a blocking connection or session. Raises TypeError."""
-    library = library_of(connection)
-    if is_async(connection):
-        raise TypeError("connection: must not be async here; with SQLAlchemy, use run_sync")
-    if library == "django":
-        from taskq.contrib.django.outbox import join as join_django
-
-        return join_django(connection)
-    if library == "sqlalchemy":
-        from taskq.contrib.sqlalchemy import join as join_sqlalchemy
-
-        return join_sqlalchemy(connection)
-    return Joined(Table(DRIVERS[library], partial(on_cursor, connection)))
 
 
 def on_cursor(connection: Any, sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:

@@ -6,19 +6,17 @@ import logging
 import re
 import selectors
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from taskq.outbox.connections import DRIVERS, is_async, library_of, on_cursor, unwrapped
+from taskq.outbox.connections import DRIVERS, Connect, is_async, library_of, on_cursor, unwrapped
 from taskq.outbox.delivery import REQUEST_SECS
 from taskq.outbox.table import NAME, SQLITE, Table, has_rows
 
 _log = logging.getLogger("taskq.outbox")
-
-Connect = Callable[[], Any]
 
 # How often SQLite is asked whether another connection has committed. That reads no table.
 _VERSION_SECS = 0.005
@@ -57,7 +55,7 @@ def connector(url: str) -> tuple[Connect, str]:
     scheme, _, rest = url.partition(":")
     scheme = scheme.partition("+")[0]
     if scheme == "django":
-        from taskq.contrib.django.outbox import connector as django_connector
+        from taskq.outbox.in_django import connector as django_connector
 
         return django_connector(rest or "default"), url
     if scheme == "sqlite" and rest.startswith("///") and rest[3:] not in ("", ":memory:"):

@@ -16,7 +16,8 @@ from taskq.client import Client
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.errors import TaskqError
 from taskq.outbox.after_commit import STUCK_SECS
-from taskq.outbox.database import Connect, Database, connector, problem_of
+from taskq.outbox.connections import Connect
+from taskq.outbox.database import Database, connector, problem_of
 from taskq.outbox.delivery import REQUEST_SECS, Fate
 from taskq.outbox.floor import Floor
 from taskq.outbox.rounds import Round, run_round

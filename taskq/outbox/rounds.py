@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Collection
 from typing import NamedTuple
 
+from taskq.client import Client
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -63,6 +64,19 @@ def run_round(
     last = settled[-1][0] if settled else rows[0]
     caps = frozenset(filter(names_a_cap, {one.text for _, one in settled}))
     return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure, caps)
+
+
+def flush_table(table: Table, client: Client) -> int:
+    """Runs rounds until no row can be sent. Returns how many were; raises the client's errors."""
+    count = 0
+    for state in (State.WAITING, State.NEW):
+        while (done := run_round(table, client.core.channel, state)).last_id:
+            count += done.fates[Fate.SENT]
+            if done.failure is not None:
+                raise done.failure
+            if state is State.WAITING and done.is_held_up:
+                break
+    return count
 
 
 def _write(

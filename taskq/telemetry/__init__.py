@@ -1,6 +1,5 @@
 """Spans and metrics of OpenTelemetry for submits, claims, runs and outcomes.
 
-`points.py` is what the client and the worker call. It imports `opentelemetry` only if the program
-has configured a tracer provider. The other modules with that import are loaded by `points.py`
-alone.
+`points.py` is what the client and the worker call. It loads `recording.py`, and with that
+`opentelemetry`, only if the program has configured a tracer provider.
 """

@@ -3,16 +3,24 @@
     taskq core (commands ... machine, protocol)  <-  taskq shells  <-  cluster  <-  cluster/node.py
 
 The core decides and touches nothing outside; every third-party system has one door; only node.py
-builds objects of other packages. Each rule is also shown to catch a bad snippet.
+builds objects of other packages. Imports make no circle, and no package uses the private attributes
+of another. Each rule is also shown to catch a bad snippet.
 """
 
 from __future__ import annotations
 
 import ast
+import re
 import sys
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import cache
+from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parents[2]
 
@@ -38,7 +46,7 @@ DOORS = {
 # The modules of taskq/telemetry that anybody may import. They load the others, which import
 # `opentelemetry` at once, only if a program uses it.
 TELEMETRY = "taskq/telemetry/"
-OPEN_TELEMETRY = ("taskq.telemetry.points", "taskq.telemetry.trace_context")
+OPEN_TELEMETRY = tuple(f"taskq.telemetry.{one}" for one in ("observer", "points", "trace_context"))
 # What the base install has; `taskq` must import with nothing else.
 BASE = {"click", "msgpack", "rich"}
 # Package of cluster -> what it may not import. `errors` modules are vocabulary, open to all.
@@ -58,11 +66,11 @@ WORKER_USERS = (
     *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
     "taskq/testing/runner.py",
 )
-# Code that runs a task's function is used by the worker and the app, and knows neither.
-FUNCTIONS, ABOVE_FUNCTIONS = "taskq/functions/", ("taskq.worker", "taskq.app")
+# Imported only for a connection of the framework that they serve.
+ADAPTERS = ("taskq/outbox/in_django.py", "taskq/outbox/in_sqlalchemy.py")
 
-# Workflows know an app only by the protocol `Definition`.
-WORKFLOWS = "taskq/workflows/"
+# Attributes of named tuples and of libraries, whose names some of our classes have, too.
+FOREIGN_PRIVATE = {"_args", "_context", "_fields", "_make", "_replace"}
 
 # The folders of the machine's features. Of the rest of the machine only `features.py` knows them.
 FEATURES = ("output", "steps", "schedules", "maps", "flow")
@@ -70,52 +78,6 @@ FEATURES = ("output", "steps", "schedules", "maps", "flow")
 STORE_KEYS = {f"keys.{name}" for name in ("TASK", "BUNDLE", "CLAIM", "PAYLOAD", "RESULT")}
 # The modules that others may import of the store. The rest know where a task is.
 STORE = ("counters", "draft", "finished", "leases", "state_counts", "task", "task_index", "tasks")
-
-# Rooms of a crowded package, from the top: each may import only those behind it. "" is what lies
-# directly in the package.
-ROOMS = {
-    "cluster/replication/": (
-        "",
-        "offline",
-        "snapshots",
-        "state",
-        "raft",
-        "log",
-        "members",
-        "links",
-        "peers",
-    ),
-    "cluster/server/": (
-        "",
-        "monitoring",
-        "connections",
-        "dispatch",
-        "forwarding",
-        "waiting",
-        "requests",
-        "access",
-    ),
-    "cluster/storage/": ("offline", "", "state", "log", "leveldb", "folder"),
-    "taskq/machine/": ("", *FEATURES, "reads", "rules", "live", "settings", "store", "records"),
-    "taskq/client/": ("leases", "", "network", "runtime", "calls"),
-    "taskq/worker/": ("", "executors", "functions", "output", "logs"),
-    "taskq/cli/": (
-        "top",
-        "members",
-        "flow",
-        "maps",
-        "submit",
-        "queues",
-        "outbox",
-        "workers",
-        "tasks",
-        "backup",
-        "node",
-        "local",
-        "",
-        "terminal",
-    ),
-}
 
 
 @dataclass(frozen=True)
@@ -134,6 +96,9 @@ class Import:
 
     def within(self, package: str) -> bool:
         return self.module == package or self.module.startswith(package + ".")
+
+
+parsed = cache(ast.parse)
 
 
 def imports(tree: ast.AST) -> list[Import]:
@@ -179,10 +144,10 @@ def _called(node: ast.Call) -> str:
 
 def violations(path: str, source: str) -> list[str]:
     """Every broken rule of a source file at `path` (relative to the root), one sentence each."""
-    tree = ast.parse(source)
+    tree = parsed(source)
     found = imports(tree)
     sentences = [*_core(path, found), *_arrows(path, found), *_doors(path, found)]
-    sentences += [*_cluster(path, found), *_rooms(path, found), *_worker(path, found)]
+    sentences += [*_cluster(path, found), *_worker(path, found)]
     sentences += _builders(path, tree, found)
     sentences += _machine(path, tree, found)
     sentences += _telemetry(path, found)
@@ -228,7 +193,7 @@ def _arrows(path: str, found: list[Import]) -> Iterator[str]:
         third_party = one.top not in sys.stdlib_module_names | {"taskq", "cluster", "?"} | BASE
         if one.top == "opentelemetry" and _observes(path):
             continue
-        if path.startswith("taskq/contrib/"):  # loaded by the framework that it serves
+        if path.startswith(("taskq/contrib/", *ADAPTERS)):  # loaded by the framework that it serves
             continue
         if third_party and not (one.lazy or one.types_only or one.optional):
             yield f"{one.line}: {one.top} is not in the base install: import it in a function"
@@ -236,11 +201,7 @@ def _arrows(path: str, found: list[Import]) -> Iterator[str]:
 
 def _worker(path: str, found: list[Import]) -> Iterator[str]:
     for one in found:
-        if path.startswith(FUNCTIONS) and any(map(one.within, ABOVE_FUNCTIONS)):
-            yield f"{one.line}: {FUNCTIONS} must not import {one.module}"
-        elif path.startswith(WORKFLOWS) and one.within("taskq.app"):
-            yield f"{one.line}: {WORKFLOWS} must not import {one.module}"
-        elif one.within("taskq.worker") and not path.startswith(WORKER_USERS):
+        if one.within("taskq.worker") and not path.startswith(WORKER_USERS):
             yield f"{one.line}: only the app and the commands that start one import taskq.worker"
 
 
@@ -276,26 +237,6 @@ def _cluster(path: str, found: list[Import]) -> Iterator[str]:
                 vocabulary = one.within(f"cluster.{name}.errors")
                 if path.startswith(folder) and one.within(f"cluster.{name}") and not vocabulary:
                     yield f"{one.line}: {folder} must not import cluster.{name}; it is handed in"
-
-
-def _rooms(path: str, found: list[Import]) -> Iterator[str]:
-    for package, rooms in ROOMS.items():
-        if not path.startswith(package):
-            continue
-        own = _room_of(path.removeprefix(package).removesuffix(".py"), rooms)
-        for one in found:
-            inside = one.module.replace(".", "/")
-            is_vocabulary = inside.startswith(f"{package}errors/")
-            if one.types_only or is_vocabulary or not inside.startswith(package):
-                continue
-            other = _room_of(inside.removeprefix(package), rooms)
-            if rooms.index(other) < rooms.index(own):
-                yield f"{one.line}: {package}{own} must not import {one.module}: it stands above"
-
-
-def _room_of(path: str, rooms: tuple[str, ...]) -> str:
-    first = path.partition("/")[0]
-    return first if first in rooms else ""
 
 
 def _machine(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
@@ -334,17 +275,107 @@ def _builders(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
             yield f"{node.lineno}: only cluster/node.py opens {ast.unparse(node.func.value)}"
 
 
-def sources() -> list[Path]:
-    found = [path for top in ("taskq", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
-    assert len(found) > 20, "the sources were not found"
+def circles(files: dict[str, str]) -> list[str]:
+    """Circles among the files and folders that lie side by side, with the imports that make them.
+
+    Every import counts, also in a function or for types only. The one exception is a type from a
+    file in the same folder, because an object may refer to its owner.
+    """
+    arrows: dict[str, dict[str, dict[str, str]]] = defaultdict(lambda: defaultdict(dict))
+    for path, source in files.items():
+        for one in imports(parsed(source)):
+            if (target := _file_of(one.module, files)) in (None, path):
+                continue
+            ours, theirs = path.split("/"), target.split("/")
+            depth = next(n for n, part in enumerate(ours) if part != theirs[n])
+            are_neighbours = len(ours) == len(theirs) == depth + 1
+            # The command line starts nodes; `_arrows` has the rule for that.
+            if depth and not (are_neighbours and one.types_only):
+                folder = "/".join(ours[:depth])
+                arrows[folder][ours[depth]].setdefault(theirs[depth], f"{path}:{one.line}")
+    found = []
+    for folder, graph in arrows.items():
+        try:
+            TopologicalSorter(graph).prepare()
+        except CycleError as error:
+            names = error.args[1][::-1]
+            steps = [f"{graph[a][b]} imports {b}" for a, b in pairwise(names)]
+            found.append(f"{folder}: {', '.join(steps)}")
     return found
 
 
-def test_arrows() -> None:
-    found = (
-        violations(path.relative_to(ROOT).as_posix(), path.read_text("utf-8")) for path in sources()
-    )
-    assert [sentence for sentences in found for sentence in sentences] == []
+def _file_of(module: str, files: dict[str, str]) -> str | None:
+    """The file of a module, or of the module that has this member."""
+    path = module.replace(".", "/")
+    stems = (path, path.rpartition("/")[0])
+    candidates = (f"{stem}{end}" for stem in stems for end in (".py", "/__init__.py"))
+    return next((one for one in candidates if one in files), None)
+
+
+def intrusions(files: dict[str, str]) -> list[str]:
+    """Uses of a private attribute that only other packages define."""
+    owners: dict[str, set[str]] = defaultdict(set)
+    uses = []
+    for path, source in files.items():
+        package = "/".join(path.split("/")[: 3 if path.startswith("taskq/contrib/") else 2])
+        for node in ast.walk(parsed(source)):
+            if isinstance(node, ast.ClassDef):
+                for member in node.body:
+                    target = getattr(member, "target", member)
+                    owners[getattr(target, "name", getattr(target, "id", ""))].add(package)
+            elif isinstance(node, ast.Attribute) and re.fullmatch("_[a-z].*", node.attr):
+                if not (isinstance(node.value, ast.Name) and node.value.id in ("self", "cls")):
+                    uses.append((path, package, node))
+                elif isinstance(node.ctx, ast.Store):
+                    owners[node.attr].add(package)
+    return [
+        f"{path}:{node.lineno}: {ast.unparse(node)} is private to another package"
+        for path, package, node in uses
+        if owners[node.attr] and package not in owners[node.attr]
+        if node.attr not in FOREIGN_PRIVATE
+    ]
+
+
+@pytest.fixture(scope="module")
+def sources() -> dict[str, str]:
+    paths = [path for top in ("taskq", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
+    assert len(paths) > 20, "the sources were not found"
+    yield {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in paths}
+    parsed.cache_clear()
+
+
+def test_arrows(sources) -> None:
+    assert [one for path, source in sources.items() for one in violations(path, source)] == []
+
+
+def test_no_circle(sources) -> None:
+    assert circles(sources) == []
+
+
+def test_no_package_uses_private_attributes_of_another(sources) -> None:
+    assert intrusions(sources) == []
+
+
+@pytest.mark.parametrize(
+    ("back", "is_circle"),
+    [
+        ({"p/a/two.py": "", "p/b/one.py": "from p.a.two import X"}, True),
+        ({"p/b/one.py": "def f():\n    import p.a.one"}, True),
+        ({"p/b/one.py": "if TYPE_CHECKING:\n    from p.a import one"}, True),
+        ({"p/b/one.py": "import p.c", "p/c.py": "import p.a.one"}, True),
+        ({"p/b/one.py": "import p.b.two", "p/b/two.py": "def f():\n    import p.b.one"}, True),
+        ({"p/b/one.py": "import p.b.c", "p/b/c.py": "if TYPE_CHECKING:\n import p.b.one"}, False),
+        ({"p/b/one.py": "import p.c", "p/c.py": ""}, False),
+    ],
+)
+def test_circles_are_caught(back, is_circle) -> None:
+    assert bool(circles({"p/a/one.py": "from p.b.one import Y", **back})) == is_circle
+
+
+def test_intrusions_are_caught() -> None:
+    owner = {"p/a/one.py": "class A:\n    def _ask(self):\n        self._id = 1"}
+    assert intrusions({**owner, "p/a/two.py": "a._id, a._ask()"}) == []
+    assert len(intrusions({**owner, "p/b/two.py": "a._id, a._ask(), os._exit"})) == 2
 
 
 def test_the_core_exists() -> None:
@@ -367,8 +398,6 @@ BAD = [
     ("taskq/machine/live/queue.py", "from taskq.protocol.frame import Frame"),
     ("taskq/machine/live/queue.py", "from taskq.client import Client"),
     ("taskq/machine/live/queue.py", "from taskq import Client"),
-    ("taskq/machine/store/tasks.py", "from taskq.machine.live.state import State"),
-    ("taskq/machine/rules/advance.py", "from taskq.machine.features import FEATURES"),
     ("taskq/machine/machine.py", "from taskq.machine.flow.limit import PLENTY"),
     ("taskq/machine/live/state.py", "if TYPE_CHECKING:\n    import taskq.machine.maps.memory"),
     ("taskq/machine/rules/claim.py", "from taskq.machine.store.young import COUNT_MAX"),
@@ -401,16 +430,9 @@ BAD = [
     ("cluster/replication/driver.py", "from cluster.server import tcp"),
     ("cluster/replication/driver.py", "from cluster.node import build"),
     ("cluster/logging.py", "from cluster.node import build"),
-    ("cluster/replication/links/links.py", "from cluster.replication.raft.raft import Raft"),
-    ("cluster/replication/raft/raft.py", "from cluster.replication.driver import Driver"),
-    ("cluster/server/access/scope.py", "from cluster.server.requests import quota"),
-    ("taskq/worker/functions/workload.py", "from taskq.worker.worker import Worker"),
     ("cluster/gateway/server.py", "from taskq.worker.executors.child import main"),
     ("taskq/contrib/celery/leases.py", "from taskq import worker"),
-    ("taskq/functions/target.py", "def f():\n    from taskq.app.application import App"),
     ("taskq/functions/target.py", "import taskq.worker"),
-    ("taskq/workflows/run.py", "if TYPE_CHECKING:\n    from taskq.app.application import App"),
-    ("taskq/client/worker_session.py", "from taskq.client.leases.keeper import Keeper"),
     (
         "cluster/replication/log/journal.py",
         "from cluster.storage.log.log_store import LogStore\nLogStore.open('x')",

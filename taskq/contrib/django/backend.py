@@ -35,7 +35,6 @@ from taskq.contrib.django.framework import (
     signals_named,
 )
 from taskq.contrib.django.options import TaskWithOptions, read_options
-from taskq.contrib.django.outbox import join
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
@@ -43,6 +42,7 @@ from taskq.limits import FRAME_SIZE_MAX, KIB, MIB, PRIORITY_DEFAULT
 from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode
+from taskq.outbox.in_django import join
 from taskq.outbox.table import State
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState

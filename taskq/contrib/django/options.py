@@ -14,11 +14,11 @@ from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django.framework import Task, TaskResult, errors_of_both
-from taskq.contrib.django.outbox import check_database
 from taskq.contrib.django.tags import TaskTags
 from taskq.errors import InvalidRequest
 from taskq.functions.encryption import Encrypted
 from taskq.functions.output import kept_level
+from taskq.outbox.in_django import check_database
 from taskq.primitives.tracebacks import hides_variables
 
 

@@ -11,10 +11,9 @@ from django.utils.connection import ConnectionProxy
 
 from taskq.client import Client
 from taskq.functions.django_setup import prepare_django
-from taskq.outbox.adding import flush_table
 from taskq.outbox.after_commit import Added, leave_to_relay
-from taskq.outbox.connections import Joined, on_cursor
-from taskq.outbox.database import Connect
+from taskq.outbox.connections import Connect, Joined, on_cursor
+from taskq.outbox.rounds import flush_table
 from taskq.outbox.table import DIALECTS, Inserted, Table
 
 
