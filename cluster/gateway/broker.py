@@ -20,7 +20,7 @@ from cluster.gateway.bounds.memory import Holding
 from cluster.gateway.bounds.waiting import Room
 from cluster.gateway.links import ANY_ADDRESS, Links, Name, Shared
 from cluster.gateway.settings import Bounds
-from taskq.client.network.link import Link, Listener
+from taskq.client.network.link import Link, PushListener
 from taskq.client.runtime.shield import shielded
 from taskq.commands import ClaimTask, Nack, Ping, PutQueue, RegisterWorker, plainest
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
@@ -254,7 +254,7 @@ class Broker:
             for room in rooms:
                 room.leave(key)
 
-    def open(self, caller: Caller, listeners: Collection[Listener]) -> Link:
+    def open(self, caller: Caller, listeners: Collection[PushListener]) -> Link:
         """A connection for one client alone, which ends it. `listeners` hear what the node sends by
         itself."""
         return self._links.open(self.key_of(caller), _address_of(caller), listeners)

@@ -13,10 +13,10 @@ from collections.abc import Collection
 from functools import partial
 
 from cluster.gateway.channel import connect
-from taskq.client.network.address import Address, Target
+from taskq.client.network.address import Address, ClusterUrl
 from taskq.client.network.credential import Credential
 from taskq.client.network.known_cluster import KnownCluster
-from taskq.client.network.link import Link, Listener
+from taskq.client.network.link import Link, PushListener
 from taskq.errors import ErrorCode, Unavailable
 
 # Connections for calls that do not wait. The node counts them as it counts those of any client.
@@ -39,7 +39,7 @@ class _OwnNode(Address):
         return "this node"
 
 
-_NODE = Target((_OwnNode("127.0.0.1", 1),))
+_NODE = ClusterUrl((_OwnNode("127.0.0.1", 1),))
 
 # Calls with the same name share connections: an API key, and an address or `ANY_ADDRESS`.
 Name = tuple[str | None, str]
@@ -102,7 +102,7 @@ class Links:
         """The node does not know the key: closes its connections that no call uses."""
         self._close_idle([name], float("inf"))
 
-    def open(self, key: str | None, address: str, listeners: Collection[Listener] = ()) -> Link:
+    def open(self, key: str | None, address: str, listeners: Collection[PushListener] = ()) -> Link:
         """A new link, which the caller ends."""
         if self._sweeping is None:
             self._sweep()

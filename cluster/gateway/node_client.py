@@ -7,7 +7,7 @@ from typing import Any
 
 from cluster.gateway.broker import TIMEOUT_SECS, Broker, Caller
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.network.link import Listener
+from taskq.client.network.link import PushListener
 from taskq.client.worker_session import AsyncWorkerSession
 
 
@@ -18,7 +18,7 @@ class NodeClient:
     cluster_id = ""
 
     def __init__(self, broker: Broker, caller: Caller) -> None:
-        self._listeners: list[Listener] = []
+        self._listeners: list[PushListener] = []
         self._link = broker.open(caller, self._listeners)
 
     def send(

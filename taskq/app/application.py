@@ -61,8 +61,7 @@ from taskq.functions.failure import describe
 from taskq.functions.function import raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
-from taskq.functions.hooks.forms import around_hook, called_with, plain_hook
-from taskq.functions.hooks.hooks import Hooks
+from taskq.functions.hooks.hooks import Hooks, around_hook, called_with, plain_hook
 from taskq.functions.main_module import import_path, share_main
 from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules

@@ -7,7 +7,15 @@ from enum import Enum
 from typing import Any, Final
 
 from taskq.app.arguments import Arguments
-from taskq.app.keys import Keys, LaneArgument, as_list, check_keys, check_names, fixed_tags, is_name
+from taskq.app.keys import (
+    CallKeys,
+    LaneArgument,
+    as_list,
+    check_keys,
+    check_names,
+    fixed_tags,
+    is_name,
+)
 from taskq.app.options import CallOptions, part_ms
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
@@ -149,7 +157,7 @@ class GivenOptions:
             headers[SOFT_TIMEOUT_HEADER] = str(limit_ms)
         return TaskSpec(name=name, payload=payload, headers=headers, **self._direct)
 
-    def add_keys(self, spec: TaskSpec, keys: Keys) -> None:
+    def add_keys(self, spec: TaskSpec, keys: CallKeys) -> None:
         """Gives a spec the unique key and the lane of its call. Raises TypeError or ValueError."""
         if self.lane is None:
             for name in _OF_LANE:

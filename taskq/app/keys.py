@@ -83,7 +83,7 @@ class _Argument(NamedTuple):
     keyword: str | None = None
 
 
-class Keys:
+class CallKeys:
     """The keys of one call of the task `name`. `carried` has the values of the context variables
     that are part of the call. The methods raise TypeError."""
 
@@ -242,7 +242,7 @@ def _lane_text(value: Any) -> str | None:
 
 
 class TaggedCall(Protocol):
-    """One call of the task `name`: a `Keys`, or the call of a Django task."""
+    """One call of the task `name`: a `CallKeys`, or the call of a Django task."""
 
     name: str
 

@@ -22,7 +22,7 @@ from taskq.app.apps import app_of
 from taskq.app.arguments import Arguments, HasPlaceholders, OpenSpec
 from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Decode, Handle
-from taskq.app.keys import Keys, tags_of_call
+from taskq.app.keys import CallKeys, tags_of_call
 from taskq.app.options import CallOptions
 from taskq.app.registration import Registration
 from taskq.client.current_run import current_workflow
@@ -187,11 +187,13 @@ class Submission(Generic[P, Result]):
             seal_spec(spec, self._arguments.encryption.first, nonce)
         if self._settings.has_keys:
             values = self._app.hooks.carry.in_keys(spec.headers or {})
-            self._settings.add_keys(spec, Keys(self._name, self._arguments, args, kwargs, values))
+            self._settings.add_keys(
+                spec, CallKeys(self._name, self._arguments, args, kwargs, values)
+            )
             if values and spec.unique and not isinstance(self._settings.unique, str):
                 self._app.hooks.carry.warn_of_keys(self._name, values)
         if self._settings.tags:
-            keys = Keys(self._name, self._arguments, args, kwargs, {})
+            keys = CallKeys(self._name, self._arguments, args, kwargs, {})
             spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
         return spec
 

@@ -18,7 +18,7 @@ from taskq.client.network.address import (
     URL_DEFAULT,
     URL_VARIABLE,
     Address,
-    Target,
+    ClusterUrl,
     parse_address,
     parse_url,
 )
@@ -140,7 +140,7 @@ async def open_backup(
     raise failure or ConnectionFailed("no node has a known address")
 
 
-def _places(status: ClusterStatus, node: str, target: Target) -> list[Address]:
+def _places(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Address]:
     """The addresses to ask, in order: followers, the leader, the nodes of the url."""
     members = [MemberView(*member) for member in status.members]
     known = {one.node_id: one.address for one in members if one.address}

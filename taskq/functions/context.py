@@ -28,7 +28,7 @@ from taskq.client.current_run import current_run, current_workflow
 from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
 from taskq.functions.interruption import CANCELLED_REASON, Interruption
-from taskq.functions.output import Output
+from taskq.functions.output import RunOutput
 from taskq.functions.rules import NoRetry
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
 from taskq.terms import limit_names
@@ -128,7 +128,7 @@ class TaskContext:
         self._extend = extend
         self._waits = waits
         self._host = host
-        self._output: Output | None = None
+        self._output: RunOutput | None = None
         # The lowest level of log records that are kept; 0: none are.
         self._log_level = 0
         # In a workflow, the steps whose functions run now.
@@ -261,12 +261,12 @@ class TaskContext:
         for output in self._outputs():
             output.progress(done, of)
 
-    def _outputs(self) -> list[Output]:
+    def _outputs(self) -> list[RunOutput]:
         """That of the task, or those of all tasks of the batch."""
         if self.batch:
             return [output for member in self.batch for output in member._outputs()]
         if self._output is None:
-            self._output = Output(self, self._host.outlet if self._host else None)
+            self._output = RunOutput(self, self._host.outlet if self._host else None)
         return [self._output]
 
     def _writing_step(self) -> str:

@@ -38,7 +38,7 @@ from taskq.functions.encryption import (
     place_of_payload,
 )
 from taskq.functions.failure import describe
-from taskq.functions.hooks.around import Outcome, around, around_async, capture_async
+from taskq.functions.hooks.around import CallOutcome, around, around_async, capture_async
 from taskq.functions.hooks.django import with_connections
 from taskq.functions.hooks.sentry import own_scope
 from taskq.functions.interruption import (
@@ -140,7 +140,7 @@ def _current() -> TaskContext | None:
     return cast("TaskContext | None", current_run.get(None))
 
 
-class Call:
+class FunctionCall:
     """One call of a function: from a task's payload to the outcome.
 
     `run` is the task, by default the current one. `failures` is what the hooks are to be told.
@@ -263,7 +263,7 @@ def run(
     headers: Mapping[str, str],
     interruption: Interruption | None = None,
     rules: Rules = Rules(),  # noqa: B008 - immutable
-    kind: type[Call] = Call,
+    kind: type[FunctionCall] = FunctionCall,
 ) -> Ended:
     """Calls a plain function for a task. Whatever it raises is a failure, SystemExit and
     KeyboardInterrupt too: a library that calls `sys.exit` must not end the worker.
@@ -287,7 +287,7 @@ def run(
         return observed(ended)
 
 
-def _call(call: Call, interruption: Interruption | None) -> Any:
+def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
     hooks, limit_ms = call.rules.hooks, _begin(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
@@ -310,7 +310,7 @@ def _call(call: Call, interruption: Interruption | None) -> Any:
     return around(hooks.around_run, call.run, innermost, hooks.loop)
 
 
-def _begin(call: Call) -> int:
+def _begin(call: FunctionCall) -> int:
     """Heeds the headers of the task; returns its soft time limit."""
     if call.rules.encryption is not None:
         is_secret.set(True)  # the cluster can read error texts
@@ -329,7 +329,7 @@ async def run_coroutine(
     headers: Mapping[str, str],
     stop_reason: Callable[[], str] = str,
     rules: Rules = Rules(),  # noqa: B008 - immutable
-    kind: type[Call] = Call,
+    kind: type[FunctionCall] = FunctionCall,
 ) -> Ended:
     """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
     call = kind(function, payload, headers, rules)
@@ -345,7 +345,7 @@ async def run_coroutine(
         return observed(ended)
 
 
-def _awaitable(call: Call) -> Any:
+def _awaitable(call: FunctionCall) -> Any:
     hooks, limit_ms = call.rules.hooks, _begin(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
@@ -393,7 +393,7 @@ def finish(
     the coroutine is cancelled, and its `finally` is waited for.
     """
     tasks: list[Any] = []
-    outcomes: list[Outcome] = []
+    outcomes: list[CallOutcome] = []
     # Not a Future: its locks are Python code, which RunStopped could leave half done.
     ended: queue.SimpleQueue[None] = queue.SimpleQueue()
 

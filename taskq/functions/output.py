@@ -60,7 +60,7 @@ class Outlet(Protocol):
         """Calls `done`, in any thread, once all that the run has put is stored or given up."""
 
 
-class Output:
+class RunOutput:
     """The output of one run, from its first use. Without an `outlet` it is discarded."""
 
     def __init__(self, context: TaskContext, outlet: Outlet | None) -> None:

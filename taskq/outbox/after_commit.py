@@ -21,7 +21,7 @@ from taskq.client import Client
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.errors import TaskqError
 from taskq.outbox.delivery import Delivery
-from taskq.outbox.table import BATCH_COUNT, POSTGRESQL, Inserted, Row, State, Table
+from taskq.outbox.table import BATCH_COUNT, POSTGRESQL, Inserted, Row, RowState, Table
 from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.outbox")
@@ -43,7 +43,7 @@ _sending: set[asyncio.Task[None]] = set()
 _repeats: Counter[str] = Counter()
 
 
-class Added:
+class AddedRows:
     """The latest rows that one connection or session has added."""
 
     # When this process next checks that a relay runs, and its latest id at the last check.
@@ -96,7 +96,7 @@ class Added:
         if time.monotonic() >= cls._next_check:
             after = min(cls._checked_id, row_id) - BATCH_COUNT
             cls._next_check, cls._checked_id = time.monotonic() + STUCK_SECS, row_id
-            _, age = table.first(State.NEW, after) or (0, 0.0)
+            _, age = table.first(RowState.NEW, after) or (0, 0.0)
             if age > STUCK_SECS:
                 _log.warning("A row of the outbox is %d s old. Is a relay running?", age)
 

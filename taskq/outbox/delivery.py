@@ -53,14 +53,14 @@ class Fate(Enum):
     PINNED = auto()
 
 
-class Outcome(NamedTuple):
+class RowOutcome(NamedTuple):
     """The fate of a row, with its reason or its receiver."""
 
     fate: Fate
     text: str = ""
 
 
-_SENT = Outcome(Fate.SENT)
+_SENT = RowOutcome(Fate.SENT)
 
 
 async def find_submit(
@@ -96,13 +96,13 @@ async def _ask(channel: Channel, command: Any, secs: float | None = None) -> Any
         return error
 
 
-def _outcome_of(answer: Any) -> Outcome:
+def _outcome_of(answer: Any) -> RowOutcome:
     if not isinstance(answer, TaskqError):
         return _SENT
     if not _concerns_the_row(answer):
         raise answer
     fate = Fate.WAITS if isinstance(answer, QueueFull) else Fate.REFUSED
-    return Outcome(fate, str(with_upgrade_hint(answer)))
+    return RowOutcome(fate, str(with_upgrade_hint(answer)))
 
 
 class Delivery:
@@ -110,7 +110,7 @@ class Delivery:
     that has ended it early, if the cluster is away."""
 
     def __init__(self, channel: Channel, max_age: float = math.inf) -> None:
-        self.outcomes: dict[int, Outcome] = {}
+        self.outcomes: dict[int, RowOutcome] = {}
         self.failure: TaskqError | None = None
         self._channel = channel
         self._max_age = max_age
@@ -120,7 +120,7 @@ class Delivery:
     def _goes_on(self) -> bool:
         return self.failure is None and time.monotonic() < self._deadline
 
-    def _note(self, row: Row, outcome: Outcome) -> None:
+    def _note(self, row: Row, outcome: RowOutcome) -> None:
         self.outcomes[row.id] = outcome
         if outcome.fate is Fate.WAITS:
             self._waiting.add(row.subject)
@@ -144,13 +144,13 @@ class Delivery:
         lanes: dict[str, str] = {}  # by subject
         for row in rows:
             if row.is_held or row.subject in self._waiting:
-                self._note(row, Outcome(Fate.WAITS, _HELD))
+                self._note(row, RowOutcome(Fate.WAITS, _HELD))
                 continue
             try:
                 entry = decode(row.body)
             except ValueError as error:
                 fate = Fate.WAITS if isinstance(error, NewerFormat) else Fate.REFUSED
-                self._note(row, Outcome(fate, str(error)))
+                self._note(row, RowOutcome(fate, str(error)))
                 continue
             if isinstance(entry, SignalEntry):
                 signals.setdefault(row.subject, []).append((row, entry))
@@ -167,7 +167,7 @@ class Delivery:
         old = [one for one in submits if one[0].age > self._max_age]
         asked = (find_submit(self._channel, task.id or b"", task.queue) for _, task in old)
         for (row, _), found in zip(old, await asyncio.gather(*asked), strict=True):
-            self._note(row, _SENT if found else Outcome(Fate.REFUSED, _TOO_OLD))
+            self._note(row, _SENT if found else RowOutcome(Fate.REFUSED, _TOO_OLD))
         rest = [one for one in submits if one[0].id not in self.outcomes]
         for frame in in_frames([task for _, task in rest]):
             await self._submit(rest[: len(frame)])
@@ -202,12 +202,12 @@ class Delivery:
     # --- signals ----------------------------------------------------------------------------------
 
     async def _signal_in_order(self, signals: list[tuple[Row, SignalEntry]]) -> None:
-        pinned: Outcome | None = None
+        pinned: RowOutcome | None = None
         for row, entry in signals:
             if not self._goes_on():
                 return
             if row.subject in self._waiting:
-                self._note(row, Outcome(Fate.WAITS, _HELD))
+                self._note(row, RowOutcome(Fate.WAITS, _HELD))
             elif pinned is None:
                 try:
                     outcome = await self._signal(row, entry)
@@ -219,12 +219,12 @@ class Delivery:
             elif entry.unique:
                 self._note(row, pinned)
 
-    async def _signal(self, row: Row, entry: SignalEntry) -> Outcome:
+    async def _signal(self, row: Row, entry: SignalEntry) -> RowOutcome:
         channel = self._channel
         if entry.unique and not row.receiver:
             answer = await _ask(channel, FindKey(entry.queue, entry.unique))
             if not isinstance(answer, TaskqError):
-                return Outcome(Fate.PINNED, str(UUID(bytes=answer.task_id)))
+                return RowOutcome(Fate.PINNED, str(UUID(bytes=answer.task_id)))
         else:
             to = UUID(row.receiver).bytes if entry.unique else entry.to
             signal = Signal(to, entry.name, entry.key, entry.value)
@@ -234,5 +234,5 @@ class Delivery:
             ):
                 answer = await _ask(channel, signal._replace(task_id=found[0]))
         if isinstance(answer, NotFound):
-            return Outcome(Fate.UNRECEIVED, str(answer))
+            return RowOutcome(Fate.UNRECEIVED, str(answer))
         return _outcome_of(answer)

@@ -19,7 +19,7 @@ import logging
 import time
 
 from taskq.outbox.database import Database
-from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, State
+from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, RowState
 from taskq.warning import warn_once
 
 # Between two moves; longer if moving would take more than this share of the time.
@@ -84,13 +84,13 @@ class Floor:
             f" THEN {below} END"
             for writer, below in self._writers.items()
         )
-        floors = dict.fromkeys(State, str(bottom)) | {State.NEW: f"LEAST({new}{ended})"}
+        floors = dict.fromkeys(RowState, str(bottom)) | {RowState.NEW: f"LEAST({new}{ended})"}
         self._table.floors = {
             state: f"CASE WHEN {_STARTED} = {self._started} THEN {floor} END"
             for state, floor in floors.items()
         }
 
-    def has_rows(self, state: State) -> bool:
+    def has_rows(self, state: RowState) -> bool:
         """Whether there is a row of a state. Call it between turns."""
         with self.database.reading() as table:
             return table.first(state) is not None
@@ -144,8 +144,8 @@ class Floor:
 
     def _raise_to(self, drawn: int, writers: dict[int, int]) -> None:
         self._lower_for_retries()
-        below = {one: first[0] - 1 for one in State if (first := self._table.first(one))}
-        new = min(drawn, below.get(State.NEW, drawn))
+        below = {one: first[0] - 1 for one in RowState if (first := self._table.first(one))}
+        new = min(drawn, below.get(RowState.NEW, drawn))
         self._drawn, self._writers = drawn, writers
         self._set(new, min([new, *below.values(), *writers.values()]))
         self._stuck = self._read_stuck()
@@ -163,6 +163,6 @@ class Floor:
             self._set(self._bottom, self._bottom)
 
     def _read_stuck(self) -> tuple[int, int]:
-        waiting = self._table.tally(State.WAITING, self._new)
-        refused = self._table.tally(State.REFUSED, self._new)
+        waiting = self._table.tally(RowState.WAITING, self._new)
+        refused = self._table.tally(RowState.REFUSED, self._new)
         return waiting[0] + refused[0], waiting[1] + refused[1]

@@ -12,12 +12,12 @@ from sqlalchemy import event
 from sqlalchemy.orm import Session
 
 from taskq.client import Client
-from taskq.outbox.after_commit import Added, leave_to_relay
+from taskq.outbox.after_commit import AddedRows, leave_to_relay
 from taskq.outbox.connections import Joined, on_cursor
 from taskq.outbox.table import Inserted, Table
 
 # For each session, the rows that it has added on each of its connections.
-_added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, Added]] = WeakKeyDictionary()
+_added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, AddedRows]] = WeakKeyDictionary()
 
 
 def join(given: Any) -> Joined:
@@ -43,7 +43,7 @@ def _note(session: Any, connection: Any, client: Client, row: Inserted) -> None:
         _added[session] = WeakKeyDictionary()
         # An event cannot get a listener while it runs. In this one, a session cannot add rows.
         event.listen(session, "after_commit", _after_commit)
-    _added[session].setdefault(connection, Added()).note(client, row)
+    _added[session].setdefault(connection, AddedRows()).note(client, row)
 
 
 def _after_commit(session: Any) -> None:
@@ -59,7 +59,7 @@ def _after_commit(session: Any) -> None:
                 raise
 
 
-def _send(connection: Any, added: Added) -> None:
+def _send(connection: Any, added: AddedRows) -> None:
     """Reads by DB-API, so that the application's listeners see no second transaction."""
     driver = connection.connection.dbapi_connection
     table = Table(connection.dialect.name, partial(on_cursor, driver))

@@ -21,7 +21,7 @@ from taskq.outbox.database import Database, connector, problem_of
 from taskq.outbox.delivery import REQUEST_SECS, Fate
 from taskq.outbox.floor import Floor
 from taskq.outbox.rounds import Round, run_round
-from taskq.outbox.table import BATCH_COUNT, Census, State
+from taskq.outbox.table import BATCH_COUNT, Census, RowState
 from taskq.primitives.tracebacks import hides_variables
 from taskq.telemetry.points import outbox_counted
 
@@ -76,7 +76,7 @@ class Relay:
         self._url = cluster.worker_url() if isinstance(cluster, App) else cluster
         self._new_client().close()
         # What the metrics show. `census` is empty while the database cannot be read.
-        self.census: dict[State, Census] = {}
+        self.census: dict[RowState, Census] = {}
         self.sent_count = 0
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
@@ -128,10 +128,10 @@ class Relay:
         before = self.sent_count
         with self._new_client() as client, closing(Database(self._connect())) as database:
             after, floor = 0, Floor(database)
-            while (done := self._round(floor, client, State.WAITING, after, wait=True)).last_id:
+            while (done := self._round(floor, client, RowState.WAITING, after, wait=True)).last_id:
                 after = done.last_id if done.is_held_up else after
             told_at = time.monotonic()
-            while self._round(floor, client, State.NEW, wait=True).last_id:
+            while self._round(floor, client, RowState.NEW, wait=True).last_id:
                 if time.monotonic() >= told_at + _CENSUS_SECS:
                     told_at = time.monotonic()
                     _log.info("Sent %d rows so far.", self.sent_count - before)
@@ -148,8 +148,8 @@ class Relay:
                 if self._failure_count:  # outside of a turn: another relay may reach the cluster
                     client.ping()
                 is_busy = time.monotonic() >= self._retry_at and self._retry(floor, client)
-                if floor.has_rows(State.NEW):
-                    is_busy |= bool(self._round(floor, client, State.NEW).last_id)
+                if floor.has_rows(RowState.NEW):
+                    is_busy |= bool(self._round(floor, client, RowState.NEW).last_id)
                     found_at = time.monotonic()
             except TaskqError as error:
                 self._pause("cannot send to the cluster", str(error))
@@ -168,8 +168,8 @@ class Relay:
         full. Other rows that stay end it, and the next sweep goes on behind them.
         """
         done = Round(0, Counter(), None)
-        if floor.has_rows(State.WAITING):
-            done = self._round(floor, client, State.WAITING, self._after, skip=self._full_caps)
+        if floor.has_rows(RowState.WAITING):
+            done = self._round(floor, client, RowState.WAITING, self._after, skip=self._full_caps)
         if not done.is_held_up:
             return True
         self._full_caps |= done.caps
@@ -185,7 +185,7 @@ class Relay:
         self,
         floor: Floor,
         client: Client,
-        state: State,
+        state: RowState,
         after: int = 0,
         wait: bool = False,
         skip: Collection[str] = (),
@@ -219,7 +219,7 @@ class Relay:
         now = time.monotonic()
         self._census_at = now + max(_CENSUS_SECS, (now - began) / _CENSUS_SHARE)
         outbox_counted(self.name, {state.name.lower(): one for state, one in census.items()})
-        new, waiting, refused = (census[state] for state in State)
+        new, waiting, refused = (census[state] for state in RowState)
         age = max(new.age, waiting.age)
         if (refused.rows or age > STUCK_SECS) and now >= self._warn_at:
             self._warn_at = now + STUCK_SECS

@@ -14,9 +14,9 @@ from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.terms import names_a_cap
 from taskq.errors import TaskqError
-from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, Outcome
+from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, RowOutcome
 from taskq.outbox.entries import describe
-from taskq.outbox.table import Row, State, Table
+from taskq.outbox.table import Row, RowState, Table
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -42,7 +42,7 @@ class Round(NamedTuple):
 def run_round(
     table: Table,
     channel: Channel,
-    state: State,
+    state: RowState,
     after: int = 0,
     max_age: float = math.inf,
     skip: Collection[str] = (),
@@ -53,9 +53,9 @@ def run_round(
     if not rows:
         return Round(0, Counter(), None)
     # Read before the cluster is asked: another relay may send that row meanwhile.
-    first_waiting, _ = table.first(State.WAITING) or (math.inf, 0.0)
+    first_waiting, _ = table.first(RowState.WAITING) or (math.inf, 0.0)
     # The cluster has said of a waiting row that it does not have it, so its age does not matter.
-    delivery = Delivery(channel, max_age if state is State.NEW else math.inf)
+    delivery = Delivery(channel, max_age if state is RowState.NEW else math.inf)
     try:
         loop_thread().run(delivery.send(rows), StallTimeout(4 * REQUEST_SECS))
     except TaskqError as error:  # the client's loop has stalled
@@ -69,22 +69,22 @@ def run_round(
 def flush_table(table: Table, client: Client) -> int:
     """Runs rounds until no row can be sent. Returns how many were; raises the client's errors."""
     count = 0
-    for state in (State.WAITING, State.NEW):
+    for state in (RowState.WAITING, RowState.NEW):
         while (done := run_round(table, client.core.channel, state)).last_id:
             count += done.fates[Fate.SENT]
             if done.failure is not None:
                 raise done.failure
-            if state is State.WAITING and done.is_held_up:
+            if state is RowState.WAITING and done.is_held_up:
                 break
     return count
 
 
 def _write(
-    table: Table, state: State, settled: list[tuple[Row, Outcome]], first_waiting: float
+    table: Table, state: RowState, settled: list[tuple[Row, RowOutcome]], first_waiting: float
 ) -> Counter[Fate]:
     table.delete([row.id for row, one in settled if one.fate is Fate.SENT])
     fates: Counter[Fate] = Counter()
-    changes: dict[Outcome, list[int]] = {}
+    changes: dict[RowOutcome, list[int]] = {}
     for row, (fate, text) in settled:
         if fate is Fate.UNRECEIVED:
             fate = Fate.WAITS if first_waiting < row.id else Fate.REFUSED
@@ -94,12 +94,12 @@ def _write(
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
         has_other_cap = names_a_cap(text) and not row.stays_for(text)
-        is_as_before = fate is Fate.WAITS and state is State.WAITING and not has_other_cap
+        is_as_before = fate is Fate.WAITS and state is RowState.WAITING and not has_other_cap
         if fate is not Fate.SENT and not is_as_before:
-            changes.setdefault(Outcome(fate, text), []).append(row.id)
+            changes.setdefault(RowOutcome(fate, text), []).append(row.id)
     for (fate, text), ids in changes.items():
         if fate is Fate.PINNED:
             table.pin(ids, text)
         else:
-            table.mark(ids, State.WAITING if fate is Fate.WAITS else State.REFUSED, text)
+            table.mark(ids, RowState.WAITING if fate is Fate.WAITS else RowState.REFUSED, text)
     return fates

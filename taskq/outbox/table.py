@@ -45,7 +45,7 @@ INDEXES = {f"{NAME}_state": ("state", "id"), f"{NAME}_subject": ("subject", "sta
 Execute = Callable[[str, Mapping[str, Any]], list[tuple[Any, ...]]]
 
 
-class State(IntEnum):
+class RowState(IntEnum):
     """The column `state`."""
 
     NEW = 0
@@ -106,7 +106,7 @@ def schema(dialect: str) -> list[str]:
 
 def insertion(dialect: str, *, wake: bool) -> str:
     """The statement that adds a row with a `subject` and a `body`."""
-    values = f"{State.NEW:d}, :subject, '', {_NOW_MS[dialect]}, '', :body"
+    values = f"{RowState.NEW:d}, :subject, '', {_NOW_MS[dialect]}, '', :body"
     notifies = wake and dialect == POSTGRESQL
     source = f"SELECT {values} FROM pg_notify('{NAME}', '')" if notifies else f"VALUES ({values})"
     return f"INSERT INTO {NAME} (state, subject, receiver, added_ms, error, body) {source}"
@@ -131,7 +131,7 @@ def _stored(error: str) -> str:
     return error.replace("\0", " ").encode("ascii", "backslashreplace").decode()[:_ERROR_SIZE_MAX]
 
 
-def _first_of_subject(state: State, condition: str = "") -> str:
+def _first_of_subject(state: RowState, condition: str = "") -> str:
     """The lowest id in a state among the rows with the subject of the row `mine`, or NULL. Only
     the index of subjects can answer this form, however stale the planner's statistics are."""
     return (
@@ -152,7 +152,7 @@ class Table:
             raise TypeError(f"connection: the outbox needs PostgreSQL or SQLite, not {dialect}")
         self.dialect = dialect
         # For PostgreSQL: an SQL expression for an id up to which there is no row of a state.
-        self.floors: dict[State, str] = {}
+        self.floors: dict[RowState, str] = {}
         self._execute = execute
         self._now = _NOW_MS[dialect]
 
@@ -172,7 +172,7 @@ class Table:
 
     # --- reading ----------------------------------------------------------------------------------
 
-    def _behind(self, state: State, after: int = 0) -> str:
+    def _behind(self, state: RowState, after: int = 0) -> str:
         """With `=`, PostgreSQL may walk the primary key past all rows of other states. Only the
         index of states can answer a comparison of pairs."""
         if self.dialect == SQLITE:
@@ -180,16 +180,16 @@ class Table:
         floor = f"GREATEST({after:d}, {self.floors.get(state, 0)})"
         return f"WHERE (state, id) > ({state:d}, {floor}) AND state <= {state:d}"
 
-    def _in_order(self, state: State, after: int = 0) -> str:
+    def _in_order(self, state: RowState, after: int = 0) -> str:
         return f"{self._behind(state, after)} ORDER BY state, id"
 
     def batch(
-        self, state: State, after: int = 0, count: int = BATCH_COUNT, skip: Collection[str] = ()
+        self, state: RowState, after: int = 0, count: int = BATCH_COUNT, skip: Collection[str] = ()
     ) -> list[Row]:
         """The first rows of a state behind the id `after`. Rows that stay for a reason in `skip`
         are left out, and so are the later rows of their subjects."""
-        waiting = _first_of_subject(State.WAITING)
-        held = f"{waiting} > 0" if state is State.NEW else f"{waiting} <= {after:d}"
+        waiting = _first_of_subject(RowState.WAITING)
+        held = f"{waiting} > 0" if state is RowState.NEW else f"{waiting} <= {after:d}"
         where = self._behind(state, after)
         reasons = {f"reason{number}": _stored(one) for number, one in enumerate(skip)}
         if names := ", ".join([f":{name}" for name in reasons]):
@@ -199,9 +199,14 @@ class Table:
 
     def own(self, ids: Iterable[int]) -> list[Row]:
         """Those of these rows that exist and are new."""
-        listed, new, waiting = _listed(ids), *map(_first_of_subject, (State.NEW, State.WAITING))
+        listed, new, waiting = (
+            _listed(ids),
+            *map(_first_of_subject, (RowState.NEW, RowState.WAITING)),
+        )
         held = f"({new} NOT IN ({listed}) OR {waiting} > 0)"
-        return self._rows(held, f"WHERE id IN ({listed}) AND state + 0 = {State.NEW:d} ORDER BY id")
+        return self._rows(
+            held, f"WHERE id IN ({listed}) AND state + 0 = {RowState.NEW:d} ORDER BY id"
+        )
 
     def _rows(self, held: str, selection: str, **parameters: str) -> list[Row]:
         found = self.run(
@@ -225,28 +230,30 @@ class Table:
             rows.append(Row(row_id, *texts, age_ms / 1000, bool(is_held), body))
         return rows
 
-    def first(self, state: State, after: int = 0) -> tuple[int, float] | None:
+    def first(self, state: RowState, after: int = 0) -> tuple[int, float] | None:
         """The id and the age in seconds of the first row of a state behind the id `after`."""
         selection = f"{self._in_order(state, after)} LIMIT 1"
         found = self.run(f"SELECT id, {self._now} - added_ms AS age FROM {NAME} {selection}")
         return (found[0][0], max(0, found[0][1]) / 1000) if found else None
 
-    def tally(self, state: State, last_id: int = 2**63 - 1) -> tuple[int, int]:
+    def tally(self, state: RowState, last_id: int = 2**63 - 1) -> tuple[int, int]:
         """The count and the sum of the ids of a state, up to `last_id`."""
         selection = f"{self._behind(state)} AND id + 0 <= {last_id:d}"
         ((count, total),) = self.run(f"SELECT count(*), sum(id) FROM {NAME} {selection}")
         return count, int(total or 0)
 
-    def census(self) -> dict[State, Census]:
+    def census(self) -> dict[RowState, Census]:
         """Counts all rows."""
-        return {one: Census(self.tally(one)[0], (self.first(one) or (0, 0.0))[1]) for one in State}
+        return {
+            one: Census(self.tally(one)[0], (self.first(one) or (0, 0.0))[1]) for one in RowState
+        }
 
-    def about(self, subject: str) -> tuple[Row, State] | None:
+    def about(self, subject: str) -> tuple[Row, RowState] | None:
         """A row of a subject, with its state."""
         sql = f"SELECT id, state FROM {NAME} WHERE subject = :subject LIMIT 1"
         found = self.run(sql, subject=subject)
         rows = self._rows("0", f"WHERE id = {found[0][0]:d}") if found else []
-        return (rows[0], State(found[0][1])) if rows else None
+        return (rows[0], RowState(found[0][1])) if rows else None
 
     # --- changing ---------------------------------------------------------------------------------
 
@@ -260,7 +267,7 @@ class Table:
         if ids:
             self.run(f"DELETE FROM {NAME} WHERE {which}")
 
-    def mark(self, ids: list[int], state: State, error: str) -> None:
+    def mark(self, ids: list[int], state: RowState, error: str) -> None:
         """These rows stay, for a reason."""
         self.run(
             f"UPDATE {NAME} SET state = {state:d}, error = :error WHERE id IN ({_listed(ids)})",
@@ -274,10 +281,10 @@ class Table:
 
     def stuck(self, ids: Iterable[int]) -> list[int]:
         """Those of these rows that are waiting or refused."""
-        where = f"WHERE id IN ({_listed(ids)}) AND state <> {State.NEW:d}"
+        where = f"WHERE id IN ({_listed(ids)}) AND state <> {RowState.NEW:d}"
         return [row_id for (row_id,) in self.run(f"SELECT id FROM {NAME} {where} ORDER BY id")]
 
-    def ids(self, state: State, after: int) -> list[int]:
+    def ids(self, state: RowState, after: int) -> list[int]:
         """The first ids of a state behind `after`."""
         sql = f"SELECT id FROM {NAME} {self._in_order(state, after)} LIMIT {BATCH_COUNT}"
         return [row_id for (row_id,) in self.run(sql)]
@@ -285,6 +292,6 @@ class Table:
     def renew(self, ids: list[int]) -> None:
         """Makes rows as they were when they were added."""
         self.run(
-            f"UPDATE {NAME} SET state = {State.NEW:d}, error = '', receiver = '',"
+            f"UPDATE {NAME} SET state = {RowState.NEW:d}, error = '', receiver = '',"
             f" added_ms = {self._now} WHERE id IN ({_listed(ids)})"
         )

@@ -7,7 +7,7 @@ from collections import Counter
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from taskq.client.leases.held import Holding, Phase
+from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Report
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import ExtendLease
@@ -145,7 +145,7 @@ class Runner:
             reply = self._ask(report)
             warn_of_unread(task.task_id, getattr(reply, "unread_signals", 0))
             answer = reply if isinstance(reply, TaskqError) else TaskState(reply.state)
-            report = answered(Counter(), Holding(task, Phase.SENDING, None), report, answer)
+            report = answered(Counter(), Holding(task, LeasePhase.SENDING, None), report, answer)
 
     def _extend(self, task: ClaimedTask) -> Extend:
         def extend(token: int, lease_ms: int | None) -> Future[int]:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from taskq.client.leases.contact import PAUSE_SECS, is_temporary
-from taskq.client.leases.held import Held, Holding, Phase
+from taskq.client.leases.held import Held, Holding, LeasePhase
 from taskq.client.leases.link import WorkerLink
 from taskq.client.network.channel import Channel
 from taskq.client.network.direct import Miss
@@ -19,7 +19,7 @@ from taskq.workflows.host import Done
 def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done) -> None:
     """On the worker's loop. Calls `done` with the reply or an exception."""
     holding = held.get(command.token)
-    if holding is None or holding.phase is not Phase.OPEN:
+    if holding is None or holding.phase is not LeasePhase.OPEN:
         done(lease_lost())
         return
     command = _next_of(holding, command)
@@ -35,7 +35,7 @@ def ask_directly(channel: Channel, held: Held, command: PutSteps | LoadSteps) ->
     """In the thread of the worker's only run, which saves two changes of thread. Returns the reply,
     or None if the request is left to `ask`. Both requests may be repeated."""
     holding, direct = held.get(command.token), channel.direct
-    if holding is None or holding.phase is not Phase.OPEN or direct is None:
+    if holding is None or holding.phase is not LeasePhase.OPEN or direct is None:
         return None
     if held.unfinished_count() > 1:  # on the loop, the requests of several runs share a write
         return None

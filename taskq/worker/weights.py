@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from taskq.client.leases.claims import Plan
+from taskq.client.leases.claims import ClaimPlan
 from taskq.functions.target import WorkerError
 from taskq.limits import WEIGHT_MAX
 from taskq.results import ClaimedTask
@@ -77,7 +77,7 @@ class Weights:
         self._concurrency = concurrency
         self._batch_of = batch_of
 
-    def plan(self, count: int, wait_secs: float) -> Plan:
+    def plan(self, count: int, wait_secs: float) -> ClaimPlan:
         """The next claim, for at most `count` tasks; for none if all queues have their share."""
         queues = self._queues.values()
         busy = sum(one.weight for one in queues if not one.is_idle)
@@ -99,14 +99,14 @@ class Weights:
         last = next((index for index, one in enumerate(order) if not one.is_idle), 0)
         likely = order[: last + 1]
         if order[last].lack(slots(order[last])) <= 0:
-            return Plan([], 0)
+            return ClaimPlan([], 0)
         # The others are asked when that one has run dry. But a claim that waits must hear of all.
         named = order if wait_secs else likely
         count = max(1, min(count, *(one.lack(slots(one)) for one in named)))
         for one in likely:
             one.asked += count
         answered = partial(self._answered, named, likely, count)
-        return Plan([one.name for one in named], count, answered)
+        return ClaimPlan([one.name for one in named], count, answered)
 
     def _answered(
         self, order: list[_Queue], likely: list[_Queue], count: int, tasks: list[ClaimedTask]

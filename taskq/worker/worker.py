@@ -29,7 +29,7 @@ from uuid import UUID
 from taskq.client import AsyncClient
 from taskq.client.leases.contact import FAILURES, is_temporary
 from taskq.client.leases.heartbeats import WorkerLost
-from taskq.client.leases.held import Holding, Phase
+from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import REPORTS_AHEAD_MAX, Keeper
 from taskq.client.leases.link import SessionLink, Unstarted, WorkerLink
@@ -443,12 +443,12 @@ class Worker:
         self._left(token, secs)
         stored = self.output.end(token)
         holding = self._keeper.held.get(token)
-        if holding is None or holding.phase is Phase.SENDING:
+        if holding is None or holding.phase is LeasePhase.SENDING:
             return  # it outlasted the shutdown, and was released
         holding.run_secs = secs
         if ended.died:
             self._tell_hooks(holding.task, ChildProcessError(ended.error))
-        if holding.phase is Phase.LOST:
+        if holding.phase is LeasePhase.LOST:
             _log.warning("The run with token %d lost its lease; its outcome is discarded.", token)
             self.counts["dropped"] += 1
             self._keeper.forget(token)
@@ -495,7 +495,7 @@ class Worker:
     async def extend(self, token: int, lease_ms: int | None) -> int:
         """See `Runs`."""
         holding = self._keeper.held.get(token)
-        if holding is None or holding.phase is not Phase.OPEN or self._is_killing:
+        if holding is None or holding.phase is not LeasePhase.OPEN or self._is_killing:
             raise step_requests.lease_lost()
         return await self._link.extend(holding.task, lease_ms)
 
@@ -527,7 +527,7 @@ class Worker:
 
     def _task_of(self, token: int) -> bytes | None:
         holding = self._keeper.held.get(token)
-        return holding.task.task_id if holding and holding.phase is Phase.OPEN else None
+        return holding.task.task_id if holding and holding.phase is LeasePhase.OPEN else None
 
     # --- the end ----------------------------------------------------------------------------------
 

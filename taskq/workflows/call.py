@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from taskq.functions.context import TaskContext
-from taskq.functions.function import Call, Ended, is_raw, raw
+from taskq.functions.function import Ended, FunctionCall, is_raw, raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Rules
 from taskq.messages.steps import RESUMED_HEADER
@@ -21,7 +21,7 @@ from taskq.workflows.history import History
 from taskq.workflows.run import Run
 
 
-class WorkflowCall(Call):
+class WorkflowCall(FunctionCall):
     """Hooks see a suspension as the exception Suspended. Whatever they make of it, it counts."""
 
     __slots__ = ("_given", "_key", "_last", "_own", "_reading")

@@ -20,7 +20,7 @@ from taskq.client.calls.moment import wall_ms
 from taskq.client.current_run import current_workflow
 from taskq.client.identifier import new_task_id
 from taskq.functions.context import TaskContext, current_step, direct_child
-from taskq.functions.function import Call, Ended, failed
+from taskq.functions.function import Ended, FunctionCall, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored
 from taskq.results import TaskState
@@ -95,7 +95,7 @@ class DirectRun(Run):
         if task is None:
             return failed(LookupError(f"a direct call cannot run {spec.name!r}: no app has it"))
         context = TaskContext(spec.id or b"", 0, spec.queue, spec.name, 1, spec.headers)
-        call = Call(task, spec.payload, spec.headers, task.rules, context)
+        call = FunctionCall(task, spec.payload, spec.headers, task.rules, context)
         token = direct_child.set(context)
         try:
             args, kwargs = call.arguments()
@@ -125,7 +125,7 @@ class DirectRun(Run):
         return StepsStored(len(self._results), 0, self._last, 0, 0, 0, numbers)
 
 
-def _returned(call: Call, value: Any) -> Ended:
+def _returned(call: FunctionCall, value: Any) -> Ended:
     if call.rules.batch and value is not None:
         (value,) = value
         if isinstance(value, BaseException):
@@ -133,7 +133,7 @@ def _returned(call: Call, value: Any) -> Ended:
     return call.returned(value)
 
 
-async def _awaited(call: Call, coroutine: Any) -> Ended:
+async def _awaited(call: FunctionCall, coroutine: Any) -> Ended:
     direct_child.set(call.run)  # in the asyncio task that serves the children
     try:
         return _returned(call, await coroutine)
@@ -189,4 +189,4 @@ def _new_arguments(run: Run, function: Callable[..., Any]) -> tuple[Any, Any]:
     assert isinstance(run.report, Restart), "a direct call does not wait"
     headers = {CONTENT_TYPE_HEADER: run.codec.plain.content_type}
     rules = run.definition.rules._replace(encryption=None)
-    return Call(function, run.report.payload, headers, rules, run.context).arguments()
+    return FunctionCall(function, run.report.payload, headers, rules, run.context).arguments()

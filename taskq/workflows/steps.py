@@ -18,7 +18,7 @@ from uuid import UUID
 from taskq.client.calls.moment import Duration
 from taskq.client.keywords import documents, takes
 from taskq.functions.context import current_step
-from taskq.functions.hooks.around import Outcome, capture, is_coroutine
+from taskq.functions.hooks.around import CallOutcome, capture, is_coroutine
 from taskq.functions.hooks.django import close_connections
 from taskq.functions.interruption import (
     Interruption,
@@ -302,7 +302,7 @@ async def _awaited(value: Any, limit_ms: int | None) -> Any:
 
 async def _in_thread(
     conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
-) -> tuple[Outcome, asyncio.CancelledError | None]:
+) -> tuple[CallOutcome, asyncio.CancelledError | None]:
     """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
     meanwhile. A thread cannot be stopped, so what follows a cancel waits for it a while."""
     loop, ended, outcomes = conductor.loop, asyncio.Event(), []
@@ -332,7 +332,7 @@ async def _in_thread(
             timer.cancel()
     if not outcomes:
         conductor.undoing.overtake(attempts.name)
-    return outcomes[0] if outcomes else Outcome(error=cancelled), cancelled
+    return outcomes[0] if outcomes else CallOutcome(error=cancelled), cancelled
 
 
 def _without_anyio() -> AbstractContextManager[Any]:

@@ -25,10 +25,10 @@ from taskq.cli.workers.worker import start_log
 from taskq.errors import TaskqError
 from taskq.outbox.database import Database, connector, problem_of
 from taskq.outbox.entries import describe
-from taskq.outbox.table import BATCH_COUNT, DIALECTS, State, Table, schema
+from taskq.outbox.table import BATCH_COUNT, DIALECTS, RowState, Table, schema
 
 _DATABASE_HELP = "Database URL: postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS."
-_STATES = {state.name.lower(): state for state in reversed(State)}
+_STATES = {state.name.lower(): state for state in reversed(RowState)}
 _database_option = click.option(
     "--database",
     required=True,
@@ -149,7 +149,7 @@ def _change(
         table = database.table
         while True:
             with database.turn(wait=True):
-                found = table.ids(State.REFUSED, after) if every else table.stuck(ids)
+                found = table.ids(RowState.REFUSED, after) if every else table.stuck(ids)
                 if missing := sorted(set(ids) - set(found)):
                     raise Failure(f"Row {missing[0]} is neither refused nor waiting.")
                 if found:

@@ -34,7 +34,7 @@ PROBE_EVERY = 16
 Claim = Callable[[list[str], int, float], Awaitable[list[ClaimedTask]]]
 
 
-class Plan(NamedTuple):
+class ClaimPlan(NamedTuple):
     """What one claim asks for."""
 
     queues: list[str]
@@ -61,7 +61,7 @@ class Claims:
         changed: asyncio.Event,
         wait_secs: float,
         size: Callable[[], int],
-        plan: Callable[[int, float], Plan],
+        plan: Callable[[int, float], ClaimPlan],
     ) -> None:
         self._claim = claim
         self._take = take
@@ -75,7 +75,7 @@ class Claims:
         self._is_lively = False  # whether the last claim brought a task
         self._asked = 0
         self._begun = 0
-        self._open: dict[asyncio.Task[None], Plan] = {}
+        self._open: dict[asyncio.Task[None], ClaimPlan] = {}
         self._waiting: list[asyncio.Task[None]] = []  # those of them that may wait
         self._error: BaseException | None = None
 
@@ -140,7 +140,7 @@ class Claims:
             plan.answered(tasks or [])
             self._changed.set()
 
-    async def _one(self, plan: Plan, wait_secs: float) -> None:
+    async def _one(self, plan: ClaimPlan, wait_secs: float) -> None:
         own = asyncio.current_task()
         assert own is not None, "a claim is a task of its own"
         try:

@@ -22,7 +22,7 @@ from taskq.results import ClaimedTask
 TIMEOUT_MARGIN_SECS = 0.25
 
 
-class Phase(Enum):
+class LeasePhase(Enum):
     """Whether a lease is in use, being given up, or no longer valid."""
 
     OPEN = auto()
@@ -35,7 +35,7 @@ class Holding:
     """A claimed task."""
 
     task: ClaimedTask
-    phase: Phase
+    phase: LeasePhase
     # When to ask whether the run has timed out; None without a limit.
     timeout_at: float | None
     cancel_requested: bool = False
@@ -58,7 +58,7 @@ class Held(dict[int, Holding]):
 
     def unfinished(self) -> list[Holding]:
         """The holdings whose run has not ended, lost ones included."""
-        return [held for held in self.values() if held.phase is not Phase.SENDING]
+        return [held for held in self.values() if held.phase is not LeasePhase.SENDING]
 
     def unfinished_count(self) -> int:
         """How many those are."""
@@ -70,7 +70,7 @@ class Held(dict[int, Holding]):
         for task in new:
             timeout = None if task.timeout_ms is None else now + task.timeout_ms / 1000
             self._limited_count += timeout is not None
-            self[task.token] = Holding(task, Phase.OPEN, timeout)
+            self[task.token] = Holding(task, LeasePhase.OPEN, timeout)
             # A shorter lease than any before makes the next heartbeat due earlier.
             self._heartbeat_at = min(self._heartbeat_at, now + task.lease_ms / 3000)
         return new
@@ -79,19 +79,19 @@ class Held(dict[int, Holding]):
         """A run has ended, or was not started. Returns whether that is to be reported. A lost
         task is forgotten."""
         holding = self.get(token)
-        if holding is None or holding.phase is Phase.SENDING:
+        if holding is None or holding.phase is LeasePhase.SENDING:
             return False
-        if holding.phase is Phase.LOST:
+        if holding.phase is LeasePhase.LOST:
             self.forget(token)
             return False
-        holding.phase = Phase.SENDING
+        holding.phase = LeasePhase.SENDING
         self.sending_count += 1
         return True
 
     def resume(self, token: int) -> Holding:
         """A report was refused, and the run goes on."""
         holding = self[token]
-        holding.phase, holding.was_repeated = Phase.OPEN, False
+        holding.phase, holding.was_repeated = LeasePhase.OPEN, False
         self.sending_count -= 1
         return holding
 
@@ -99,12 +99,12 @@ class Held(dict[int, Holding]):
         """The task is no longer the worker's. If its lease is still valid, it will expire."""
         holding = self.pop(token, None)
         if holding is not None:
-            self.sending_count -= holding.phase is Phase.SENDING
+            self.sending_count -= holding.phase is LeasePhase.SENDING
             self._limited_count -= holding.timeout_at is not None
 
     def tokens(self) -> list[int]:
         """The tokens for a heartbeat: all but the lost ones."""
-        tokens = [token for token, held in self.items() if held.phase is not Phase.LOST]
+        tokens = [token for token, held in self.items() if held.phase is not LeasePhase.LOST]
         return tokens[:HEARTBEAT_TOKEN_COUNT_MAX]
 
     def interval_secs(self) -> float:
@@ -119,7 +119,7 @@ class Held(dict[int, Holding]):
         timeouts = [
             held.timeout_at + TIMEOUT_MARGIN_SECS
             for held in self.values()
-            if held.timeout_at is not None and held.phase is Phase.OPEN
+            if held.timeout_at is not None and held.phase is LeasePhase.OPEN
         ]
         return min([self._heartbeat_at, *timeouts])
 
@@ -139,9 +139,9 @@ class Held(dict[int, Holding]):
         holding = self.get(token)
         # The report of a SENDING task may have been accepted already, which also ends the token.
         # Its own answer says what became of it.
-        if holding is None or holding.phase is not Phase.OPEN:
+        if holding is None or holding.phase is not LeasePhase.OPEN:
             return None
-        holding.phase = Phase.LOST
+        holding.phase = LeasePhase.LOST
         return holding.task
 
     def cancel(self, token: int) -> ClaimedTask | None:
@@ -150,4 +150,4 @@ class Held(dict[int, Holding]):
         if holding is None or holding.cancel_requested:
             return None
         holding.cancel_requested = True
-        return holding.task if holding.phase is Phase.OPEN else None
+        return holding.task if holding.phase is LeasePhase.OPEN else None

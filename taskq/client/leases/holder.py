@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from taskq.client.leases.claims import Plan
+from taskq.client.leases.claims import ClaimPlan
 from taskq.client.leases.held import Holding
 from taskq.client.leases.link import Release
 from taskq.commands import TaskResult
@@ -41,6 +41,6 @@ class Holder(NamedTuple):
     # leases. The holder should finish its tasks and end. Without this it only gets a warning.
     dismissed: Callable[[], None] | None = None
     # Chooses the order of the queues and the size of each claim; see `Claims`.
-    plan: Callable[[int, float], Plan] | None = None
+    plan: Callable[[int, float], ClaimPlan] | None = None
     # Called right before `take` if a stall or an outage may have delayed the answer to the claim.
     delayed: Callable[[], None] = lambda: None

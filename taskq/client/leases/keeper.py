@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
-from taskq.client.leases.claims import WAIT_SECS, Claims, Plan
+from taskq.client.leases.claims import WAIT_SECS, ClaimPlan, Claims
 from taskq.client.leases.contact import FAILURES, Contact, is_dismissal
 from taskq.client.leases.heartbeats import Heartbeats
 from taskq.client.leases.held import Held
@@ -130,10 +130,10 @@ class Keeper:
     def _new_claims(self, queues: Queues, *, rotate: bool) -> Claims:
         order = deque(queues)
 
-        def in_order(count: int, _wait_secs: float) -> Plan:
+        def in_order(count: int, _wait_secs: float) -> ClaimPlan:
             if rotate:
                 order.rotate(-1)
-            return Plan(list(order), count)
+            return ClaimPlan(list(order), count)
 
         # A link that was written for version 0.1.0 has no such method.
         size = getattr(self._link, "claim_size", lambda: CLAIM_SIZE_DEFAULT)

@@ -15,7 +15,7 @@ from typing import Any
 
 from taskq.client.calls.batch import outcome_batches
 from taskq.client.leases.contact import FAILURES, Contact, is_temporary
-from taskq.client.leases.held import Held, Phase
+from taskq.client.leases.held import Held, LeasePhase
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.link import Release, Unstarted, WorkerLink
 from taskq.commands import TaskResult
@@ -144,7 +144,7 @@ class Reports:
                 repeats.append((report, answer))
             elif (instead := answered(holding, report, answer)) is not None:
                 self.put(instead)
-            elif holding.phase is Phase.SENDING:  # otherwise the holder has resumed the run
+            elif holding.phase is LeasePhase.SENDING:  # otherwise the holder has resumed the run
                 held.forget(report.token)
         self._changed.set()
         if repeats:

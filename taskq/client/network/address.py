@@ -31,7 +31,7 @@ class Address:
 
 
 @dataclass(frozen=True)
-class Target:
+class ClusterUrl:
     """A parsed url: the nodes in the order given, the key, whether to use TLS, and the certificate
     files."""
 
@@ -41,7 +41,7 @@ class Target:
     files: TlsFiles = NO_FILES
 
 
-def parse_url(url: str) -> Target:
+def parse_url(url: str) -> ClusterUrl:
     """The target that a url names.
 
     Raises ValueError, which says what part is wrong and never shows the key. The key stands before
@@ -68,7 +68,7 @@ def parse_url(url: str) -> Target:
         for number, part in enumerate(hosts.split(","), 1)
     )
     # A key that was read from a file may have brought the end of its line along.
-    return Target(addresses, trimmed(unquote(credential)) if at else None, tls, files)
+    return ClusterUrl(addresses, trimmed(unquote(credential)) if at else None, tls, files)
 
 
 def _parse_files(query: str) -> TlsFiles:

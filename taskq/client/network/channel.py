@@ -22,7 +22,7 @@ from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, par
 from taskq.client.network.credential import Credential
 from taskq.client.network.direct import Direct, Miss
 from taskq.client.network.known_cluster import KnownCluster
-from taskq.client.network.link import Link, Listener
+from taskq.client.network.link import Link, PushListener
 from taskq.client.network.tls import ClientTls, TlsFiles
 from taskq.client.runtime.loop_thread import is_shared, loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -74,7 +74,7 @@ class Channel:
         self.name = (name or f"pid {self._pid}")[:200].encode("utf-8", "replace").decode()
         self.timeout = timeout
         # Weak: a link lives until it is closed and must not keep its users alive.
-        self.listeners: WeakSet[Listener] = WeakSet()
+        self.listeners: WeakSet[PushListener] = WeakSet()
 
     @hides_variables
     def to_node(self, address: Address, timeout: float) -> Channel:

@@ -59,7 +59,7 @@ LIVELY_SECONDS = 1.0
 _UNPACKABLE = (ProtocolError, TypeError, ValueError, OverflowError)
 
 
-class Owner(Protocol):
+class ConnectionOwner(Protocol):
     """Gets the events of a connection."""
 
     def lost(self, connection: Connection, calls: list[Call], error: TaskqError) -> None: ...
@@ -79,7 +79,7 @@ class Connection(asyncio.Protocol):
         self,
         loop: asyncio.AbstractEventLoop,
         unsent: Unsent,
-        owner: Owner,
+        owner: ConnectionOwner,
         client: str,
         key: str | None,
         *,

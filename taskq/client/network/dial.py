@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 
 from taskq.client.calls.call import doubled
-from taskq.client.network.address import Address, Target, parse_address
+from taskq.client.network.address import Address, ClusterUrl, parse_address
 from taskq.client.network.connection import Connection
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.names import Names, is_number, may_move
@@ -42,7 +42,7 @@ class Dialer:
 
     def __init__(
         self,
-        target: Target,
+        target: ClusterUrl,
         make: Callable[[], Connection],
         tls: ClientTls | None,
         cluster: KnownCluster,

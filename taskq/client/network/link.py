@@ -21,7 +21,7 @@ from typing import Any, Protocol
 from taskq.client.calls.call import Call, Unsent, doubled
 from taskq.client.calls.deadlines import Deadlines
 from taskq.client.calls.refusals import Earlier
-from taskq.client.network.address import Address, Target
+from taskq.client.network.address import Address, ClusterUrl
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
 from taskq.client.network.dial import Dialer, Reach
@@ -53,7 +53,7 @@ _CANNOT_SERVE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 _log = logging.getLogger("taskq.client")
 
 
-class Listener(Protocol):
+class PushListener(Protocol):
     """Gets messages that a node sends without a request."""
 
     def pushed(self, command: Any) -> None: ...
@@ -65,11 +65,11 @@ class Link:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        target: Target,
+        target: ClusterUrl,
         key: Credential,
         client: str,
         tls: ClientTls | None,
-        listeners: Collection[Listener],
+        listeners: Collection[PushListener],
         cluster: KnownCluster,
         *,
         stays: bool = False,

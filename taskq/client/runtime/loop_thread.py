@@ -18,7 +18,7 @@ from contextvars import ContextVar
 from typing import Any, TypeVar
 
 from taskq.client.runtime.green import OtherLoop, green_library, new_loop, start_thread
-from taskq.client.runtime.watch import StallTimeout, Watch
+from taskq.client.runtime.watch import StallTimeout, WatchedCall
 
 Reply = TypeVar("Reply")
 
@@ -75,7 +75,7 @@ class LoopThread:
 
         Ctrl-C cancels it and raises KeyboardInterrupt at once. Raises RuntimeError if it is called
         on the loop itself, which would wait for ever, or after Python has stopped its threads. If
-        the loop has stalled, raises what `Watch.pauses` raises.
+        the loop has stalled, raises what `WatchedCall.pauses` raises.
         """
         if threading.get_ident() == self._runner:
             coroutine.close()
@@ -117,9 +117,9 @@ class LoopThread:
 
     def _watch(
         self, coroutine: Coroutine[Any, Any, Reply], stall: StallTimeout, on_end: Callable[[], None]
-    ) -> Watch[Reply]:
+    ) -> WatchedCall[Reply]:
         try:
-            return Watch(self._loop_for_call(), coroutine, stall, on_end)
+            return WatchedCall(self._loop_for_call(), coroutine, stall, on_end)
         except BaseException:  # Ctrl-C while the thread starts
             coroutine.close()
             raise
@@ -170,7 +170,7 @@ class LoopThread:
         finally:
             self._has_thread.release()
 
-    def _take_turn(self, watch: Watch[Any], seconds: float) -> bool:
+    def _take_turn(self, watch: WatchedCall[Any], seconds: float) -> bool:
         """Runs the loop in this thread until the call has ended, at most for `seconds`. Returns
         False if another thread runs it."""
         if not self._turn.acquire(blocking=False):

@@ -42,7 +42,7 @@ class StallTimeout(NamedTuple):
     times_out: bool = False
 
 
-class Watch(AbstractContextManager["Watch[Reply]"], Generic[Reply]):
+class WatchedCall(AbstractContextManager["WatchedCall[Reply]"], Generic[Reply]):
     """Runs a coroutine on the loop of another thread. That thread calls `on_end` at the end.
 
     The two threads share no lock; see `Bell`.

@@ -43,7 +43,7 @@ from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode
 from taskq.outbox.in_django import join
-from taskq.outbox.table import State
+from taskq.outbox.table import RowState
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
 from taskq.typed.codec import JSON
@@ -200,7 +200,7 @@ class Backend(BaseTaskBackend):
             if (found := join(connections[alias]).table.about(str(task_id))) is None:
                 continue
             row, state = found
-            if state is State.REFUSED:
+            if state is RowState.REFUSED:
                 raise TaskResultDoesNotExist(
                     f"{task_id}: row {row.id} of the outbox was refused: {row.error}"
                 )

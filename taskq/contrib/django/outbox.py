@@ -11,7 +11,7 @@ from django.utils.connection import ConnectionProxy
 
 from taskq.client import Client
 from taskq.functions.django_setup import prepare_django
-from taskq.outbox.after_commit import Added, leave_to_relay
+from taskq.outbox.after_commit import AddedRows, leave_to_relay
 from taskq.outbox.connections import Connect, Joined, on_cursor
 from taskq.outbox.rounds import flush_table
 from taskq.outbox.table import DIALECTS, Inserted, Table
@@ -33,12 +33,12 @@ def join(connection: Any) -> Joined:
 
 def _note(connection: Any, table: Table, client: Client, row: Inserted) -> None:
     if connection.in_atomic_block or connection.get_autocommit():
-        added = vars(connection).setdefault("taskq_outbox_added", Added())
+        added = vars(connection).setdefault("taskq_outbox_added", AddedRows())
         added.note(client, row)
         connection.on_commit(partial(_committed, connection, table, added))
 
 
-def _committed(connection: Any, table: Table, added: Added) -> None:
+def _committed(connection: Any, table: Table, added: AddedRows) -> None:
     if any(block._from_testcase for block in connection.atomic_blocks):
         for client in added.take():  # `captureOnCommitCallbacks` stands in for the commit
             flush_table(table, client)

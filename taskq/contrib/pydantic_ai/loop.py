@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 from pydantic_ai import AbstractToolset, FunctionToolset, RunContext, WrapperToolset
 from pydantic_ai.toolsets import DynamicToolset
 
-from taskq.functions.hooks.around import Outcome, capture_async
+from taskq.functions.hooks.around import CallOutcome, capture_async
 from taskq.typed.difference import field_names
 from taskq.workflows.run import Run
 
@@ -60,15 +60,15 @@ async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
     shared = own if run.conductor is not None else run.find_loop()
     if shared is own:
         return await function()
-    ended: asyncio.Future[Outcome] = own.create_future()
-    tasks: list[asyncio.Task[Outcome]] = []
+    ended: asyncio.Future[CallOutcome] = own.create_future()
+    tasks: list[asyncio.Task[CallOutcome]] = []
 
     def begin() -> None:
         tasks.append(shared.create_task(capture_async(function)))
         tasks[0].add_done_callback(end)
 
-    def end(task: asyncio.Task[Outcome]) -> None:
-        outcome = Outcome(error=asyncio.CancelledError()) if task.cancelled() else task.result()
+    def end(task: asyncio.Task[CallOutcome]) -> None:
+        outcome = CallOutcome(error=asyncio.CancelledError()) if task.cancelled() else task.result()
         if not own.is_closed():
             own.call_soon_threadsafe(ended.set_result, outcome)
 

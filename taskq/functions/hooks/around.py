@@ -81,7 +81,7 @@ def _refuse(made: CoroutineType[Any, Any, Any]) -> None:
     )
 
 
-class Outcome(NamedTuple):
+class CallOutcome(NamedTuple):
     """The end of a call as a value: futures treat CancelledError and SystemExit specially."""
 
     value: Any = None
@@ -94,26 +94,26 @@ class Outcome(NamedTuple):
         return self.value
 
 
-def capture(function: Function, *arguments: Any) -> Outcome:
+def capture(function: Function, *arguments: Any) -> CallOutcome:
     """Makes a call, and returns how it has ended."""
     try:
-        return Outcome(function(*arguments))
+        return CallOutcome(function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
-        return Outcome(error=error)
+        return CallOutcome(error=error)
 
 
-async def capture_async(function: Function, *arguments: Any) -> Outcome:
+async def capture_async(function: Function, *arguments: Any) -> CallOutcome:
     """Awaits a call, and returns how it has ended."""
     try:
-        return Outcome(await function(*arguments))
+        return CallOutcome(await function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
-        return Outcome(error=error)
+        return CallOutcome(error=error)
 
 
 class _Request:
     """A hook in another thread has called `call_next`. `answer` gets the outcome."""
 
-    def __init__(self, arguments: tuple[Any, ...], answer: Callable[[Outcome], object]) -> None:
+    def __init__(self, arguments: tuple[Any, ...], answer: Callable[[CallOutcome], object]) -> None:
         self._arguments = arguments
         self._context = copy_context()
         self._answer = answer
@@ -124,7 +124,7 @@ class _Request:
         self._tokens = [variable.set(value) for variable, value in self._context.items()]
         return function(*self._arguments)
 
-    def end(self, outcome: Outcome) -> None:
+    def end(self, outcome: CallOutcome) -> None:
         for token in self._tokens:
             token.var.reset(token)
         self._answer(outcome)
@@ -136,21 +136,21 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
-    events: deque[_Request | Outcome] = deque()
+    events: deque[_Request | CallOutcome] = deque()
     bell = Bell()
     running: list[asyncio.Task[None]] = []
 
-    def send(event: _Request | Outcome) -> None:
+    def send(event: _Request | CallOutcome) -> None:
         events.append(event)
         bell.ring()
 
-    def receive() -> _Request | Outcome:
+    def receive() -> _Request | CallOutcome:
         while not events:
             bell.wait(_WAIT_SECONDS)
         return events.popleft()
 
     async def bridge(*arguments: Any) -> Any:
-        answer: asyncio.Future[Outcome] = loop.create_future()
+        answer: asyncio.Future[CallOutcome] = loop.create_future()
         send(_Request(arguments, lambda end: loop.call_soon_threadsafe(answer.set_result, end)))
         return (await asyncio.shield(answer)).unwrap()  # the hook cannot take the call back
 
@@ -180,15 +180,15 @@ async def in_thread(function: Callable[[], Any]) -> Any:
 async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> Any:
     """Runs a plain hook in a thread, and its `call_next` in this asyncio task."""
     loop = asyncio.get_running_loop()
-    events: asyncio.Queue[_Request | Outcome] = asyncio.Queue()
-    abandoned: Future[Outcome] = Future()
+    events: asyncio.Queue[_Request | CallOutcome] = asyncio.Queue()
+    abandoned: Future[CallOutcome] = Future()
 
-    def send(event: _Request | Outcome) -> None:
+    def send(event: _Request | CallOutcome) -> None:
         if not abandoned.done():
             loop.call_soon_threadsafe(events.put_nowait, event)
 
     def bridge(*arguments: Any) -> Any:
-        answer: Future[Outcome] = Future()
+        answer: Future[CallOutcome] = Future()
         send(_Request(arguments, answer.set_result))
         wait([answer, abandoned], return_when=FIRST_COMPLETED)
         return (answer if answer.done() else abandoned).result().unwrap()
@@ -204,5 +204,5 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
         while isinstance(event := await events.get(), _Request):
             event.end(await capture_async(event.call, call_next))
     finally:
-        abandoned.set_result(Outcome(error=asyncio.CancelledError()))
+        abandoned.set_result(CallOutcome(error=asyncio.CancelledError()))
     return event.unwrap()

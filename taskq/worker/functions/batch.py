@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 
 from taskq.functions.context import TaskContext
-from taskq.functions.function import Call, Ended, PayloadError
+from taskq.functions.function import Ended, FunctionCall, PayloadError
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of, log
 from taskq.warning import warn_once
@@ -39,7 +39,7 @@ def outcomes_of(ended: Ended, count: int) -> list[Ended]:
     return [Ended(*fields) for fields in msgpack.unpackb(ended.result)]
 
 
-class BatchCall(Call):
+class BatchCall(FunctionCall):
     """The function gets a list with the one argument of each task. It returns None, or a list with
     a result or an exception for each."""
 
@@ -49,12 +49,12 @@ class BatchCall(Call):
         """See `Call`. A task with an invalid payload fails alone."""
         # In the order of the tasks; None for those that the function gets.
         self._ended: list[Ended | None] = []
-        self._members: list[Call] = []
+        self._members: list[FunctionCall] = []
         values, calls = [], []
         for task_id, token, queue, attempt, headers, payload, left in msgpack.unpackb(self.payload):
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
             run._host, run.retries_left = self.run._host, left
-            calls.append(Call(self.function, payload, headers, self.rules, run))
+            calls.append(FunctionCall(self.function, payload, headers, self.rules, run))
         # Output and log may tell of any member, so one that is encrypted decides for all.
         self.run._key = next(filter(None, (member.run._key for member in calls)), None)
         for member in calls:
@@ -73,7 +73,7 @@ class BatchCall(Call):
         self.run.args = [values]
         return [values], {}
 
-    def _value_of(self, member: Call) -> Any:
+    def _value_of(self, member: FunctionCall) -> Any:
         args, kwargs = member.arguments()
         values = [*args, *kwargs.values()]
         if len(values) != 1:
@@ -120,7 +120,7 @@ class BatchCall(Call):
         return packed
 
 
-def _end(member: Call, result: Any) -> Ended:
+def _end(member: FunctionCall, result: Any) -> Ended:
     if isinstance(result, BaseException):
         return member.raised(result)
     try:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from taskq import sealed
 from taskq.functions.encryption import Encrypted, lacked_key
-from taskq.functions.function import Call, Ended, run, run_coroutine
+from taskq.functions.function import Ended, FunctionCall, run, run_coroutine
 from taskq.functions.hooks.around import FindLoop, is_coroutine
 from taskq.functions.hooks.hooks import Hooks, ProcessHooks
 from taskq.functions.interruption import Interruption
@@ -70,7 +70,7 @@ class Runnable(NamedTuple):
     function: Callable[..., Any]
     is_async: bool
     rules: Rules
-    kind: type[Call] = Call
+    kind: type[FunctionCall] = FunctionCall
 
     def run(
         self, payload: bytes, headers: Mapping[str, str], interruption: Interruption | None
@@ -132,7 +132,7 @@ class Workload:
 
     def _add(self, source: TaskSource, name: str, function: Callable[..., Any]) -> Runnable:
         rules = source.worker_rules(name)._replace(hooks=self.hooks)
-        kind = BatchCall if rules.batch else WorkflowCall if rules.workflow else Call
+        kind = BatchCall if rules.batch else WorkflowCall if rules.workflow else FunctionCall
         self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
         return self._by_name[name]
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from taskq.client.leases.held import Held, Holding, Phase
+from taskq.client.leases.held import Held, Holding, LeasePhase
 from taskq.client.network.direct import Miss
 from taskq.errors import ErrorCode, refuse
 from taskq.messages.steps import LoadSteps, PutSteps
@@ -21,7 +21,7 @@ STALE = LOAD._replace(stale=True)
 
 async def exchange(commands, *, is_behind=False):
     """What is sent for the requests of one run, and what the run gets."""
-    sent, answers, held = [], [], {7: Holding(task(7), Phase.OPEN, None)}
+    sent, answers, held = [], [], {7: Holding(task(7), LeasePhase.OPEN, None)}
     reply = SimpleNamespace(retries_left=2)
 
     def request(command):
@@ -51,7 +51,7 @@ async def test_a_node_that_does_not_know_the_token_yet_costs_no_lease():
     assert await exchange([LOAD], is_behind=True) == [STALE, LOAD]
 
 
-def directly(command, answer, phases=(Phase.OPEN,)):
+def directly(command, answer, phases=(LeasePhase.OPEN,)):
     """What `ask_directly` sends and returns, and whether the run counts as having asked."""
     sent, held = [], Held(1.0, 0.0)
     held.update({7 + at: Holding(None, phase, None) for at, phase in enumerate(phases)})
@@ -62,8 +62,8 @@ def directly(command, answer, phases=(Phase.OPEN,)):
 
 def test_only_a_lone_run_with_its_lease_asks_directly():
     assert directly(LOAD, "reply") == ([STALE], "reply", True)
-    assert directly(PUT, "reply", [Phase.OPEN] * 2) == ([], None, False)
-    assert directly(PUT, "reply", [Phase.LOST]) == ([], None, False)
+    assert directly(PUT, "reply", [LeasePhase.OPEN] * 2) == ([], None, False)
+    assert directly(PUT, "reply", [LeasePhase.LOST]) == ([], None, False)
 
 
 @pytest.mark.parametrize("answer", [Miss.NOT_SENT, Miss.LOST, refuse(ErrorCode.STALE_TOKEN, "")])

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from taskq.client.leases.claims import CLAIMS_MAX, CLAIMS_STEP, WAITING_MAX, Claims, Plan
+from taskq.client.leases.claims import CLAIMS_MAX, CLAIMS_STEP, WAITING_MAX, ClaimPlan, Claims
 from taskq.results import ClaimedTask
 
 WAIT_SECS = 20.0
@@ -32,7 +32,7 @@ class Queue:
             self.changed,
             WAIT_SECS,
             lambda: batch_max,
-            lambda count, _: Plan(["q"], count),
+            lambda count, _: ClaimPlan(["q"], count),
         )
 
     async def claim(self, _: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
@@ -191,7 +191,7 @@ async def test_claiming_goes_on_after_a_claim_was_withdrawn_before_it_began() ->
         asyncio.Event(),
         20.0,
         lambda: 10,
-        lambda count, _: Plan(["q"], count),
+        lambda count, _: ClaimPlan(["q"], count),
     )
     claiming = asyncio.create_task(claims.claim_all())
     await asyncio.sleep(0)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from taskq.client.leases.held import TIMEOUT_MARGIN_SECS, Held, Phase
+from taskq.client.leases.held import TIMEOUT_MARGIN_SECS, Held, LeasePhase
 from taskq.client.worker_session import HEARTBEAT_SECONDS
 from taskq.results import ClaimedTask
 
@@ -80,7 +80,7 @@ def test_invalid_token_of_an_outcome_under_way_is_left_to_its_answer(held: Held)
     claim(held, task(1))
     held.ended(1)
     assert held.lose(1) is None
-    assert held[1].phase is Phase.SENDING
+    assert held[1].phase is LeasePhase.SENDING
 
 
 def test_cancellation_is_acted_on_once(held: Held) -> None:
