@@ -202,24 +202,7 @@ attack: $(READY) ## Try to get into clusters on every port; the table in SECURIT
 
 .PHONY: docs
 docs: $(READY) ## Regenerate the generated pages in docs/ and of the models
-	@$(BIN)/python -m taskq.protocol.page < docs/protocol.md.in > docs/.page && \
-		mv docs/.page docs/protocol.md || { rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m cluster.config.page > docs/.page && mv docs/.page docs/taskq.example.yaml || \
-		{ rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m cluster.config.reference > docs/.page && mv docs/.page docs/configuration.md || \
-		{ rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m cluster.gateway.grpc.text > docs/.page && \
-		mv docs/.page cluster/gateway/grpc/taskq.proto || { rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m cluster.gateway.rest.description.page > docs/.page && mv docs/.page docs/rest-routes.md || \
-		{ rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m taskq.app.reference > docs/.page && mv docs/.page docs/reference.md || \
-		{ rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m deploy.k8s.values_schema > docs/.page && \
-		mv docs/.page deploy/k8s/chart/values.schema.json || { rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m deploy.k8s.values_schema defaults > docs/.page && \
-		mv docs/.page deploy/k8s/chart/files/defaults.json || { rm -f docs/.page; exit 1; }
-	@$(BIN)/python -m chaos.models.page > docs/.page && mv docs/.page chaos/models/README.md || \
-		{ rm -f docs/.page; exit 1; }
+	@$(BIN)/python -m docs.generate
 	@$(BIN)/python -m chaos.kubernetes.exercises.record
 	@$(BIN)/python -m bench.report --page
 

@@ -14,7 +14,7 @@ _PINNED = ("mypy==", "setuptools==")
 
 
 class ExtensionHook(BuildHookInterface):  # type: ignore[type-arg]  # their number differs by version
-    """See the module."""
+    """Runs mypyc during the build, and marks the wheel as one for this platform."""
 
     @property
     def _is_wanted(self) -> bool:

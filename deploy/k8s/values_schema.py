@@ -1,5 +1,4 @@
-"""Prints chart/values.schema.json, or with `defaults` chart/files/defaults.json.
-`make docs` runs it.
+"""The contents of chart/values.schema.json and chart/files/defaults.json, for `make docs`.
 
 Names and types come from the defaults in chart/values.yaml, and the names below `config` from the
 settings of a node. This file adds only what a default cannot show.
@@ -7,8 +6,6 @@ settings of a node. This file adds only what a default cannot show.
 
 from __future__ import annotations
 
-import json
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -159,8 +156,3 @@ def schema() -> Schema:
     values["global"] = OBJECT
     values["enabled"] = {"type": "boolean"}
     return {"$schema": "http://json-schema.org/draft-07/schema#", **whole}
-
-
-if __name__ == "__main__":
-    document = defaults(values_file()) if sys.argv[1:] == ["defaults"] else schema()
-    sys.stdout.write(f"{json.dumps(document, indent=1)}\n")

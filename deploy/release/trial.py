@@ -75,7 +75,7 @@ def status_of_page(address: str) -> int:
 
 
 def main() -> None:
-    """See the module."""
+    """Starts a node and a worker of this installation, and prints the results of their work."""
     version = subprocess.check_output([SCRIPTS / "taskq", "--version"], text=True)
     ready = Path("ready.json")
     with running(

@@ -12,19 +12,14 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.config import (
-    Config,
-    ConfigError,
-    effective,
-    load_config,
-    reference,
-)
+from cluster.config import Config, ConfigError, effective, load_config
 from cluster.config.checks import is_open
 from cluster.config.load import load_layers
 from cluster.config.model import groups, keys
 from cluster.config.page import example_yaml
 from cluster.config.sources import parse_yaml
 from cluster.config.units import format_size, parse_size
+from docs.generate import configuration
 
 DOCS = Path(__file__).parents[2] / "docs"
 A_HASH = "sha256:" + "ab" * 32
@@ -498,24 +493,24 @@ def test_effective_lists_every_key_with_its_source() -> None:
 
 def test_the_reference_is_up_to_date() -> None:
     page = (DOCS / "configuration.md").read_text("utf-8")
-    assert page == reference.render(), "docs/configuration.md is out of date: make docs"
+    assert page == configuration.render(), "docs/configuration.md is out of date: make docs"
 
 
 def test_the_reference_replaces_old_tables_and_keeps_the_prose(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    current = reference.render() + "\nA new sentence.\n"
+    current = configuration.render() + "\nA new sentence.\n"
     page = tmp_path / "configuration.md"
-    monkeypatch.setattr(reference, "_PAGE", page)
+    monkeypatch.setattr(configuration, "_PAGE", page)
     page.write_text(current.replace("| `broker.port` |", "| `broker.gone` |"), "utf-8")
-    assert reference.render() == current
+    assert configuration.render() == current
     page.write_text(current.replace("\n## raft\n", "\n## Raft\n"), "utf-8")
     with pytest.raises(ValueError, match="needs a heading '## raft'"):
-        reference.render()
+        configuration.render()
 
 
 def test_the_reference_has_a_row_for_every_key() -> None:
-    rows = [line for line in reference.render().splitlines() if line.startswith("| `")]
+    rows = [line for line in configuration.render().splitlines() if line.startswith("| `")]
     assert [row.split("`")[1] for row in rows] == list(keys())
     # Five bars each: nothing in a cell breaks the table.
     assert {row.replace("\\|", "").count("|") for row in rows} == {5}

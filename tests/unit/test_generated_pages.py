@@ -1,39 +1,35 @@
 """Generated pages are those that the sources make: after a change, `make docs`."""
 
-from pathlib import Path
+import pkgutil
+import re
 
 import pytest
 
 import taskq
-from cluster.gateway.rest.description import page as routes
-from taskq.app import reference
-from taskq.protocol import page
+from docs.generate import protocol, reference
+from docs.generate.__main__ import FILES, ROOT
 
-DOCS = Path(__file__).parents[2] / "docs"
-TEMPLATE = (DOCS / "protocol.md.in").read_text(encoding="utf-8")
+TEMPLATE = (ROOT / "docs/protocol.md.in").read_text(encoding="utf-8")
 
 
-def test_the_protocol_page_is_up_to_date() -> None:
-    found = (DOCS / "protocol.md").read_text(encoding="utf-8")
-    assert found == page.render(TEMPLATE), "docs/protocol.md is out of date: make docs"
+@pytest.mark.parametrize("path", FILES)
+def test_a_generated_file_is_up_to_date(path: str) -> None:
+    assert (ROOT / path).read_text("utf-8") == FILES[path](), f"{path} is out of date: make docs"
 
 
 def test_the_protocol_page_does_not_depend_on_the_run() -> None:
-    assert page.render(TEMPLATE) == page.render(TEMPLATE)
-    assert "0x7f" not in page.render(TEMPLATE)  # no address of an object
+    assert protocol.render(TEMPLATE) == protocol.render(TEMPLATE)
+    assert "0x7f" not in protocol.render(TEMPLATE)  # no address of an object
     assert "{" not in "".join(
-        line for line in page.render(TEMPLATE).splitlines() if "`" not in line
+        line for line in protocol.render(TEMPLATE).splitlines() if "`" not in line
     )
 
 
-def test_the_table_of_routes_is_up_to_date() -> None:
-    found = (DOCS / "rest-routes.md").read_text(encoding="utf-8")
-    assert found == routes.render(), "docs/rest-routes.md is out of date: make docs"
-
-
-def test_the_reference_is_up_to_date() -> None:
-    found = (DOCS / "reference.md").read_text(encoding="utf-8")
-    assert found == reference.render(), "docs/reference.md is out of date: make docs"
+def test_each_heading_of_the_reference_can_be_imported_from_taskq() -> None:
+    names = re.findall(r"^### (.+)$", reference.render(), re.MULTILINE)
+    assert {"Client", "Steps", "outbox.Relay"} <= set(names)
+    for name in names:
+        assert pkgutil.resolve_name(f"taskq.{name}").__name__ == name.rpartition(".")[2]
 
 
 def test_the_reference_does_not_depend_on_the_run() -> None:
@@ -78,4 +74,4 @@ def test_a_difference_between_twins_that_no_table_shows_stops_the_reference(
 def test_what_the_reference_leaves_out_is_there() -> None:
     for title in reference.INSIDE:
         owner, _, key = title.partition(".")
-        assert key in vars(getattr(taskq, owner)), title
+        assert hasattr(getattr(taskq, owner), key), title

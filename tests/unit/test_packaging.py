@@ -27,6 +27,13 @@ def test_the_foundations_are_pinned_exactly() -> None:
     assert {"plyvel==1.5.1", "pysyncobj==0.3.17"} <= set(EXTRAS["broker"])
 
 
+def test_uvicorn_is_bounded_at_the_version_that_is_tested() -> None:
+    """The gateway extends its private classes, which any minor version may change."""
+    (wanted,) = (one for one in map(Requirement, EXTRAS["broker"]) if one.name == "uvicorn")
+    major, minor, *_ = pinned()["uvicorn"].split(".")
+    assert not wanted.specifier.contains(f"{major}.{int(minor) + 1}")
+
+
 def test_the_base_install_needs_nothing_of_a_node() -> None:
     base = {Requirement(line).name for line in PROJECT["dependencies"]}
     assert base == {"click", "cronsim", "msgpack", "rich", "tzdata"}

@@ -4,14 +4,13 @@ import ast
 import re
 from pathlib import Path
 
+from docs.generate.protocol import examples, render
 from taskq.commands import CancelRequested, SubmitTask
 from taskq.errors import ErrorCode, refuse
 from taskq.fields import counts_of
 from taskq.protocol.codec import REPLY_BIT, Rejected, Request, decode_answer
 from taskq.protocol.connection import ServerConnection
 from taskq.protocol.frame import FrameReader
-from taskq.protocol.page import render
-from taskq.protocol.page_examples import examples
 from taskq.registry import MESSAGES, Message, Sort
 from taskq.results import HelloReply, Submitted
 from tests.unit.protocol import page_client

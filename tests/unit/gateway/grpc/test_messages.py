@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 import msgpack
 import pytest
 
-from cluster.gateway.grpc import schema, text
+from cluster.gateway.grpc import schema
 from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.fields import kinds_of
@@ -17,7 +15,6 @@ from taskq.registry import MESSAGES, Sort
 from taskq.results import BatchReply
 from tests.unit.protocol.wire_values import sample
 
-PROTO = Path(schema.__file__).parent / "taskq.proto"
 ROWS = schema.rows()
 
 
@@ -76,7 +73,3 @@ def test_zero_is_not_the_default() -> None:
     request = class_of("SubmitTaskRequest")(queue="q", max_retries=0, keep_result=False)
     command = command_of(SubmitTask, request)
     assert (command.max_retries, command.keep_result) == (0, False)
-
-
-def test_the_shipped_file_is_up_to_date() -> None:
-    assert PROTO.read_text("utf-8") == text.proto(), "taskq.proto is out of date: make docs"

@@ -1,24 +1,34 @@
-"""Writes `docs/protocol.md`: `python -m taskq.protocol.page < docs/protocol.md.in`.
+"""Renders `docs/protocol.md` from the template `docs/protocol.md.in`.
 
 The template has the prose. Its `{names}` are replaced by numbers from the code, tables from the
-registry and examples from the codec (`page_examples.py`). A test compares the page with the result.
+registry, and worked examples: frames that the codec itself has made, shown byte by byte.
 """
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
+from typing import Any
 
 from taskq import limits
-from taskq.commands import PROTOCOL_VERSION
-from taskq.errors import MEANINGS, RETRYABLE, Refusal
+from taskq.commands import PROTOCOL_VERSION, CancelRequested, Hello, SubmitTask
+from taskq.errors import MEANINGS, RETRYABLE, ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, meaning_of, record_in
+from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.protocol import unpack
-from taskq.protocol.codec import FORMAT, NO_REQUEST, REFUSAL_TYPE, REPLY_BIT
+from taskq.protocol.codec import (
+    FORMAT,
+    NO_REQUEST,
+    REFUSAL_TYPE,
+    REPLY_BIT,
+    encode_push,
+    encode_reply,
+    encode_request,
+    make_pack,
+)
 from taskq.protocol.connection import HELLO_SIZE_MAX
-from taskq.protocol.page_examples import render_examples, shown_value
-from taskq.registry import MESSAGES, Message, Role, Sort
-from taskq.results import FINAL_STATES, TaskState, WaitCode
+from taskq.protocol.frame import HEAD_SIZE
+from taskq.registry import MESSAGE_OF, MESSAGES, Message, Role, Sort
+from taskq.results import FINAL_STATES, HelloReply, Submitted, TaskState, WaitCode
 
 _ROWS = sorted(MESSAGES.values(), key=lambda row: row.code)
 _NUMBERS = {
@@ -70,11 +80,17 @@ _WAIT_MEANINGS = {
     WaitCode.RESERVED: "the last slot in `held_by` is kept for another task, until `until_wall_ms`",
 }
 
+_TASK_ID = bytes.fromhex("0197f0a1b2c37d4e8f90a1b2c3d4e5f6")
+_HELLO_REPLY = HelloReply(
+    1, "c1", "node1", "node1", 3, [["node1", "10.0.0.1:6379"]], "0.2.0",
+    30_000, FRAME_SIZE_MAX, MIB, MIB, 10, 1_000,
+)  # fmt: skip
+
 
 def render(template: str) -> str:
     """The whole page, as Markdown."""
     parts = {
-        "examples": render_examples(),
+        "examples": _examples(),
         "codes": _codes(),
         "refusal": _fields(Refusal),
         "states": _states(),
@@ -151,7 +167,7 @@ def _fields(shape: type) -> str:
     defaults = shape._field_defaults  # type: ignore[attr-defined]
     rows = ["| # | field | allowed | default | meaning |", "|---|---|---|---|---|"]
     for position, (name, kind) in enumerate(kinds.items()):
-        default = f"`{shown_value(defaults[name])}`" if name in defaults else ""
+        default = f"`{_shown_value(defaults[name])}`" if name in defaults else ""
         cells = (position, f"`{name}`", kind.allowed(), default, meaning_of(shape, name))
         rows.append(f"| {' | '.join(map(str, cells))} |")
     return "\n".join(rows) + "\n"
@@ -159,13 +175,13 @@ def _fields(shape: type) -> str:
 
 def _records() -> Iterator[str]:
     """A chapter for each shape that is not a message itself."""
-    told = {row.shape for row in _ROWS}
+    described = {row.shape for row in _ROWS}
     wanted = [shape for row in _ROWS for shape in (row.reply, row.member) if shape]
     wanted += [inner for row in _ROWS if row.reply for inner in _inside(row.shape) if inner]
     while wanted:
         shape = wanted.pop(0)
-        if shape not in told:
-            told.add(shape)
+        if shape not in described:
+            described.add(shape)
             yield f"### {shape.__name__}\n\n{_prose(shape)}\n\n{_fields(shape)}"
             wanted = [inner for inner in _inside(shape) if inner] + wanted
 
@@ -174,5 +190,59 @@ def _inside(shape: type) -> list[type | None]:
     return [record_in(kind) for kind in kinds_of(shape).values()]
 
 
-if __name__ == "__main__":
-    sys.stdout.write(render(sys.stdin.read()))
+def examples() -> Iterator[tuple[str, bytes, Any]]:
+    """Title, frame, and the value that its payload holds."""
+    pack = make_pack()
+    hello = Hello([1], "demo/1", "secret")
+    submit = SubmitTask(_TASK_ID, "mail", "send", b"hi", run_at_wall_ms=1_767_225_600_000)
+    submit_code, hello_code = MESSAGE_OF[SubmitTask].code, MESSAGE_OF[Hello].code
+    submitted = Submitted(_TASK_ID)
+    full = refuse(ErrorCode.QUEUE_FULL, "full", 250)
+    wanted = CancelRequested(_TASK_ID, 42)
+    yield "Hello, request 1", encode_request(pack, hello, 1), [1, 1, 0, hello]
+    answer = encode_reply(pack, hello_code, 1, _HELLO_REPLY)
+    yield "Its answer, HelloReply", answer, [1, 1, _HELLO_REPLY]
+    short = submit[:4]
+    frame = encode_request(pack, submit, 2, 5_000)
+    title = "SubmitTask, request 2, deadline 5 s, all fields; `run_at_wall_ms` has 64 bits (cf ...)"
+    yield title, frame, [1, 2, 5_000, submit]
+    cut = pack((1, 3, 0, short))
+    frame = (len(cut) + 1).to_bytes(4, "big") + bytes([submit_code]) + cut
+    yield "SubmitTask, request 3, trailing defaults left out", frame, [1, 3, 0, short]
+    yield "Reply to request 2", encode_reply(pack, submit_code, 2, submitted), [1, 2, submitted]
+    yield "Refusal of request 3", encode_reply(pack, submit_code, 3, full), [1, 3, full]
+    yield "Push of CancelRequested", encode_push(pack, wanted), [1, wanted]
+
+
+def _examples() -> str:
+    """Each example with its bytes, as Markdown."""
+    parts = []
+    for title, frame, value in examples():
+        rows = [frame[:4].hex(), f"{frame[4]:02x}", *_lines(frame[HEAD_SIZE:])]
+        text = "\n".join(rows)
+        parts.append(f"*{title}*: `{_shown_value(value)}`\n\n```text\n{text}\n```\n")
+    return "\n".join(parts)
+
+
+def _lines(payload: bytes) -> Iterator[str]:
+    for at in range(0, len(payload), 24):
+        yield payload[at : at + 24].hex(" ")
+
+
+def _shown_value(value: Any) -> str:
+    """A value in the notation of the page: nil, true, false, "text", h'hex', [..], {..}."""
+    match value:
+        case None:
+            return "nil"
+        case bool():
+            return str(value).lower()
+        case str():
+            return f'"{value}"'
+        case bytes():
+            return f"h'{value.hex()}'"
+        case list() | tuple():
+            return f"[{', '.join(map(_shown_value, value))}]"
+        case dict():
+            pairs = (f"{_shown_value(key)}: {_shown_value(each)}" for key, each in value.items())
+            return "{" + ", ".join(pairs) + "}"
+    return str(value)

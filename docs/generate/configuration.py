@@ -1,14 +1,12 @@
-"""Updates the tables of docs/configuration.md, which have a row for every key.
+"""Updates the tables of `docs/configuration.md`, which have a row for every key.
 
-`python -m cluster.config.reference` prints the page; a test compares. The tables come from the keys
-themselves, so that they cannot say anything else than what is enforced. The rest is written by hand
-on the page, so this needs the source tree.
+The tables come from the keys themselves, so they cannot differ from what is enforced. The rest of
+the page is written by hand, and is kept.
 """
 
 from __future__ import annotations
 
 import re
-import sys
 from pathlib import Path
 
 from cluster.config.effective import Setting, effective
@@ -45,7 +43,3 @@ def _row(entry: Setting) -> str:
     about = entry.about
     cells = (f"`{entry.path}`", default, entry.allowed, about)
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |\n"
-
-
-if __name__ == "__main__":
-    sys.stdout.write(render())

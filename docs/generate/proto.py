@@ -1,11 +1,7 @@
-"""Writes `taskq.proto`, from which clients in any language are generated.
-
-python -m cluster.gateway.grpc.text > cluster/gateway/grpc/taskq.proto
-"""
+"""Renders `taskq.proto`, from which gRPC clients in any language are generated."""
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from itertools import groupby
 
@@ -31,7 +27,7 @@ HEAD = """\
 """
 
 
-def proto() -> str:
+def render() -> str:
     """The whole file."""
     parts = [HEAD, 'syntax = "proto3";\n', f"package {PACKAGE};\n", _service(), _enum()]
     return "\n".join([*parts, *map(_message, shapes())])
@@ -74,7 +70,3 @@ def _field(field: Field, indent: str) -> str:
 def _comment(text: str, indent: str) -> Iterator[str]:
     for line in text.splitlines():
         yield f"{indent}// {line}".rstrip()
-
-
-if __name__ == "__main__":
-    sys.stdout.write(proto())

@@ -1,8 +1,9 @@
-"""Writes `docs/reference.md` from the docstrings of the public names of `taskq`:
-`python -m taskq.app.reference > docs/reference.md`.
+"""Renders `docs/reference.md` from the signatures and docstrings of the public names of `taskq`.
 
-A test compares the file with what is rendered. A public name without a place in a chapter, and a
-method without a docstring, stop the page.
+It raises an error for a public name that is in no chapter, and for a method without a docstring.
+
+It inspects the imported classes. Many methods of the blocking clients, and the signatures with the
+options of a task, are made at import time, so a tool that reads the source does not see them.
 """
 
 from __future__ import annotations
@@ -12,13 +13,12 @@ import inspect
 import re
 from collections.abc import Callable, Iterator
 from enum import Enum
-from itertools import takewhile
+from operator import attrgetter
 from typing import Any
 
 import taskq
 from taskq import errors, outbox
 from taskq.app.options import BatchOptions, CallOptions
-from taskq.client.features import steps
 from taskq.client.keywords import LIST_HEADING, options_of
 from taskq.client.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
@@ -59,6 +59,7 @@ decorator apply only to [submits through the app](app.md#submits-without-the-app
 | `result(...)`, `taskq submit --wait --timeout` | How long the caller waits for the result. |
 """
 
+OUTBOX = [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)]
 # A class for asyncio, whose name begins with Async, follows the class that it mirrors.
 CHAPTERS = {
     "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle"],
@@ -81,7 +82,7 @@ CHAPTERS = {
     ],
     "Graphs": ["Graph", "Part", "chain", "group"],
     "Reading and changing steps": ["Steps", "TaskSteps", "StepStatus"],
-    "The outbox": [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)],
+    "The outbox": OUTBOX,
     "Encryption": ["Encrypted", "DecryptionError"],
     "Workers": ["Worker", "NoRetry", "Retry", "Pause", "WorkerError", "WorkerLost"],
     "Clients": ["Client", "TaskSpec", "TaskHandle"],
@@ -107,11 +108,6 @@ CHAPTERS = {
         "TaskNameStatus",
     ],
     "Errors": [name for name in vars(errors) if name in taskq.__all__],
-}
-# Public names that are not in `taskq` itself.
-ELSEWHERE = {
-    **{name: getattr(steps, name) for name in ("Steps", "TaskSteps", "StepStatus")},
-    **{f"outbox.{name}": getattr(outbox, name) for name in outbox.__all__},
 }
 # Methods that only other modules of this package call.
 INSIDE = {
@@ -153,8 +149,8 @@ def render() -> str:
     """The whole page, as Markdown. Raises KeyError for a public name without a place, and
     ValueError for one without a docstring."""
     placed = [name for names in CHAPTERS.values() for name in _with_twins(names)]
-    if odd := set(placed) ^ {*taskq.__all__, *ELSEWHERE}:
-        raise KeyError(f"taskq/app/reference.py: CHAPTERS and __all__ differ in {sorted(odd)}")
+    if odd := set(placed) ^ {*taskq.__all__, *OUTBOX}:
+        raise KeyError(f"docs/generate/reference.py: CHAPTERS and __all__ differ in {sorted(odd)}")
     chapters = [
         f"## {title}\n\n" + "\n".join(_entry(name) for name in _with_twins(names))
         for title, names in CHAPTERS.items()
@@ -181,11 +177,10 @@ def _options() -> str:
 
 
 def _entry(name: str) -> str:
-    thing = ELSEWHERE.get(name) or getattr(taskq, name)
+    thing = attrgetter(name)(taskq)
     parts = [f"### {name}\n"]
     if not isinstance(thing, type):
-        begin = "async " if inspect.iscoroutinefunction(thing) else ""
-        parts.append(_code(begin + _signature(name, thing)))
+        parts.append(_code(_signature(name, thing)))
         parts.append(_prose(thing, name))
     elif issubclass(thing, Enum):
         parts.append(_prose(thing, name))
@@ -198,8 +193,7 @@ def _entry(name: str) -> str:
 
 
 def _class(name: str, thing: type) -> Iterator[str]:
-    base = thing.__mro__[1]
-    if _is_linked(base):
+    if base := _linked_base(thing):
         yield f"A subclass of [{base.__name__}](#{base.__name__.lower()}).\n"
     if _is_made_by_callers(thing):
         yield _code(_signature(name, thing))
@@ -234,38 +228,39 @@ def _twin(name: str, twin: str) -> Iterator[str]:
 
 
 def _public(name: str, thing: type) -> dict[str, Any]:
-    """The methods and properties that the page shows, with those that a class inherits from one
-    that its entry does not link to."""
-    owners = [thing, *takewhile(lambda base: not _is_linked(base), thing.__mro__[1:])]
+    """The methods and properties that the page shows for a class, in the order of their definition.
+    Inherited ones are included, except for those of the base that its entry links to."""
+    base = _linked_base(thing) or object
+    owners = [one for one in reversed(thing.__mro__) if one not in base.__mro__]
     members = {
-        key: member.__func__ if isinstance(member, staticmethod) else member
-        for owner in reversed(owners)
+        key: getattr(thing, key, None)
+        for owner in owners
         if owner.__module__.startswith("taskq")
-        for key, member in vars(owner).items()
+        for key in vars(owner)
+        if not key.startswith("_") and f"{name}.{key}" not in INSIDE
     }
     return {
         key: member
         for key, member in members.items()
-        if not key.startswith("_")
-        and f"{name}.{key}" not in INSIDE
-        and (inspect.isfunction(member) or isinstance(member, property))
+        if inspect.isfunction(member) or isinstance(member, property)
     }
 
 
-def _is_linked(base: type) -> bool:
-    """Whether a base class has an entry that lists its members."""
-    return base.__name__ in taskq.__all__ and not base.__name__.startswith("Async")
+def _linked_base(thing: type) -> type | None:
+    """The nearest base class that has an entry with its members."""
+    entries = [getattr(taskq, name) for name in taskq.__all__ if not name.startswith("Async")]
+    return next((base for base in thing.__mro__[1:] if base in entries), None)
 
 
 def _arguments(member: Any) -> list[str]:
-    if not inspect.isfunction(member):
+    if not callable(member):
         return []
     return [str(one) for one in inspect.signature(member).parameters.values()]
 
 
 def _returned(member: Any) -> str:
     function = member.fget if isinstance(member, property) else member
-    return _typed(inspect.signature(function).return_annotation, "") if function else ""
+    return _typed(inspect.signature(function).return_annotation) if function else ""
 
 
 def _is_made_by_callers(thing: type) -> bool:
@@ -278,11 +273,8 @@ def _is_made_by_callers(thing: type) -> bool:
 def _member(title: str, key: str, member: Any) -> str:
     """A method or property."""
     if isinstance(member, property):
-        assert member.fget is not None
-        kind = member.fget.__annotations__.get("return", "")
-        return f"#### `{title}`\n\n{_typed(kind)}. {_prose(member, title)}"
-    begin = "async " if inspect.iscoroutinefunction(member) else ""
-    return f"#### `{title}`\n\n{_code(begin + _signature(key, member))}\n{_prose(member, title)}"
+        return f"#### `{title}`\n\n`{_returned(member)}`. {_prose(member, title)}"
+    return f"#### `{title}`\n\n{_code(_signature(key, member))}\n{_prose(member, title)}"
 
 
 def _prose(thing: Any, title: str) -> str:
@@ -304,9 +296,11 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
     kinds = [one.kind for one in parameters]
     if inspect.Parameter.KEYWORD_ONLY in kinds and inspect.Parameter.VAR_POSITIONAL not in kinds:
         shown.insert(kinds.index(inspect.Parameter.KEYWORD_ONLY), "*")
-    end = "" if isinstance(function, type) else f" -> {_typed(signature.return_annotation, '')}"
+    end = "" if isinstance(function, type) else f" -> {_typed(signature.return_annotation)}"
+    if inspect.iscoroutinefunction(function):
+        name = f"async {name}"
     line = f"{name}({', '.join(shown)}){end}"
-    if len(line) <= SIGNATURE_WIDTH:
+    if len(line.removeprefix("async ")) <= SIGNATURE_WIDTH:
         return line
     return f"{name}(\n" + "".join(f"    {each},\n" for each in shown) + f"){end}"
 
@@ -314,7 +308,7 @@ def _signature(name: str, function: Callable[..., Any]) -> str:
 def _parameter(parameter: inspect.Parameter) -> str:
     text = re.sub(r"[:=].*", "", str(parameter)).rstrip()  # with its stars
     if parameter.annotation is not inspect.Parameter.empty:
-        text += f": {_typed(parameter.annotation, '')}"
+        text += f": {_typed(parameter.annotation)}"
     if parameter.default is not inspect.Parameter.empty:
         text += f" = {_default(parameter.default)}"
     return text
@@ -324,15 +318,14 @@ def _default(value: object) -> str:
     return "..." if isinstance(value, Enum) else repr(value)
 
 
-def _typed(annotation: object, mark: str = "`") -> str:
-    """A type as a reader of the public interface knows it."""
-    text = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
-    return f"{mark}{text}{mark}"
+def _typed(annotation: object) -> str:
+    """A type as the source writes it."""
+    return annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
 
 
 def _in_cell(annotation: object) -> str:
     """A type in a table, where a bar would begin a new column."""
-    return _typed(annotation).replace(" | ", " or ")
+    return f"`{_typed(annotation)}`".replace(" | ", " or ")
 
 
 def _fields(shape: Any) -> str:
@@ -350,7 +343,3 @@ def _members(kind: type[Enum]) -> str:
         rows = [f"| `{code}` | {meaning} |" for code, meaning in MEANINGS.items()]
         return "\n".join(["| code | meaning |", "|---|---|", *rows]) + "\n"
     return ", ".join(f"`{member.name}`" for member in kind) + ".\n"
-
-
-if __name__ == "__main__":
-    print(render(), end="")  # noqa: T201  # the page goes to standard output

@@ -1,8 +1,6 @@
-"""Writes the table of REST routes, `docs/rest-routes.md`. `make docs` runs it."""
+"""Renders the table of REST routes, `docs/rest-routes.md`."""
 
 from __future__ import annotations
-
-import sys
 
 import taskq.messages  # noqa: F401  # fills the registry
 from taskq.registry import MESSAGE_OF, ROUTES
@@ -31,7 +29,3 @@ def render() -> str:
         cells = (f"`{route.method} {route.path}`", route.summary, row.role.value, link)
         rows.append(f"| {' | '.join(cells)} |\n")
     return BEGINNING + "".join(rows)
-
-
-if __name__ == "__main__":
-    sys.stdout.write(render())
