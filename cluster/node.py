@@ -30,8 +30,7 @@ from cluster.config import Config, ConfigError, load_config
 from cluster.config.groups import ApiKey
 from cluster.config_reload import ConfigReload
 from cluster.config_translation import disk_policy_of, port_security_of, settings_of
-from cluster.gateway.ports import PortTaken
-from cluster.gateway.process import Gateway
+from cluster.gateway.process import Gateway, PortTaken
 from cluster.gateway.webhooks.guard import Guard
 from cluster.history.recorder import Recorder
 from cluster.history.saver import Saver

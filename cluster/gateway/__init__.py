@@ -1,8 +1,10 @@
-"""The gateway: REST and what else speaks HTTP, in a process of its own beside each node.
+"""The gateway: REST, gRPC, the web page and webhooks, in a process of its own beside each node.
 
-    node process                                gateway process
-    process.py  --starts, watches, ends-->      server.py
-    sessions    <--connections (channel.py)--   broker.py  <--  rest/ ...  <--  http/  <--  clients
+    node process                            gateway process
+    process.py  --starts, watches, ends-->  server.py
+    sessions    <--connections------------  upstream/  <--  rest/, page/  <--  http/  <--  clients
+                                                       <--  grpc/         <--  clients
+                                                       <--  webhooks/
 
 `docs/internals/gateway.md` says how to add an interface.
 """

@@ -1,41 +1,55 @@
-"""The node's side of its gateway: listens for it, starts it, watches it, ends it.
+"""The node's side of its gateway: opens the ports, and starts, watches and ends the process.
 
     listening --start()--> running --exited, or frozen and killed--> pause --> running ...
                               |
                               +--stop()--> ended
 
-The sockets that listen belong to the node. So the port stays open while the gateway is started
-again, and clients that connect meanwhile wait for a moment. `cluster/node.py` makes one for each
-process of a node.
+The listening sockets belong to the node, and the gateway inherits them. So a port that is in use is
+found when the node starts, and the port stays open while the gateway is restarted: clients that
+connect meanwhile only wait for a moment.
 """
 
 from __future__ import annotations
 
 import asyncio
+import importlib.util
 import os
 import socket
 import subprocess
 import sys
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
+from typing import NamedTuple
 
 import structlog
 
 from cluster.config import Config
 from cluster.config.groups import ApiKey
-from cluster.gateway.channel import Beat, ChannelClosed, take_record
-from cluster.gateway.login_secrets import new_file, write_secrets
-from cluster.gateway.ports import GatewayPort, PortTaken, take_grpc, take_rest
-from cluster.gateway.settings import Bounds, GatewaySettings
-from cluster.gateway.watchdog import Watchdog
+from cluster.config.model import DEFAULT
+from cluster.gateway.upstream.channel import (
+    Beat,
+    Bounds,
+    ChannelClosed,
+    GatewaySettings,
+    take_record,
+)
+from cluster.gateway.upstream.login_secrets import new_file, write_secrets
+from cluster.listening import listen, places_of
+from cluster.place import Place, place_of_grpc, place_of_rest
+from taskq.cli.install import install_command
 
 log = structlog.get_logger(__name__)
 
 # Makes the node's end of a connection for the client at an address; empty: for the gateway itself.
 Admit = Callable[[str], asyncio.BaseProtocol]
+
+BACKLOG = 1024
+# What serves each protocol, beyond the rest of a node.
+REST_MODULES = ("starlette", "uvicorn")
+GRPC_MODULES = ("grpc", "grpc_health", "grpc_reflection")
 
 # Pauses before the gateway is started again, in seconds; the last one again and again.
 PAUSES_SECS = (0.2, 1.0, 2.0, 5.0, 15.0, 30.0)
@@ -45,18 +59,45 @@ LIVED_SECS = 60.0
 STOP_SECS = 3.0
 # How long the process may live on after it has closed the channel.
 END_SECS = 1.0
+# How often the node looks at the process.
 LOOK_SECS = 0.5
 # After so many short lives in a row it counts as down, until it has served for `STEADY_SECS`.
 CRASH_COUNT, STEADY_SECS = 3, 10.0
 
+# Without a beat for so long it counts as down, before it is killed. Seconds.
+SILENT_SECS = 3.0
+# A process that uses the processor has so many times the limit: while it serves, while it starts.
+BUSY_FACTOR, STARTING_FACTOR = 3, 10
+STARTING_SECS_MIN = 120.0
+# Between two looks at most this time counts: a machine that was suspended has not stood still.
+LOOK_SECS_MAX = 1.0
+
+
+class PortTaken(Exception):
+    """A port that was set cannot be opened; the text names the setting."""
+
+
+class _Port(NamedTuple):
+    """Sockets of one port, all with the same number. `address` is where clients of this machine
+    reach it. None of it if the port is not served."""
+
+    sockets: Sequence[socket.socket] = ()
+    address: str = ""
+
+    def close(self) -> None:
+        """Gives the port back."""
+        for one in self.sockets:
+            one.close()
+
 
 class Gateway:
-    """See the module."""
+    """Supervises the gateway process of one node. `cluster/node.py` calls `open`, `start` and
+    `stop`, and the metrics read `restarts`, `waiting_count` and `refused_count`."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._rest = GatewayPort()
-        self._grpc = GatewayPort()
+        self._rest = _Port()
+        self._grpc = _Port()
         self._watching: asyncio.Task[None] | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self._channel: socket.socket | None = None
@@ -77,10 +118,13 @@ class Gateway:
         write_secrets(self._login_secrets, (key.hash for key in keys))
 
     async def open(self) -> None:
-        """Takes the ports. Raises PortTaken."""
-        self._rest = await take_rest(self._config)
+        """Opens the ports that are enabled. Raises PortTaken."""
+        config = self._config
+        if config.api.enable_rest:
+            self._rest = await _open_port("REST", REST_MODULES, config, place_of_rest(config))
         try:
-            self._grpc = await take_grpc(self._config)
+            if config.api.enable_grpc:
+                self._grpc = await _open_port("gRPC", GRPC_MODULES, config, place_of_grpc(config))
         except PortTaken:
             self._rest.close()
             raise
@@ -180,7 +224,7 @@ class Gateway:
             try:
                 ours.sendall(f"{self._settings().model_dump_json()}\n".encode())
                 ours.setblocking(False)
-                loop.add_reader(ours, self._take, ours, admit, watchdog)
+                loop.add_reader(ours, self._read_channel, ours, admit, watchdog)
                 await self._watch(process, watchdog)
             except OSError:
                 pass  # it ended before it read what to serve
@@ -229,8 +273,8 @@ class Gateway:
             bounds=bounds_of(config),
         )
 
-    def _take(self, channel: socket.socket, admit: Admit, watchdog: Watchdog) -> None:
-        """Takes what the gateway has sent."""
+    def _read_channel(self, channel: socket.socket, admit: Admit, watchdog: Watchdog) -> None:
+        """Handles the beats and the new connections that the gateway has sent."""
         loop = asyncio.get_running_loop()
         try:
             while received := take_record(channel):
@@ -286,3 +330,70 @@ async def _adopt(protocol: asyncio.BaseProtocol, connection: socket.socket) -> N
     except OSError as error:
         connection.close()
         log.warning("a gateway connection failed", why=str(error))
+
+
+async def _open_port(name: str, modules: Sequence[str], config: Config, place: Place) -> _Port:
+    """Raises PortTaken if the port was configured and cannot be opened. A default port that is in
+    use, or a missing package, only causes a warning."""
+    missing = [one for one in modules if importlib.util.find_spec(one) is None]
+    if missing:
+        command = install_command("broker")
+        log.warning(f"{name} is not served", missing=missing, command=command)
+        return _Port()
+    try:
+        sockets = listen(await places_of(place.host, place.port), place.port, BACKLOG)
+    except OSError as error:
+        why = place.obstacle(error)
+        if config.source(place.port_key) != DEFAULT:
+            raise PortTaken(why) from error
+        log.warning(f"{name} is not served", why=why)
+        return _Port()
+    return _Port(sockets, place.reached_at(sockets[0].getsockname()[1]))
+
+
+class Watchdog:
+    """Decides whether one gateway process is frozen. It has no clock of its own.
+
+        starting --first beat--> serving --no beat for `limit_secs`--> frozen: the node kills it
+
+    The gateway's event loop sends a beat every second, even when it is busy. A process that sends
+    none but still uses the processor may only be slow, so it gets more time.
+    """
+
+    def __init__(self, limit_secs: float, now: float) -> None:
+        self._limit_secs = max(limit_secs, SILENT_SECS)
+        self._looked_at = now
+        self._cpu_ticks: int | None = 0
+        self._still_secs = 0.0  # without a beat and without using the processor
+        self.silent_secs = 0.0  # without a beat
+        self.has_started = False
+
+    def beat(self) -> None:
+        """The gateway's loop has run."""
+        self.has_started = True
+        self.silent_secs = self._still_secs = 0.0
+
+    def look(self, now: float, cpu_ticks: int | None) -> None:
+        """Called at least once a second. `cpu_ticks`: the processor time that the process has used;
+        None if it is at work, or may be."""
+        passed = min(max(now - self._looked_at, 0.0), LOOK_SECS_MAX)
+        self.silent_secs += passed
+        is_still = cpu_ticks is not None and cpu_ticks == self._cpu_ticks
+        self._still_secs = self._still_secs + passed if is_still else 0.0
+        self._looked_at, self._cpu_ticks = now, cpu_ticks
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether it is to be killed."""
+        most = BUSY_FACTOR * self._limit_secs
+        if not self.has_started:
+            most = max(STARTING_FACTOR * self._limit_secs, STARTING_SECS_MIN)
+        return self._still_secs >= self._limit_secs or self.silent_secs >= most
+
+    def trouble(self) -> str:
+        """Why it does not serve; empty if it does."""
+        if not self.has_started:
+            return "the gateway is starting"
+        if self.silent_secs >= SILENT_SECS:
+            return f"the gateway has not responded for {self.silent_secs:.0f} s"
+        return ""

@@ -1,4 +1,6 @@
-"""The process of the gateway: from what the node says it is to serve, until the node ends it."""
+"""The gateway process: reads its settings from the node, and runs the interfaces until the node
+closes the channel.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +11,29 @@ import signal
 import socket
 import sys
 from contextlib import suppress
+from typing import Protocol
 
 import structlog
 
 from cluster.certificates.errors import CertificatesRefused
-from cluster.gateway.broker import Broker
-from cluster.gateway.channel import Beat, read_settings, send_beat
-from cluster.gateway.http.interface import HttpInterface
-from cluster.gateway.http.port import certificates_of
-from cluster.gateway.interface import Context, Interface
-from cluster.gateway.settings import GatewaySettings
-from cluster.gateway.watchdog import BEAT_SECS
+from cluster.certificates.port_certificates import PortCertificates, PortFiles
+from cluster.config.groups import Api
+from cluster.gateway.http.admission import OriginCheck
+from cluster.gateway.http.application import Application
+from cluster.gateway.http.port import HttpInterface
+from cluster.gateway.page.routes import page_routes
+from cluster.gateway.rest.routes import rest_routes
+from cluster.gateway.rest.streams import Streams
+from cluster.gateway.upstream.broker import Broker
+from cluster.gateway.upstream.channel import (
+    BEAT_SECS,
+    Beat,
+    GatewaySettings,
+    read_settings,
+    send_beat,
+)
+from cluster.gateway.upstream.context import Context
+from cluster.gateway.upstream.keys import KeyCheck
 from cluster.logging import set_up_logging
 from cluster.process import bound_memory, loop_factory
 from cluster.watched_files import WatchedFiles
@@ -30,6 +44,16 @@ log = structlog.get_logger(__name__)
 # A full collection walks the objects of every waiting call, and all clients wait meanwhile. So it
 # is rare, and the young objects, among which the garbage is, are collected in small portions.
 GC_THRESHOLDS = (700, 10, 100)
+
+
+class Interface(Protocol):
+    """Something that serves clients or works by itself, from `start` to `stop`."""
+
+    async def start(self) -> None:
+        """Serves from now on."""
+
+    async def stop(self) -> None:
+        """Takes nothing new, and answers what is under way. There are two seconds for it."""
 
 
 def main(channel: int, parent_pid: int) -> None:
@@ -55,7 +79,7 @@ async def _serve(settings: GatewaySettings, node: socket.socket) -> None:
     broker = Broker(node, auth_enabled=settings.auth_enabled, bounds=settings.bounds)
     files = WatchedFiles(loop)
     try:
-        certificates = certificates_of(settings.api)
+        certificates = _certificates_of(settings.api)
     except CertificatesRefused as error:
         log.error("the gateway cannot use the certificates", why=str(error))
         return
@@ -81,7 +105,7 @@ def _interfaces(context: Context) -> list[Interface]:
     """Everything that the gateway runs, in the order of starting."""
     interfaces: list[Interface] = []
     if context.settings.rest:
-        interfaces.append(HttpInterface(context))
+        interfaces.append(_http_interface(context))
     if context.settings.grpc:
         # It takes memory and time to load, and may not be installed.
         from cluster.gateway.grpc.interface import GrpcInterface
@@ -92,6 +116,25 @@ def _interfaces(context: Context) -> list[Interface]:
 
         interfaces.append(WebhookDispatcher(context))
     return interfaces
+
+
+def _http_interface(context: Context) -> HttpInterface:
+    """The HTTP port, with the routes of REST and of the page."""
+    settings = context.settings
+    keys = KeyCheck(context.broker, auth_enabled=settings.auth_enabled)
+    streams = Streams(keys, context.stopping)
+    routes = [*rest_routes(context, streams), *page_routes(context, streams)]
+    host_names = None if settings.auth_enabled else settings.api.host_names
+    origins = OriginCheck(host_names, settings.api.cors_origins)
+    return HttpInterface(context, Application(routes, origins, settings.api, keys))
+
+
+def _certificates_of(api: Api) -> PortCertificates | None:
+    """The certificates of the gateway's ports; None without TLS. Raises CertificatesRefused."""
+    if not (api.enable_tls and api.cert_file and api.key_file):
+        return None
+    files = PortFiles("api", api.cert_file, api.key_file, api.client_ca_file, "client_ca_file")
+    return PortCertificates(files, dials=False)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from cluster.gateway.grpc.schema import (
     STATE,
     WORK_CALL,
     Call,
-    Field,
+    ProtoField,
     Shape,
     calls,
     shapes,
@@ -60,7 +60,7 @@ def _message(shape: Shape) -> str:
     return "\n".join([*lines, "}", ""])
 
 
-def _field(field: Field, indent: str) -> str:
+def _field(field: ProtoField, indent: str) -> str:
     type_ = f"map<string, {field.type}>" if field.rule == "map" else field.type
     rule = f"{field.rule} " if field.rule in ("optional", "repeated") else ""
     note = f"  // {field.text}" if field.text else ""

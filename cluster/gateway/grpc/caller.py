@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from cluster.gateway.broker import Caller
-from cluster.gateway.grpc.relay import Connection, Relay
-from cluster.gateway.grpc.statuses import Context
-from cluster.gateway.http.caller import KEY_LENGTH_MAX
-from cluster.gateway.keys import VALID_SECS, KeyCheck, Rights
+from cluster.gateway.grpc.relay import Relay, RelayedConnection
+from cluster.gateway.grpc.statuses import CallContext
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.keys import KEY_LENGTH_MAX, VALID_SECS, KeyCheck, Rights
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError
 
 SCHEME = "bearer "
@@ -21,7 +20,7 @@ class Callers:
         self._relay = relay
         self._keys = keys
 
-    def connection_of(self, context: Context) -> Connection:
+    def connection_of(self, context: CallContext) -> RelayedConnection:
         """The connection of a call. Raises PermissionDenied if it bypassed the port."""
         connection = self._relay.connection_of(context.peer())
         if connection is None:
@@ -29,13 +28,8 @@ class Callers:
             raise PermissionDenied(ErrorCode.PERMISSION_DENIED, text)
         return connection
 
-    async def admit(self, context: Context) -> Caller:
-        """The client of a call, if its key is valid. Raises what `KeyCheck.check` raises."""
-        caller, _ = await self.admit_with_rights(context)
-        return caller
-
-    async def admit_with_rights(self, context: Context) -> tuple[Caller, Rights]:
-        """As `admit`, with the rights of the key."""
+    async def admit(self, context: CallContext) -> tuple[Caller, Rights]:
+        """The client of a call, and the rights of its key. Raises what `KeyCheck.check` raises."""
         connection = self.connection_of(context)
         key = ""
         for name, value in context.invocation_metadata() or ():

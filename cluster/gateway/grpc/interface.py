@@ -1,23 +1,32 @@
-"""The interface for gRPC: every command as a call, the stream of workers, health and reflection."""
+"""The gRPC port: every command as a call, the stream of workers, health and reflection."""
 
 from __future__ import annotations
 
 import logging
 import socket
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import cast
 
 import grpc
+import structlog
 
+from cluster.certificates.certificate import unusual_key
+from cluster.certificates.port_certificates import PortCertificates, PortFiles
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.calls import Calls
-from cluster.gateway.grpc.certificates import GrpcCertificates
-from cluster.gateway.grpc.health import Health
-from cluster.gateway.grpc.keyless import Keyless
+from cluster.gateway.grpc.keyless import HealthService, Keyless
 from cluster.gateway.grpc.relay import Relay
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE, WORK_CALL
 from cluster.gateway.grpc.work import Work
-from cluster.gateway.interface import Context
-from cluster.gateway.keys import KeyCheck
+from cluster.gateway.upstream.context import Context
+from cluster.gateway.upstream.keys import KeyCheck
+from cluster.watched_files import WatchedFiles
 from taskq.limits import FRAME_SIZE_MAX, KIB
+from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
+
+log = structlog.get_logger(__name__)
 
 # Calls under way, those of all clients together, beside those that wait (api.max_waiting_calls).
 CALL_COUNT_MAX = 4000
@@ -34,14 +43,8 @@ CLIENT_PING_MS_MIN = 500
 UNREAD_SIZE_MAX = 16 * KIB
 
 
-def _is_worth_logging(record: logging.LogRecord) -> bool:
-    """The library logs a traceback if it cannot send to a client that has just hung up."""
-    error = record.exc_info[1] if record.exc_info else None
-    return type(error).__name__ != "ExecuteBatchError"
-
-
 class GrpcInterface:
-    """See the module."""
+    """Builds the gRPC server with its limits and services, and runs it behind the relay."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -74,7 +77,7 @@ class GrpcInterface:
             WORK_CALL.name: grpc.stream_stream_rpc_method_handler(work.serve),
         }
         service = grpc.method_handlers_generic_handler(f"{PACKAGE}.{SERVICE}", handlers)
-        keyless = Keyless(callers, Health(context.broker, context.stopping))
+        keyless = Keyless(callers, HealthService(context.broker, context.stopping))
         self._server.add_generic_rpc_handlers((service, *keyless.handlers))
 
     async def start(self) -> None:
@@ -94,3 +97,57 @@ class GrpcInterface:
         self._calls.stop(ANSWER_SECS)
         await self._server.stop(FINISH_SECS)
         await self._relay.drain(DRAIN_SECS)
+
+
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """The library logs a traceback if it cannot send to a client that has just hung up."""
+    error = record.exc_info[1] if record.exc_info else None
+    return type(error).__name__ != "ExecuteBatchError"
+
+
+class GrpcCertificates:
+    """The port's certificates. Files that have changed are used from the next handshake on."""
+
+    def __init__(self, certificates: PortCertificates) -> None:
+        self._certificates = certificates
+        self._newest = _configuration_of(certificates.files)
+        self._given = self._newest
+        has_authority = certificates.files.ca_file is not None
+        self.credentials = grpc.dynamic_ssl_server_credentials(
+            self._newest,
+            cast("Callable[[], grpc.ServerCertificateConfiguration]", self._fetch),
+            require_client_authentication=has_authority,
+        )
+
+    def watch(self, files: WatchedFiles) -> None:
+        """Follows the files."""
+        self._certificates.follow(files, self._renew)  # the node logs refusals
+
+    def _renew(self) -> None:
+        with suppress(OSError, ValueError):  # the files have changed again
+            self._newest = _configuration_of(self._certificates.files)
+
+    def _fetch(self) -> grpc.ServerCertificateConfiguration | None:
+        """Called at each handshake, by a thread of gRPC's: what is new, or None."""
+        newest = self._newest
+        if newest is self._given:
+            return None
+        self._given = newest
+        return newest
+
+
+def _configuration_of(files: PortFiles) -> grpc.ServerCertificateConfiguration:
+    pair = (_pem(files.key_file, PRIVATE_KEY), _pem(files.cert_file, CERTIFICATE))
+    if kind := unusual_key(pair[1]):
+        log.warning(
+            "most gRPC clients cannot connect with this kind of key: use RSA, or ECDSA with P-256"
+            " or P-384",
+            setting="api.key_file",
+            kind=kind,
+        )
+    authority = None if files.ca_file is None else _pem(files.ca_file, CERTIFICATE)
+    return grpc.ssl_server_certificate_configuration([pair], authority)
+
+
+def _pem(path: Path, wanted: str) -> bytes:
+    return pem_of(path.read_bytes(), wanted)

@@ -22,7 +22,7 @@ from cluster.gateway.grpc.schema import (
     SERVICE,
     STATE,
     WORK_CALL,
-    Field,
+    ProtoField,
     Shape,
     calls,
     name_of,
@@ -102,7 +102,7 @@ def _oneofs_of(shape: Shape) -> list[str]:
     return [field.oneof for field in shape.fields if field.oneof]
 
 
-def _describe_map(message: Any, found: Any, shape: Shape, field: Field) -> None:
+def _describe_map(message: Any, found: Any, shape: Shape, field: ProtoField) -> None:
     """A map is a list of entries, each a message inside of this one."""
     name = "".join(part.capitalize() for part in field.name.split("_")) + "Entry"
     entry = message.nested_type.add(name=name)

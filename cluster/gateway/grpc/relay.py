@@ -19,15 +19,15 @@ from typing import cast
 BACKLOG = 1024
 # How long the last bytes may wait for a side that does not read them. Seconds.
 LINGER_SECS = 5.0
-TURN_COUNT = 4
+READ_COUNT_MAX = 4
 _SCHEME = "unix-abstract:"
 
 
-class _End(asyncio.Protocol):
+class _Side(asyncio.Protocol):
     """One socket of a connection. It writes what it receives to the other one."""
 
     transport: asyncio.Transport
-    other: _End
+    other: _Side
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
@@ -49,19 +49,19 @@ class _End(asyncio.Protocol):
             asyncio.get_running_loop().call_later(LINGER_SECS, transport.abort)
 
 
-class Connection(_End):
+class RelayedConnection(_Side):
     """A client's connection.
 
     `address`: the client's "host:port". `is_trusted`: a call on it had a valid API key, or the node
     needs none. Each of `meters` is called with the size of everything that the client sends.
-    A call takes one of `turns` to read its message, which bounds the memory of a connection.
+    A call holds `reading` while it reads its message, which bounds the memory of a connection.
     """
 
     def __init__(self, relay: Relay, *, is_trusted: bool) -> None:
         self.address = ""
         self.is_trusted = is_trusted
         self.meters: set[Callable[[int], None]] = set()
-        self.turns = asyncio.Semaphore(TURN_COUNT)
+        self.reading = asyncio.Semaphore(READ_COUNT_MAX)
         self._relay = relay
         self._name = ""
         self._early: list[bytes] | None = []  # received before the server was reached
@@ -77,7 +77,7 @@ class Connection(_End):
             self.close()
 
     async def _join(self) -> None:
-        server = _End()
+        server = _Side()
         server.other = self
         try:
             await self._relay.connect(self._name, server)
@@ -111,7 +111,7 @@ class Connection(_End):
 
 
 class Relay:
-    """See the module. `target` is the address on which the gRPC server must listen.
+    """The open connections of the port. The gRPC server must listen on the address `target`.
 
     At `count_max()` connections, a new one replaces the oldest that is not trusted. So clients
     without a key cannot keep the others out.
@@ -122,7 +122,7 @@ class Relay:
         self.target = _SCHEME + self._name
         self._count_max = count_max
         self._auth_enabled = auth_enabled
-        self._connections: dict[str, Connection] = {}  # the oldest first
+        self._connections: dict[str, RelayedConnection] = {}  # the oldest first
         self._servers: list[asyncio.Server] = []
 
     async def start(self, listeners: Iterable[socket.socket]) -> None:
@@ -130,7 +130,7 @@ class Relay:
         loop = asyncio.get_running_loop()
         for listener in listeners:
             server = await loop.create_server(
-                lambda: Connection(self, is_trusted=not self._auth_enabled),
+                lambda: RelayedConnection(self, is_trusted=not self._auth_enabled),
                 sock=listener,
                 backlog=BACKLOG,
             )
@@ -148,11 +148,11 @@ class Relay:
         while self._connections and loop.time() < deadline:  # noqa: ASYNC110  # once, at the end
             await asyncio.sleep(0.01)
 
-    def connection_of(self, peer: str) -> Connection | None:
+    def connection_of(self, peer: str) -> RelayedConnection | None:
         """The connection that the gRPC server knows as `peer`; None if it is not an open one."""
         return self._connections.get(peer.removeprefix(_SCHEME))
 
-    def add(self, connection: Connection) -> str:
+    def add(self, connection: RelayedConnection) -> str:
         """Counts a new connection. Returns its name, which is empty if there is no room."""
         if len(self._connections) >= self._count_max():
             strangers = (name for name, one in self._connections.items() if not one.is_trusted)

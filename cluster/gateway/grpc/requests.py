@@ -13,7 +13,7 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import DecodeError
 
-from cluster.gateway.grpc.statuses import Context
+from cluster.gateway.grpc.statuses import CallContext
 from taskq.errors import ErrorCode, InvalidRequest, RequestRefused
 from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, TERM_COUNT_MAX
 
@@ -27,13 +27,13 @@ _VARINT_SIZE_MAX = 10
 _UNPACKED = (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_MESSAGE)
 
 
-async def next_message(context: Context) -> bytes | None:
+async def next_message(context: CallContext) -> bytes | None:
     """The next message of a call, still encoded; None after the last one."""
     data: object = await context.read()
     return data if isinstance(data, bytes) else None
 
 
-async def first_message(context: Context, secs: float) -> bytes:
+async def first_message(context: CallContext, secs: float) -> bytes:
     """The first message of a call. Raises RequestRefused."""
     try:
         async with asyncio.timeout(secs):

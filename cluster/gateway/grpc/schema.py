@@ -2,8 +2,8 @@
 
 A command `X` becomes the call `X` with the message `XRequest`; replies keep their names. Each field
 has the name of `docs/protocol.md`; its number is its place. Fields are only ever added at the end,
-so numbers never change their meaning. `text.py` writes this down as `taskq.proto`, and
-`messages.py` makes classes of it.
+so numbers never change their meaning. `messages.py` makes classes of this, and
+`docs/generate/proto.py` writes it down as `taskq.proto`.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ INT32_MAX = (1 << 31) - 1
 # What clients may ask for. Hello is not among them: the gateway greets.
 SORTS = (Sort.COMMAND, Sort.READ, Sort.CLUSTER)
 STATE = "TaskState"
+STATE_PREFIX = "TASK_STATE_"
 
 
-class Field(NamedTuple):
+class ProtoField(NamedTuple):
     """A field of a message. `type`: a scalar of proto3, or the name of a message or enum. `rule`:
     "", "optional", "repeated", or "map" (from text to `type`). Fields of the same `oneof` exclude
     each other."""
@@ -45,7 +46,7 @@ class Shape(NamedTuple):
 
     name: str
     text: str
-    fields: tuple[Field, ...]
+    fields: tuple[ProtoField, ...]
 
 
 class Call(NamedTuple):
@@ -60,7 +61,7 @@ class Call(NamedTuple):
 PAIR = Shape(
     "NodeAddress",
     "A node and its address.",
-    (Field("node_id", 1, "string"), Field("address", 2, "string")),
+    (ProtoField("node_id", 1, "string"), ProtoField("address", 2, "string")),
 )
 
 # The stream of a worker. Its members are messages of the registry, or stand here.
@@ -70,23 +71,23 @@ WORK = (
         "The worker and its queues; the first message of the stream.\n"
         "`concurrency` is only displayed. A task keeps its lease while the stream is open.",
         (
-            Field("queues", 1, "string", "repeated"),
-            Field("name", 2, "string"),
-            Field("concurrency", 3, "int32", "optional"),
-            Field("lease_ms", 4, "int64", "optional"),
+            ProtoField("queues", 1, "string", "repeated"),
+            ProtoField("name", 2, "string"),
+            ProtoField("concurrency", 3, "int32", "optional"),
+            ProtoField("lease_ms", 4, "int64", "optional"),
         ),
     ),
     Shape(
         "WorkRequest",
         "A message from a worker. `credits`: it can take this many more tasks.",
         (
-            Field("begin", 1, "WorkBegin", oneof="step"),
-            Field("credits", 2, "int32", oneof="step"),
-            Field("result", 3, "TaskResultRequest", oneof="step"),
-            Field("release", 4, "NackRequest", oneof="step"),
-            Field("extend", 5, "ExtendLeaseRequest", oneof="step"),
-            Field("pause", 6, "PauseRunRequest", oneof="step"),
-            Field("retry", 7, "RetryAfterRequest", oneof="step"),
+            ProtoField("begin", 1, "WorkBegin", oneof="step"),
+            ProtoField("credits", 2, "int32", oneof="step"),
+            ProtoField("result", 3, "TaskResultRequest", oneof="step"),
+            ProtoField("release", 4, "NackRequest", oneof="step"),
+            ProtoField("extend", 5, "ExtendLeaseRequest", oneof="step"),
+            ProtoField("pause", 6, "PauseRunRequest", oneof="step"),
+            ProtoField("retry", 7, "RetryAfterRequest", oneof="step"),
         ),
     ),
     Shape(
@@ -95,10 +96,10 @@ WORK = (
         "why it was refused. After a refusal with the code STALE_TOKEN the lease has ended. After\n"
         "any other the worker still holds the task, and must report it again.",
         (
-            Field("task_id", 1, "string"),
-            Field("token", 2, "int64"),
-            Field("state", 3, STATE, oneof="answer"),
-            Field("refusal", 4, "Refusal", oneof="answer"),
+            ProtoField("task_id", 1, "string"),
+            ProtoField("token", 2, "int64"),
+            ProtoField("state", 3, STATE, oneof="answer"),
+            ProtoField("refusal", 4, "Refusal", oneof="answer"),
         ),
     ),
     Shape(
@@ -106,9 +107,9 @@ WORK = (
         "Stop working on this task: it is being cancelled, or (`lost`) its lease has ended\n"
         "and the result would be refused.",
         (
-            Field("task_id", 1, "string"),
-            Field("token", 2, "int64"),
-            Field("lost", 3, "bool"),
+            ProtoField("task_id", 1, "string"),
+            ProtoField("token", 2, "int64"),
+            ProtoField("lost", 3, "bool"),
         ),
     ),
     Shape(
@@ -116,11 +117,11 @@ WORK = (
         "A message to a worker. `begun` has the worker's id. `stopping`: an operator has stopped\n"
         "the worker; it gets no more tasks, and the stream ends when it has finished its own.",
         (
-            Field("begun", 1, "string", oneof="event"),
-            Field("task", 2, "ClaimedTask", oneof="event"),
-            Field("stop", 3, "WorkStop", oneof="event"),
-            Field("answer", 4, "WorkAnswer", oneof="event"),
-            Field("stopping", 5, "bool", oneof="event"),
+            ProtoField("begun", 1, "string", oneof="event"),
+            ProtoField("task", 2, "ClaimedTask", oneof="event"),
+            ProtoField("stop", 3, "WorkStop", oneof="event"),
+            ProtoField("answer", 4, "WorkAnswer", oneof="event"),
+            ProtoField("stopping", 5, "bool", oneof="event"),
         ),
     ),
 )
@@ -175,12 +176,12 @@ def shapes() -> tuple[Shape, ...]:
             f"{row.name}Answer",
             "The answer to one member of the batch.",
             (
-                Field("reply", 1, row.member.__name__, oneof="answer"),
-                Field("refusal", 2, Refusal.__name__, oneof="answer"),
+                ProtoField("reply", 1, row.member.__name__, oneof="answer"),
+                ProtoField("refusal", 2, Refusal.__name__, oneof="answer"),
             ),
         )
         found[answer.name] = answer
-        fields = (Field("answers", 1, answer.name, "repeated"),)
+        fields = (ProtoField("answers", 1, answer.name, "repeated"),)
         name = reply_name(row)
         found[name] = Shape(name, "One answer for each member of the batch, in order.", fields)
     _add(found, ClaimedTask, is_request=False)
@@ -200,7 +201,7 @@ def _add(found: dict[str, Shape], shape: Any, *, is_request: bool) -> None:
         # Without presence nobody could tell "not said" from zero, which is another value here.
         if is_request and field in defaults and not rule and defaults[field]:
             rule = "optional"
-        fields.append(Field(field, number, type_, rule, text=_note_on(shape, field)))
+        fields.append(ProtoField(field, number, type_, rule, text=_note_on(shape, field)))
     found[name] = Shape(name, _text_of(shape), tuple(fields))
 
 
@@ -246,6 +247,3 @@ def states() -> dict[str, int]:
     return {f"{STATE_PREFIX}UNSPECIFIED": 0} | {
         f"{STATE_PREFIX}{one.name}": one.value for one in TaskState
     }
-
-
-STATE_PREFIX = "TASK_STATE_"

@@ -15,7 +15,7 @@ from grpc import StatusCode
 from taskq.errors import ConnectionFailed, ErrorCode, RequestRefused, TaskqError, Unavailable
 
 # What gRPC tells a handler about its call.
-Context: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
+CallContext: TypeAlias = "grpc.aio.ServicerContext[Any, Any]"
 Value = TypeVar("Value")
 
 CODE_KEY = "taskq-error"
@@ -74,7 +74,7 @@ def status_of(error: TaskqError) -> tuple[StatusCode, str, tuple[tuple[str, str]
     return status, _shortened(text), tuple(metadata)
 
 
-async def served(context: Context, work: Awaitable[Value]) -> Value:
+async def served(context: CallContext, work: Awaitable[Value]) -> Value:
     """The result of the work for a call. If that raises TaskqError, the call ends with it."""
     try:
         return await work

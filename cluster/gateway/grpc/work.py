@@ -19,12 +19,12 @@ from uuid import UUID
 
 import structlog
 
-from cluster.gateway.broker import Broker, instead_of
 from cluster.gateway.grpc.caller import Callers
 from cluster.gateway.grpc.messages import class_of, command_of, message_of
 from cluster.gateway.grpc.requests import decode, first_message, next_message
-from cluster.gateway.grpc.statuses import RETRY_SECS, Context, node_stops, served
-from cluster.gateway.node_client import NodeClient
+from cluster.gateway.grpc.statuses import RETRY_SECS, CallContext, node_stops, served
+from cluster.gateway.upstream.broker import Broker, instead_of
+from cluster.gateway.upstream.node_client import NodeClient
 from taskq.client.calls.refusals import doubted
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.leases.held import Holding
@@ -82,7 +82,7 @@ _STEPS = {
 
 
 class Work:
-    """Makes a `Stream` for each call."""
+    """Makes a `_WorkerStream` for each call."""
 
     def __init__(
         self, broker: Broker, callers: Callers, request_secs: float, stopping: asyncio.Event
@@ -92,21 +92,21 @@ class Work:
         self._request_secs = request_secs
         self._stopping = stopping
 
-    async def serve(self, _requests: Any, context: Context) -> None:
+    async def serve(self, _requests: Any, context: CallContext) -> None:
         """One stream, from its first message to its end."""
         await served(context, self._serve(context))
 
-    async def _serve(self, context: Context) -> None:
-        caller = await self._callers.admit(context)
+    async def _serve(self, context: CallContext) -> None:
+        caller, _ = await self._callers.admit(context)
         with self._broker.worker_stream(caller):
             client = NodeClient(self._broker, caller)
             try:
-                stream = Stream(client, await self._begin(context), context)
+                stream = _WorkerStream(client, await self._begin(context), context)
                 await stream.run(self._stopping, partial(self._callers.watch, caller))
             finally:
                 await client.close()
 
-    async def _begin(self, context: Context) -> Any:
+    async def _begin(self, context: CallContext) -> Any:
         first = decode(class_of("WorkRequest"), await first_message(context, self._request_secs))
         if not first.begin.queues:
             text = "begin: the first message must name the worker's queues"
@@ -125,10 +125,10 @@ def _check(begin: Any) -> None:
             raise InvalidRequest(ErrorCode.INVALID_REQUEST, text)
 
 
-class Stream:
-    """One worker."""
+class _WorkerStream:
+    """Translates between the messages of one worker and the keeper of its leases."""
 
-    def __init__(self, client: NodeClient, begin: Any, context: Context) -> None:
+    def __init__(self, client: NodeClient, begin: Any, context: CallContext) -> None:
         self._queues = tuple(begin.queues)
         self._context = context
         self._client = client

@@ -14,14 +14,12 @@ from starlette.routing import BaseRoute, Router
 from starlette.types import Message, Receive, Scope, Send
 
 from cluster.config.groups import Api
-from cluster.gateway.http import cors
-from cluster.gateway.http.admission import Admission
-from cluster.gateway.http.answer import Answer
-from cluster.gateway.http.body import SCOPE_NAME, Bodies, Body
-from cluster.gateway.http.connection import STATE_NAME, Line
-from cluster.gateway.http.problem import Problem, problem_from
-from cluster.gateway.http.proxies import HOST_NAME, Proxies
-from cluster.gateway.keys import KeyCheck
+from cluster.gateway.http.admission import OriginCheck, cors_headers, preflight
+from cluster.gateway.http.body import SCOPE_NAME, Bodies, Body, ResponseSender
+from cluster.gateway.http.caller import HOST_NAME, Proxies
+from cluster.gateway.http.port import STATE_NAME, ConnectionControl
+from cluster.gateway.http.problem import BadRequest, Problem, problem_from
+from cluster.gateway.upstream.keys import KeyCheck
 from taskq.errors import ErrorCode, TaskqError
 
 log = structlog.get_logger(__name__)
@@ -56,13 +54,13 @@ class Resource:
 
 
 class Application:
-    """See the module."""
+    """The ASGI application. It checks size, proxy and origin of a request before it is routed."""
 
     def __init__(
-        self, routes: Sequence[BaseRoute], admission: Admission, api: Api, keys: KeyCheck
+        self, routes: Sequence[BaseRoute], origins: OriginCheck, api: Api, keys: KeyCheck
     ) -> None:
         self._router = Router(routes, redirect_slashes=False, default=_nothing)
-        self._admission = admission
+        self._origins = origins
         self._proxies = Proxies(api.trusted_proxies)
         self._bodies = Bodies(api.body_size_max, keys)
         self._header_size_max = api.header_size_max
@@ -72,17 +70,19 @@ class Application:
         started = False
         headers = Request(scope).headers
         origin = headers.get("origin")
-        allowed = origin if origin in self._admission.origins else None
-        line: Line = scope.get("state", {}).get(STATE_NAME) or Line()
-        sender = Answer(send, line, self._timeout_secs)
-        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive, line, sender)
+        allowed = origin if origin in self._origins.allowed else None
+        connection: ConnectionControl = (
+            scope.get("state", {}).get(STATE_NAME) or ConnectionControl()
+        )
+        sender = ResponseSender(send, connection, self._timeout_secs)
+        body = scope[SCOPE_NAME] = Body(self._bodies, headers, receive, connection, sender)
 
         async def answer(message: Message) -> None:
             nonlocal started
             if message["type"] == "http.response.start":
                 started = True
                 body.release()
-                always = [_NO_SNIFFING, *cors.answer_headers(allowed)]
+                always = [_NO_SNIFFING, *cors_headers(allowed)]
                 message["headers"] = [*message.get("headers", []), *always]
             await sender.send(message)
 
@@ -93,7 +93,7 @@ class Application:
         except asyncio.CancelledError:
             # The port ends what has not been answered when the node stops.
             if started:
-                line.cut_off()
+                connection.cut_off()
                 return
             text = "the node is stopping; retry later or use another node"
             stops = Problem(503, ErrorCode.UNAVAILABLE, text, unknown=scope["method"] != "GET")
@@ -114,10 +114,10 @@ class Application:
         self._check_size(scope)
         self._proxies.apply(scope, headers)
         scope["path"] = _path_of(scope)
-        self._admission.check(scope["scheme"], headers, scope["path"], scope.get(HOST_NAME, ""))
+        self._origins.check(scope["scheme"], headers, scope["path"], scope.get(HOST_NAME, ""))
         body.check_announced()
         if "access-control-request-method" in headers and scope["method"] == "OPTIONS":
-            await cors.preflight(headers)(scope, body.receive, send)
+            await preflight(headers)(scope, body.receive, send)
         else:
             await self._router(scope, body.receive, send)
 
@@ -142,8 +142,7 @@ def _path_of(scope: Scope) -> str:
             return path
         names = [unquote(name, errors="strict") for name in path.split("/")]
     except UnicodeDecodeError:
-        text = "the URL must be UTF-8 after its percent-escapes are decoded"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
+        raise BadRequest("the URL must be UTF-8 after its percent-escapes are decoded") from None
     return "/".join(quote(name, safe="") for name in names)
 
 

@@ -1,28 +1,29 @@
-"""Request bodies: who may send one, and how much of them the process holds.
+"""The bodies of a request and of its response, and the memory that they may hold.
 
     request --> `admit` checks the key --> `read` --> `release`
 
-Until the key is checked, a body may have only the size of a login. Its bytes are counted as they
-arrive, and it is read no further while there is no room for them.
+Until the key is checked, a request's body may have only the size of a login. Its bytes are counted
+as they arrive, and it is read no further while there is no room for them. A response is counted
+until the client has read it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import deque
+from contextlib import suppress
 
 from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
-from starlette.types import Message, Receive
+from starlette.types import Message, Receive, Send
 
-from cluster.gateway.bounds.answers import answer_memory
-from cluster.gateway.bounds.memory import Memory
-from cluster.gateway.broker import Caller
-from cluster.gateway.http.answer import Answer
-from cluster.gateway.http.connection import Line
 from cluster.gateway.http.pacing import Pacer, Steps, Value
+from cluster.gateway.http.port import ConnectionControl
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.keys import KeyCheck, Rights
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.keys import KeyCheck, Rights
+from cluster.gateway.upstream.memory import Memory, Reservation, answer_memory
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
 
@@ -42,12 +43,18 @@ HEAVY_SIZE = MIB
 # How long the rest of a refused body may pause. Seconds.
 LINGER_SECS = 1.0
 # How long a body waits for room in all. Seconds.
-PATIENCE_SECS = 60.0
+BODY_WAIT_SECS = 60.0
 _PART_SIZE_MIN = 4 * KIB
+# A connection copies what it cannot send at once, so it gets no more than this at a time.
+PIECE_SIZE = 64 * KIB
+# While other requests wait for its memory, a client that reads nothing for so long is cut off.
+STALL_SECS = 2.0
+# Answers that need no key have a fixed size.
+_UNCOUNTED = Memory("", 0, sys.maxsize)
 
 
 class Bodies:
-    """See the module. `size_max`: of one body, in bytes."""
+    """What the requests of one port share. `size_max` is the limit of one body, in bytes."""
 
     def __init__(self, size_max: int, keys: KeyCheck) -> None:
         self.size_max = size_max
@@ -59,19 +66,24 @@ class Bodies:
 
 
 class Body:
-    """The body of one request. `is_admitted`: its key was checked. `answer` is what it gets."""
+    """The body of one request. `is_admitted`: its key was checked. `answer` sends the response."""
 
     def __init__(
-        self, bodies: Bodies, headers: Headers, receive: Receive, line: Line, answer: Answer
+        self,
+        bodies: Bodies,
+        headers: Headers,
+        receive: Receive,
+        connection: ConnectionControl,
+        answer: ResponseSender,
     ) -> None:
         self.is_admitted = False
         self.answer = answer
         self._bodies = bodies
         self._receive = receive
-        self._line = line
+        self._connection = connection
         self._tenant = ""
-        self._room = bodies.memory.holding("", None)
-        self._patience = PATIENCE_SECS
+        self._room = bodies.memory.reservation("", None)
+        self._wait_secs_left = BODY_WAIT_SECS
         said = headers.get("content-length", "")
         self._announced = int(said) if said.isdecimal() else 0
         self._has_more = bool(self._announced) or "transfer-encoding" in headers
@@ -90,8 +102,8 @@ class Body:
         self.is_admitted, self._tenant = True, rights.queues
         self._bodies.pacer.note(self._tenant)
         self.release()
-        self._room = self._bodies.memory.holding(self._tenant, caller.key)
-        self.answer.room = self._bodies.answer_memory.holding(self._tenant, caller.key)
+        self._room = self._bodies.memory.reservation(self._tenant, caller.key)
+        self.answer.room = self._bodies.answer_memory.reservation(self._tenant, caller.key)
         return rights
 
     async def read(self) -> deque[bytes]:
@@ -120,13 +132,13 @@ class Body:
         if self._room.take(self._size):
             return
         began = asyncio.get_running_loop().time()
-        with self._line.held_up():
-            await self._room.wait(self._size, self._patience)
-        self._patience -= asyncio.get_running_loop().time() - began
+        with self._connection.held_up():
+            await self._room.wait(self._size, self._wait_secs_left)
+        self._wait_secs_left -= asyncio.get_running_loop().time() - began
 
     async def _next(self) -> Message:
         if self._has_more and self._received > HEAVY_SIZE:
-            await self._bodies.pacer.rest(self._tenant)
+            await self._bodies.pacer.pause(self._tenant)
         self._awaits_continue = False
         message = await self._receive()
         self._received += len(message.get("body", b""))
@@ -198,3 +210,51 @@ def body_of(request: Request) -> Body:
     """The body of a request."""
     body: Body = request.scope[SCOPE_NAME]
     return body
+
+
+class ResponseSender:
+    """Sends the response to one request, and cuts off a client that holds its memory for too long.
+
+    The client must read what `room` counts within `timeout_secs`.
+    """
+
+    def __init__(self, send: Send, connection: ConnectionControl, timeout_secs: float) -> None:
+        self.room: Reservation = _UNCOUNTED.reservation("", None)  # until the key is checked
+        self._send = send
+        self._connection = connection
+        self._timeout_secs = timeout_secs
+        self._latest = 0.0  # for all that `room` holds now
+
+    async def send(self, message: Message) -> None:
+        """As ASGI has it."""
+        data, is_last = message.get("body", b""), not message.get("more_body", False)
+        if data and is_last:
+            self.room.count(len(data))
+        if not data or (len(data) <= PIECE_SIZE and not self.room.size):
+            await self._send(message)
+            return
+        latest = self._latest or asyncio.get_running_loop().time() + self._timeout_secs
+        if self.room.size:
+            self._latest = latest
+        for at in range(0, len(data), PIECE_SIZE):
+            end = at + PIECE_SIZE
+            piece = {**message, "body": data[at:end], "more_body": end < len(data) or not is_last}
+            if not await self._is_taken(piece, latest):
+                self._connection.cut_off()
+                return
+
+    async def _is_taken(self, piece: Message, latest: float) -> bool:
+        while (left := latest - asyncio.get_running_loop().time()) > 0:
+            with suppress(TimeoutError):
+                # The server waits before it writes, so nothing is sent twice.
+                async with asyncio.timeout(min(left, STALL_SECS)):
+                    await self._send(piece)
+                return True
+            if self.room.is_awaited:
+                break
+        return False
+
+    def release(self) -> None:
+        """What was counted has been sent, or is not needed any more."""
+        self.room.release()
+        self._latest = 0.0

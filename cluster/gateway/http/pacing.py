@@ -1,7 +1,7 @@
 """Long work for one request, done in slices between which the loop serves the others.
 
 Such work is a generator that yields whenever it may be interrupted. The requests of one tenant
-take turns. Heavy work takes turns among all, and rests between its slices while another tenant
+take turns. Heavy work takes turns among all, and pauses between its slices while another tenant
 sends requests.
 """
 
@@ -13,7 +13,7 @@ from collections.abc import Generator
 from time import monotonic
 from typing import TypeVar
 
-from cluster.gateway.bounds.large_commands import Activity
+from cluster.gateway.upstream.large_commands import Activity
 
 Value = TypeVar("Value")
 Steps = Generator[None, None, Value]
@@ -21,7 +21,7 @@ Steps = Generator[None, None, Value]
 # Most requests are done within their first slice. Seconds.
 FIRST_SLICE_SECS = 0.002
 SLICE_SECS = 0.0003
-REST_SECS = 0.002
+PAUSE_SECS = 0.002
 
 
 def finish(steps: Steps[Value]) -> Value:
@@ -35,11 +35,11 @@ def finish(steps: Steps[Value]) -> Value:
 
 
 class Pacer:
-    """See the module. A tenant is the pattern of a key's queues."""
+    """Schedules the slices of all requests of a port. A tenant is the pattern of a key's queues."""
 
     def __init__(self) -> None:
-        self._turn = asyncio.Lock()
-        self._own_turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._heavy_lock = asyncio.Lock()
+        self._tenant_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._activity = Activity()
         self.note = self._activity.note
 
@@ -48,20 +48,20 @@ class Pacer:
         try:
             _work(steps, SLICE_SECS if heavy else FIRST_SLICE_SECS)
             while True:
-                await (self.rest(tenant) if heavy else self._give_way(tenant))
+                await (self.pause(tenant) if heavy else self._give_way(tenant))
                 _work(steps, SLICE_SECS)
         except StopIteration as end:
             value: Value = end.value
             return value
 
     async def _give_way(self, tenant: str) -> None:
-        async with self._own_turns[tenant]:
+        async with self._tenant_locks[tenant]:
             await asyncio.sleep(0)
 
-    async def rest(self, tenant: str) -> None:
+    async def pause(self, tenant: str) -> None:
         """Returns when it is the turn of the next slice of heavy work."""
-        async with self._turn:
-            await asyncio.sleep(REST_SECS if self._activity.beside(tenant) else 0)
+        async with self._heavy_lock:
+            await asyncio.sleep(PAUSE_SECS if self._activity.beside(tenant) else 0)
 
 
 def _work(steps: Steps[Value], secs: float) -> None:

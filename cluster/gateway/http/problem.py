@@ -18,6 +18,7 @@ from taskq.errors import (
 )
 
 PROBLEM_TYPE = "application/problem+json"
+JSON_TYPE = "application/json"
 
 # Code word -> status.
 STATUSES = {
@@ -71,8 +72,10 @@ class Problem(Exception):
         self.headers = dict(headers or {})
 
     def document(self) -> dict[str, Any]:
-        """What the body of the answer says."""
-        return problem_of(self.status, self.code, self.detail, unknown=self.unknown)
+        """The body of the answer. `unknown` says that the request may have been carried out."""
+        title = HTTPStatus(self.status).phrase
+        document = {"type": self.code, "title": title, "status": self.status, "detail": self.detail}
+        return {**document, "unknown": True} if self.unknown else document
 
     def response(self) -> JSONResponse:
         """The answer."""
@@ -84,15 +87,15 @@ class Problem(Exception):
         return JSONResponse(self.document(), self.status, headers, PROBLEM_TYPE)
 
 
-def problem_of(status: int, code: str, detail: str, *, unknown: bool = False) -> dict[str, Any]:
-    """The document. With `unknown` the request may have been carried out."""
-    title = HTTPStatus(status).phrase
-    document = {"type": code, "title": title, "status": status, "detail": detail}
-    return {**document, "unknown": True} if unknown else document
+class BadRequest(Problem):
+    """A request that is invalid. `detail` names the field, and says what is allowed."""
+
+    def __init__(self, detail: str) -> None:
+        super().__init__(400, ErrorCode.INVALID_REQUEST, detail)
 
 
 def problem_from(error: TaskqError) -> Problem:
-    """What a client of HTTP is told of an error of the node."""
+    """The HTTP answer for an error of the node."""
     if isinstance(error, RequestRefused):
         code = str(error.code)
         status = STATUSES.get(ErrorCode(code), 500) if code in set(ErrorCode) else 500

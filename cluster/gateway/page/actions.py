@@ -19,8 +19,8 @@ import structlog
 
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
-from cluster.gateway.page.filters import filter_from
-from cluster.gateway.page.groups import select_group
+from cluster.gateway.page.failures import select_group
+from cluster.gateway.page.search import filter_from
 from cluster.gateway.rest.json_text import is_short, read_json, write_json
 from taskq.commands import (
     CancelTask,

@@ -1,16 +1,20 @@
-"""Questions to the broker in one person's name, that are answered also while nobody leads."""
+"""How the page asks the node: in one person's name, also while nobody leads, and once for all who
+look at the same time. Also reads the parameters that several views share.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 from uuid import UUID
 
-from cluster.gateway.broker import Broker, Caller
-from cluster.gateway.http.problem import Problem
-from cluster.gateway.ids import with_ids
-from cluster.gateway.page.shared import Shared
+from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.rest.documents import read_command
+from cluster.gateway.upstream.broker import Broker, Caller
+from cluster.gateway.upstream.ids import with_ids
+from taskq.client.runtime.shield import shielded
 from taskq.commands import GetCluster, GetHistory, ListDead, Ping
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, RequestRefused
 from taskq.results import ClusterStatus, History, PingReply
@@ -33,15 +37,29 @@ PAST_SECS = 20.0
 COSTLY_SECS = 10.0
 _NOBODY = frozenset({ErrorCode.NO_LEADER, ErrorCode.UNAVAILABLE, ErrorCode.DEADLINE_EXCEEDED})
 
+# How old an answer may be. A page asks every 2 s. Seconds.
+AGE_SECS = 1.5
+# One that took long to make lives so many times as long: making it takes a small part of the time.
+COST_FACTOR = 10
+# But no longer than this: it may only have waited for an election. Seconds.
+COSTLY_AGE_SECS_MAX = 5.0
+CACHED_COUNT_MAX = 300
+# A view of more bytes is shared only while it is being made.
+CACHED_SIZE_MAX = 256 * 1024
+
 
 class Asker:
-    """See the module. `stale`: nobody leads, so answers are those of this node alone."""
+    """Sends the questions and commands of one request of the page.
 
-    def __init__(self, broker: Broker, caller: Caller, shared: Shared) -> None:
+    `stale` becomes true when the leader does not answer. From then on, questions are answered by
+    this node alone, so that the page still shows something during an election.
+    """
+
+    def __init__(self, broker: Broker, caller: Caller, cache: AnswerCache) -> None:
         self.caller = caller
         self.stale = False
         self._broker = broker
-        self._shared = shared
+        self._cache = cache
 
     async def cluster(self) -> ClusterStatus:
         """The members as the leader knows them, else as this node does. Asked first."""
@@ -60,12 +78,12 @@ class Asker:
         since = now_wall_ms // MINUTE_MS * MINUTE_MS - hours * 60 * MINUTE_MS
         command = GetHistory(list(queues), max(since, 0))
         name = (self.caller.key, *queues, since, self.stale)
-        found: History = await self._shared.take(name, lambda: self.ask(command), PAST_SECS)
+        found: History = await self._cache.take(name, lambda: self.ask(command), PAST_SECS)
         return found
 
     async def now_and_then(self, name: Hashable, make: Callable[[], Awaitable[Any]]) -> Any:
         """What costs the node more than other questions: made anew only after `COSTLY_SECS`."""
-        return await self._shared.take((self.caller.key, name, self.stale), make, COSTLY_SECS)
+        return await self._cache.take((self.caller.key, name, self.stale), make, COSTLY_SECS)
 
     async def ask(self, command: Any) -> Any:
         """The reply to a question. Raises what `Broker.call` raises."""
@@ -98,12 +116,64 @@ class Asker:
         return await self._broker.call(self.caller, command, ACTION_TIMEOUT_SECS)
 
 
+class _Cached:
+    __slots__ = ("age_secs", "until", "value")
+
+    def __init__(self, value: asyncio.Future[Any], age_secs: float) -> None:
+        self.value = value
+        self.age_secs = age_secs
+        self.until = float("inf")  # it is being made
+
+
+class AnswerCache:
+    """Answers that people who look at the same time share, so that the node is asked once."""
+
+    def __init__(self) -> None:
+        self._answers: dict[Hashable, _Cached] = {}
+
+    async def take(
+        self, name: Hashable, make: Callable[[], Awaitable[Any]], age_secs: float = AGE_SECS
+    ) -> Any:
+        """What `make` makes, or what it made for another one within `age_secs`. Errors are not
+        kept."""
+        loop = asyncio.get_running_loop()
+        answer = self._answers.get(name)
+        if answer is None or answer.until < loop.time():
+            self._answers.pop(name, None)
+            while len(self._answers) >= CACHED_COUNT_MAX:
+                del self._answers[next(iter(self._answers))]
+            answer = self._answers[name] = _Cached(asyncio.ensure_future(make()), age_secs)
+            answer.value.add_done_callback(partial(self._made, name, answer, loop.time()))
+        # The others still wait if this one goes away.
+        return await shielded(answer.value)
+
+    def _made(
+        self, name: Hashable, answer: _Cached, began: float, value: asyncio.Future[Any]
+    ) -> None:
+        if value.cancelled() or value.exception() is not None or _is_large(value.result()):
+            if self._answers.get(name) is answer:
+                del self._answers[name]
+            return
+        now = asyncio.get_running_loop().time()
+        answer.until = now + max(
+            answer.age_secs, min(COST_FACTOR * (now - began), COSTLY_AGE_SECS_MAX)
+        )
+
+    def forget(self) -> None:
+        """Something was changed: what was known may be old."""
+        self._answers.clear()
+
+
+def _is_large(value: Any) -> bool:
+    return isinstance(value, bytes) and len(value) > CACHED_SIZE_MAX
+
+
 def command_of(shape: type, given: Mapping[str, Any], **fixed: Any) -> Any:
     """A message made of fields as REST names them, and of `fixed` ones. Raises Problem."""
     try:
         return with_ids(read_command(shape, given, fixed))
     except ValueError as error:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+        raise BadRequest(str(error)) from None
 
 
 def queue_of(asked: Mapping[str, Any]) -> str | None:
@@ -133,13 +203,13 @@ def cursor_text(after: bytes | None) -> str | None:
 
 
 def cursor_of(text: Any) -> bytes | None:
-    """Where a listing goes on, as it was told before."""
+    """Where a listing goes on, from the text of `cursor_text`."""
     if not text:
         return None
     try:
         return bytes.fromhex(text)
     except (TypeError, ValueError):
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "`after` is not a valid cursor") from None
+        raise BadRequest("`after` is not a valid cursor") from None
 
 
 def id_of(text: str, what: str = "task") -> bytes:
@@ -147,4 +217,4 @@ def id_of(text: str, what: str = "task") -> bytes:
     try:
         return UUID(text).bytes
     except ValueError:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, f"invalid {what} id") from None
+        raise BadRequest(f"invalid {what} id") from None

@@ -49,7 +49,7 @@ FOR_GOOD = "public, max-age=31536000, immutable"
 
 
 class Files:
-    """See the module. `version` is in the address of each file but the page itself."""
+    """The files, read once. Their hash, `version`, is in the address of all but the page."""
 
     def __init__(self, folder: Path = FOLDER) -> None:
         paths = sorted(path for path in folder.rglob("*") if path.suffix in TYPES)

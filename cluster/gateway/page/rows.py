@@ -1,17 +1,25 @@
-"""Tasks as rows of tables."""
+"""What several views show of a task: its row in a table, and the sentence about why it waits."""
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any
 
 from taskq.client.notation import PAGE, converted
 from taskq.client.shown_arguments import shown_arguments
 from taskq.messages.search import TaskRow
-from taskq.results import Attempt, TaskDetails, TaskView
+from taskq.results import Attempt, Cause, TaskDetails, TaskView
 from taskq.terms import read_tags
+from taskq.text.waiting_text import waiting_text, waiting_words
 
 LINE_LENGTH_MAX = 500
 _FIELDS = ("id", "state", "queue", "name", "attempt", "submitted", "started", "ended")
+# These marks go around the parts of a sentence that users wrote. `files/parts/dom.js` isolates each
+# such part, so that right-to-left text in it cannot reorder the rest of the sentence. They are
+# Unicode noncharacters, and are never displayed.
+OPEN, CLOSE = "\ufdd0", "\ufdd1"
+_ESCAPED = {ord(mark): f"\\u{ord(mark):04x}" for mark in (OPEN, CLOSE)}
+_WRITTEN_BY_USERS = ("worker_name", "error", "held_by", "note")
 
 
 def brief(view: TaskView) -> dict[str, Any]:
@@ -56,3 +64,27 @@ def described_row(details: TaskDetails) -> dict[str, Any]:
 
 def _line(text: str) -> str:
     return text if len(text) <= LINE_LENGTH_MAX else f"{text[:LINE_LENGTH_MAX]}..."
+
+
+def wall_ms_of(moment: datetime | None) -> int:
+    """A time as the browser gets it: Unix milliseconds, or 0 for none."""
+    return 0 if moment is None else round(moment.timestamp() * 1000)
+
+
+def why_text(cause: Cause, now_wall_ms: int) -> str:
+    """One or two sentences; empty for a task that has ended."""
+    return waiting_text(_marked(cause), now_wall_ms)
+
+
+def why_words(cause: Cause) -> str:
+    """A few words for a row of a table."""
+    return waiting_words(_marked(cause))
+
+
+def _marked(cause: Cause) -> Cause:
+    parts: dict[str, Any] = {name: _own(getattr(cause, name)) for name in _WRITTEN_BY_USERS}
+    return cause._replace(**parts)
+
+
+def _own(text: str) -> str:
+    return text if text.isascii() else f"{OPEN}{text.translate(_ESCAPED)}{CLOSE}"

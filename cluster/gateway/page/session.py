@@ -23,13 +23,14 @@ from cryptography.fernet import Fernet, InvalidToken
 from starlette.requests import Request
 from starlette.responses import Response
 
-from cluster.gateway.bounds.answers import PATIENCE_SECS
-from cluster.gateway.broker import Caller
 from cluster.gateway.http.admission import PAGE_HEADER
 from cluster.gateway.http.body import body_of
-from cluster.gateway.http.caller import KEY_LENGTH_MAX, caller_of
-from cluster.gateway.http.problem import Problem
-from cluster.gateway.login_secrets import secret_of
+from cluster.gateway.http.caller import caller_of
+from cluster.gateway.http.problem import BadRequest, Problem
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.keys import KEY_LENGTH_MAX
+from cluster.gateway.upstream.login_secrets import secret_of
+from cluster.gateway.upstream.memory import ROOM_WAIT_SECS
 from taskq.errors import ErrorCode
 from taskq.limits import MIB
 
@@ -39,8 +40,8 @@ LIFE_SECS = 12 * 3600
 VIEW_SIZE = 8 * MIB
 
 
-class Sessions:
-    """See the module. `secrets` returns those of the node's keys (`login_secrets.py`)."""
+class Logins:
+    """Seals and opens the cookies. `secrets` returns one for each API key that the node has now."""
 
     def __init__(self, secrets: Callable[[], Sequence[bytes]], *, auth_enabled: bool) -> None:
         self._secrets = secrets
@@ -58,12 +59,12 @@ class Sessions:
 
     async def admit(self, request: Request) -> Caller:
         """As `caller`, if the node still accepts the key, once there is room for the answer.
-        Raises as `Body.admit` and `Holding.wait` do."""
+        Raises as `Body.admit` and `Reservation.wait` do."""
         caller = self.caller(request)
         body = body_of(request)
         await body.admit(caller)
         if request.method != "POST":
-            await body.answer.room.wait(VIEW_SIZE, PATIENCE_SECS)
+            await body.answer.room.wait(VIEW_SIZE, ROOM_WAIT_SECS)
         return caller
 
     def caller(self, request: Request) -> Caller:
@@ -120,6 +121,5 @@ def key_of(value: object) -> str:
     """A key as somebody typed it. Raises Problem if it can be none."""
     key = value.strip() if isinstance(value, str) else ""
     if not key or len(key) > KEY_LENGTH_MAX or not key.isprintable():
-        text = f"an API key must be 1 to {KEY_LENGTH_MAX} characters long"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text)
+        raise BadRequest(f"an API key must be 1 to {KEY_LENGTH_MAX} characters long")
     return key

@@ -1,6 +1,6 @@
 """How the cluster is, for one key: the members, the counts, all queues, and what needs attention.
 
-Every view shows the sentence that comes of it, so it is made once for all of them (`shared.py`).
+Every view shows the sentence that comes of it, so it is made once for all of them (`AnswerCache`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.quorum import relied_on, voters
 from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitCode
 
-# Needs named in words; the rest is counted.
+# Stuck queues that the headline names; the rest are only counted.
 NAMED_COUNT = 3
 # As far as plots go back.
 PAST_HOURS = 6
@@ -30,17 +30,20 @@ _SHOUTED = re.compile("^[A-Z ]+:")
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """See the module. `stuck` are the queues whose tasks need attention: name -> why. `stale`:
-    nobody leads, and the node that was asked says what it knows. `past`: all queues together.
-    `complete`: every queue that may be stuck was examined."""
+    """The state of the cluster at one moment, as far as one key may see it."""
 
     status: ClusterStatus
     stats: Stats
     queues: Sequence[QueueView]
+    # The queues whose tasks need attention: name -> why.
     stuck: dict[str, Cause]
+    # Nobody leads, so this is only what the node that was asked knows.
     stale: bool
+    # The role of the key, and the pattern of its queues.
     rights: tuple[str, str]
+    # Of all queues together.
     past: History
+    # Every queue that may be stuck was examined.
     complete: bool
 
     def head(self) -> dict[str, Any]:

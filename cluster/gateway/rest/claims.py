@@ -20,8 +20,8 @@ from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from cluster.gateway.bounds.memory import Holding
-from cluster.gateway.broker import GATEWAY, TIMEOUT_SECS, Broker, Caller
+from cluster.gateway.upstream.broker import GATEWAY, TIMEOUT_SECS, Broker, Caller
+from cluster.gateway.upstream.memory import Reservation
 from taskq.commands import ClaimTask, QueryStatus, RegisterWorker
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.limits import (
@@ -42,7 +42,7 @@ ALIKE_COUNT_MAX = 200
 LOOK_COUNT_MAX = 3
 
 
-class _Kind(NamedTuple):
+class _ScriptKind(NamedTuple):
     """What scripts have in common that can be taken for each other."""
 
     key: str | None
@@ -50,10 +50,10 @@ class _Kind(NamedTuple):
     queue: str
 
 
-class _Worker:
+class _ScriptWorker:
     """What a script is to the node."""
 
-    def __init__(self, kind: _Kind, caller: Caller) -> None:
+    def __init__(self, kind: _ScriptKind, caller: Caller) -> None:
         self.id = os.urandom(16)
         self.kind = kind
         self.caller = caller
@@ -77,21 +77,21 @@ class _Worker:
 
 
 class Claims:
-    """See the module. Lists of workers show `rest@` and `node_id`."""
+    """The workers that stand in for scripts. Lists of workers show them as `rest@node_id`."""
 
     def __init__(self, broker: Broker, node_id: str) -> None:
         self._broker = broker
         self._name = SCRIPT_NAME_PREFIX + node_id
         # Workers without a claim under way, those that were not used for longest first.
-        self._idle: OrderedDict[_Worker, None] = OrderedDict()
-        self._alike: dict[_Kind, OrderedDict[_Worker, None]] = {}
-        self._by_connection: dict[Caller, _Worker] = {}
+        self._idle: OrderedDict[_ScriptWorker, None] = OrderedDict()
+        self._alike: dict[_ScriptKind, OrderedDict[_ScriptWorker, None]] = {}
+        self._by_connection: dict[Caller, _ScriptWorker] = {}
 
-    async def claim(self, caller: Caller, command: ClaimTask, room: Holding) -> Claimed:
+    async def claim(self, caller: Caller, command: ClaimTask, room: Reservation) -> Claimed:
         """The answer to a claim, in which worker and numbers are put in."""
         host = caller.address.rpartition(":")[0]
-        kind = _Kind(self._broker.key_of(caller), host, command.queues[0])
-        worker = await self._take(kind, caller) or _Worker(kind, caller)
+        kind = _ScriptKind(self._broker.key_of(caller), host, command.queues[0])
+        worker = await self._take(kind, caller) or _ScriptWorker(kind, caller)
         worker.kind, worker.caller = kind, caller
         command = worker.numbered(command)
         is_kept = True
@@ -101,7 +101,7 @@ class Claims:
             worker.abandon(command)
             raise
         except RequestRefused as error:
-            # A script that was told to stop may be started again. A wrong key leaves nothing here.
+            # A script that was stopped may be started again. A wrong key leaves nothing here.
             is_kept = error.code not in (ErrorCode.WORKER_STOPPING, ErrorCode.UNAUTHENTICATED)
             raise
         finally:
@@ -111,7 +111,7 @@ class Claims:
             worker.last_task = reply.tasks[-1].task_id, reply.tasks[-1].token
         return reply
 
-    async def _claim(self, worker: _Worker, command: ClaimTask, room: Holding) -> Claimed:
+    async def _claim(self, worker: _ScriptWorker, command: ClaimTask, room: Reservation) -> Claimed:
         loop = asyncio.get_running_loop()
         if loop.time() - worker.registered_at >= RENEW_SECS:
             await self._register(worker)
@@ -123,13 +123,13 @@ class Claims:
             if renewing is not None:
                 renewing.cancel()
 
-    async def _register(self, worker: _Worker) -> None:
+    async def _register(self, worker: _ScriptWorker) -> None:
         began = asyncio.get_running_loop().time()
         registration = RegisterWorker(worker.id, self._name, 1, SCRIPT_INTERVAL_MS)
         await self._broker.call(worker.caller, registration)
         worker.registered_at = began
 
-    async def _renew(self, worker: _Worker) -> None:
+    async def _renew(self, worker: _ScriptWorker) -> None:
         """A claim that waits is no sign of life to the cluster."""
         loop = asyncio.get_running_loop()
         while True:
@@ -139,7 +139,7 @@ class Claims:
 
     # --- which worker -----------------------------------------------------------------------------
 
-    async def _take(self, kind: _Kind, caller: Caller) -> _Worker | None:
+    async def _take(self, kind: _ScriptKind, caller: Caller) -> _ScriptWorker | None:
         """The worker that this script has been before, if there is one."""
         worker = self._by_connection.get(caller)
         if worker is not None:
@@ -154,7 +154,7 @@ class Claims:
             alike.move_to_end(worker)
         return None
 
-    async def _is_busy(self, worker: _Worker) -> bool:
+    async def _is_busy(self, worker: _ScriptWorker) -> bool:
         """The node is asked, because the run may have been ended through another gateway."""
         if worker.last_task is None:
             return False
@@ -165,7 +165,7 @@ class Claims:
             return False
         return bool(task.token < token or (task.state, task.token) == (TaskState.LEASED, token))
 
-    def _put_back(self, worker: _Worker) -> None:
+    def _put_back(self, worker: _ScriptWorker) -> None:
         self._idle[worker] = None
         self._alike.setdefault(worker.kind, OrderedDict())[worker] = None
         if not worker.caller.address.endswith(":0"):  # proxies do not tell the port
@@ -173,7 +173,7 @@ class Claims:
         if len(self._idle) > IDLE_COUNT_MAX:
             self._remove(next(iter(self._idle)))
 
-    def _remove(self, worker: _Worker) -> _Worker:
+    def _remove(self, worker: _ScriptWorker) -> _ScriptWorker:
         del self._idle[worker], self._alike[worker.kind][worker]
         if not self._alike[worker.kind]:
             del self._alike[worker.kind]

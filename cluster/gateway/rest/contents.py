@@ -15,14 +15,14 @@ from typing import Any
 import msgpack
 
 from cluster.gateway.http.pacing import Steps, finish
-from cluster.gateway.rest.encodings import text_of
 from cluster.gateway.rest.json_text import (
     BASE64_SUFFIX,
-    Reader,
+    JsonParser,
     Written,
     is_short,
     read_base64,
     read_json,
+    text_of,
     write_json,
 )
 from taskq.app.arguments import CONTENT_TYPE_BYTES
@@ -47,7 +47,7 @@ def content_text(
         if codec is JSON and is_short(data):
             return name, write_json(read_json(data))
         if codec is JSON:
-            return name, (yield from Reader(text_of([data], "utf-8")).content())
+            return name, (yield from JsonParser(text_of([data], "utf-8")).content())
         if codec is not None:
             return name, (yield from _from_msgpack(data))
     except (ValueError, msgpack.UnpackException):

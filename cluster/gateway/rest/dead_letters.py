@@ -5,8 +5,8 @@ The place is the cursor of `ListDead` as the node keeps it: the moment of death,
 
 from __future__ import annotations
 
-from cluster.gateway.bounds.memory import Holding
-from cluster.gateway.broker import GATEWAY, Broker
+from cluster.gateway.upstream.broker import GATEWAY, Broker
+from cluster.gateway.upstream.memory import Reservation
 from taskq.commands import ListDead
 from taskq.results import TaskPage, TaskView
 
@@ -40,7 +40,7 @@ async def end_of_dead(broker: Broker) -> bytes:
 
 
 async def next_dead(
-    broker: Broker, place: bytes, room: Holding | None = None
+    broker: Broker, place: bytes, room: Reservation | None = None
 ) -> tuple[list[TaskView], bytes]:
     """The next dead tasks behind a place, and the place behind them."""
     page = await _ask(broker, place, PAGE_COUNT, room)
@@ -54,6 +54,8 @@ async def next_dead(
     return page.tasks, page.after or place
 
 
-async def _ask(broker: Broker, place: bytes, count: int, room: Holding | None = None) -> TaskPage:
+async def _ask(
+    broker: Broker, place: bytes, count: int, room: Reservation | None = None
+) -> TaskPage:
     page: TaskPage = await broker.call(GATEWAY, ListDead(None, place, count, stale=True), room=room)
     return page

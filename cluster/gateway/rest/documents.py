@@ -11,9 +11,16 @@ import msgspec
 
 from cluster.gateway.http.pacing import Steps, finish
 from cluster.gateway.http.problem import problem_from
-from cluster.gateway.rest import terms
 from cluster.gateway.rest.contents import content_text, read_content, read_payload
-from cluster.gateway.rest.fields import Field, fields_of
+from cluster.gateway.rest.fields import (
+    TERM_FIELDS,
+    TERMS,
+    Field,
+    fields_of,
+    rename_aliases,
+    shown_terms,
+    take_terms,
+)
 from taskq import sealed
 from taskq.app.arguments import CONTENT_TYPE_BYTES
 from taskq.client.notation import REST, converted, name_in
@@ -92,7 +99,7 @@ def reply_text(reply: Any, *, as_bytes: bool = False, **more: Any) -> Steps[byte
                 document[name].append(msgspec.Raw(text))
                 yield
         else:
-            document[name] = terms.shown_terms(value)
+            document[name] = shown_terms(value)
     if type(reply) is ClaimedTask:
         document["claim"] = f"{document['task_id']}.{reply.token}"
     return msgspec.json.encode(document | more)
@@ -198,14 +205,10 @@ def _take_task(shape: type, given: dict[str, Any]) -> dict[str, Any]:
     """Takes the fields of a new task out of `given` that are made of several properties."""
     if not makes_task(shape):
         return {}
-    terms.rename_aliases(given, fields_by_name(shape))
+    rename_aliases(given, fields_by_name(shape))
     headers = dict(fields_by_name(shape)["headers"].read(given.pop("headers", {})))
     values = {"headers": headers, "payload": read_payload(given, headers)}
-    return (
-        {**values, terms.TERMS: terms.take_terms(given)}
-        if terms.TERMS in kinds_of(shape)
-        else values
-    )
+    return {**values, TERMS: take_terms(given)} if TERMS in kinds_of(shape) else values
 
 
 def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
@@ -247,5 +250,5 @@ def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:
         elif is_content(kind) and name not in fixed:
             names += [name, f"{name}_base64"]
         elif isinstance(kind, TermTexts):
-            names += terms.TERM_FIELDS
+            names += TERM_FIELDS
     return names + (["args", "kwargs"] if makes_task(shape) else [])

@@ -1,10 +1,9 @@
 """What happens in a queue, as server-sent events.
 
     event: queue    its counts have changed, at most once a second
-    event: dead     a task is dead; `id` is the place from which a reader can go on, at any node
+    event: dead     a task is dead; `id` is the place from which a client can go on, at any node
 
-One feed looks for all readers, once a second, at the state of its own node, and only while there
-are readers. A reader that is too slow is cut off and goes on from the last `id` that it has seen.
+A subscriber that is too slow is cut off, and goes on from the last `id` that it has seen.
 """
 
 from __future__ import annotations
@@ -16,34 +15,33 @@ import structlog
 from starlette.requests import Request
 from starlette.responses import Response
 
-from cluster.gateway.broker import GATEWAY, Broker
-from cluster.gateway.http.answer import Answer
-from cluster.gateway.http.body import body_of
+from cluster.gateway.http.body import ResponseSender, body_of
 from cluster.gateway.http.caller import caller_of
 from cluster.gateway.http.pacing import finish
-from cluster.gateway.http.problem import Problem
-from cluster.gateway.interface import Context
+from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead, place_for
 from cluster.gateway.rest.documents import fields_by_name, reply_text
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, RETRY, Streams, event_text
+from cluster.gateway.upstream.broker import GATEWAY, Broker
+from cluster.gateway.upstream.context import Context
 from taskq.commands import ListQueues, ListTasks
-from taskq.errors import ErrorCode, TaskqError
+from taskq.errors import TaskqError
 from taskq.limits import MIB
 from taskq.results import QueueView, TaskView
 
 log = structlog.get_logger(__name__)
 
 LOOK_SECS = 1.0
-# What may wait for one reader. Readers of the same queue share the bytes.
+# What may wait for one subscriber. Subscribers of the same queue share the bytes.
 EVENT_COUNT_MAX = 1000
 WAITING_SIZE_MAX = 8 * MIB
 
 
-class _Reader:
+class _Subscriber:
     """One client: what it has yet to be sent. None ends the stream."""
 
-    def __init__(self, queue: str, answer: Answer) -> None:
+    def __init__(self, queue: str, answer: ResponseSender) -> None:
         self.queue = queue
         self.answer = answer
         self._events: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -72,16 +70,16 @@ class _Reader:
 
 
 class Events:
-    """See the module."""
+    """Polls this node once a second for all subscribers together, and only while there are any."""
 
     def __init__(self, context: Context, streams: Streams) -> None:
         self._streams = streams
         self._broker: Broker = context.broker
         self._stopping = context.stopping
-        self._readers: set[_Reader] = set()
+        self._subscribers: set[_Subscriber] = set()
         self._place = b""
         self._shown: dict[str, bytes] = {}
-        self._looking: asyncio.Task[None] | None = None
+        self._polling: asyncio.Task[None] | None = None
         self._changing = asyncio.Lock()
 
     async def answer(self, request: Request) -> Response:
@@ -95,93 +93,95 @@ class Events:
         await self._broker.call(caller, ListTasks(queue, limit=1, stale=True))
         if request.method == "HEAD":
             return Response(media_type=EVENT_STREAM)
-        events = self._stream(_Reader(queue, body_of(request).answer), place)
+        events = self._stream(_Subscriber(queue, body_of(request).answer), place)
         return self._streams.response(events, caller, rights, self._broker.event_stream(caller))
 
-    async def _stream(self, reader: _Reader, place: bytes | None) -> AsyncGenerator[bytes, None]:
-        queue = reader.queue
+    async def _stream(
+        self, subscriber: _Subscriber, place: bytes | None
+    ) -> AsyncGenerator[bytes, None]:
+        queue = subscriber.queue
         yield RETRY + b"\n"
         try:
-            joined = await self._join(reader)
+            joined = await self._join(subscriber)
             if place is None:
                 # An event without data is not shown to anybody, and its id counts all the same.
                 yield f"id: {joined.hex()}\n\n".encode()
             while place is not None and place < joined:
-                tasks, place = await next_dead(self._broker, place, reader.answer.room)
+                tasks, place = await next_dead(self._broker, place, subscriber.answer.room)
                 if not tasks:
                     break
                 for event in _dead(queue, tasks, place):
                     yield event
                 del tasks
-                reader.answer.release()
-            reader.answer.release()
-            while (found := await reader.get()) is not None:
+                subscriber.answer.release()
+            subscriber.answer.release()
+            while (found := await subscriber.get()) is not None:
                 yield found
         except TaskqError as error:
             log.info("a stream of events ended", queue=queue, why=str(error))
         finally:
-            self._readers.discard(reader)
+            self._subscribers.discard(subscriber)
 
-    async def _join(self, reader: _Reader) -> bytes:
-        """The reader gets what happens from now on; the place where that begins."""
+    async def _join(self, subscriber: _Subscriber) -> bytes:
+        """The subscriber gets what happens from now on; the place where that begins."""
         async with self._changing:
-            if not self._readers:
+            if not self._subscribers:
                 self._place = await end_of_dead(self._broker)
                 self._shown.clear()
-            self._readers.add(reader)
-            if self._looking is None:
-                self._looking = asyncio.create_task(self._look_on())
-            if reader.queue in self._shown:
-                reader.put(self._shown[reader.queue])
+            self._subscribers.add(subscriber)
+            if self._polling is None:
+                self._polling = asyncio.create_task(self._poll_while_subscribed())
+            if subscriber.queue in self._shown:
+                subscriber.put(self._shown[subscriber.queue])
             return self._place
 
-    async def _look_on(self) -> None:
-        while self._readers and not self._stopping.is_set():
+    async def _poll_while_subscribed(self) -> None:
+        while self._subscribers and not self._stopping.is_set():
             try:
                 async with self._changing:
-                    await self._look()
+                    await self._poll()
             except TaskqError as error:
                 log.warning("events are delayed because the node does not answer", why=str(error))
             await asyncio.sleep(LOOK_SECS)
-        self._looking = None
-        for reader in self._readers:
-            reader.end()
+        self._polling = None
+        for subscriber in self._subscribers:
+            subscriber.end()
 
-    async def _look(self) -> None:
+    async def _poll(self) -> None:
         tasks, self._place = await next_dead(self._broker, self._place)
-        for queue in {task.queue for task in tasks} & {reader.queue for reader in self._readers}:
+        wanted = {subscriber.queue for subscriber in self._subscribers}
+        for queue in wanted & {task.queue for task in tasks}:
             for event in _dead(queue, tasks, self._place):
-                self._tell(queue, event)
-        for queue in {reader.queue for reader in self._readers}:
+                self._publish(queue, event)
+        for queue in wanted:
             view = await _view_of(self._broker, queue)
             if view is None:
                 continue
             event = _event("queue", view)
             if self._shown.get(queue) != event:
                 self._shown[queue] = event
-                self._tell(queue, event)
+                self._publish(queue, event)
 
-    def _tell(self, queue: str, event: bytes) -> None:
-        for reader in self._readers:
-            if reader.queue == queue:
-                reader.put(event)
+    def _publish(self, queue: str, event: bytes) -> None:
+        for subscriber in self._subscribers:
+            if subscriber.queue == queue:
+                subscriber.put(event)
 
 
 def _queue_of(request: Request) -> str:
     """The parameter `queue`. Raises Problem."""
     names = [name for name, _ in request.query_params.multi_items()]
     if names != ["queue"]:
-        text = "queue: is required, and must be the only parameter"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text)
+        raise BadRequest("queue: is required, and must be the only parameter")
     try:
         queue: str = fields_by_name(ListTasks)["queue"].read(request.query_params["queue"])
     except ValueError as error:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from error
+        raise BadRequest(str(error)) from error
     return queue
 
 
 def _place_of(request: Request) -> bytes | None:
-    """Where a reader goes on. Raises Problem."""
+    """Where a subscriber goes on. Raises Problem."""
     text = request.headers.get("last-event-id")
     if not text:
         return None
@@ -190,8 +190,7 @@ def _place_of(request: Request) -> bytes | None:
     except ValueError:
         place = b""
     if len(place) != PLACE_SIZE:
-        text = "Last-Event-ID: must be the id of an event"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text)
+        raise BadRequest("Last-Event-ID: must be the id of an event")
     return place
 
 

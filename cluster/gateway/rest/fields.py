@@ -1,21 +1,26 @@
-"""Reads the fields of a request from JSON, and describes them as schemas. The kind of a field
-decides. `taskq/client/notation.py` writes them, and `contents.py` has payloads and results."""
+"""Reads the fields of a request from JSON, and describes them as schemas.
+
+The kind of a field decides its `JsonType`. `taskq/client/notation.py` writes the values, and
+`contents.py` has payloads and results.
+"""
 
 from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 
 from taskq import fields as kinds
 from taskq.client.notation import FILTER_WORDS, REST, converter, name_in
-from taskq.client.options import PRIORITIES
-from taskq.fields import Kind, Maybe, Text, compile_kind, kinds_of
+from taskq.client.options import OPTION_OF_TERM, OPTIONS, PRIORITIES
+from taskq.commands import SubmitTask
+from taskq.fields import JsonName, Kind, ListOf, Maybe, Text, compile_kind, kinds_of
+from taskq.terms import RULES, Terms, read_tags, read_terms, write_tags, write_terms
 
 Schema = dict[str, Any]
 _STATES = {word: number for number, word in FILTER_WORDS.items()}
@@ -28,7 +33,7 @@ _TIME = re.compile(
 
 
 @dataclass(frozen=True)
-class Reader:
+class JsonType:
     """How JSON gives a kind of value. `read` raises ValueError for a value that it cannot convert.
     `allowed` completes "must be"."""
 
@@ -44,19 +49,19 @@ class Field:
     field: str
     name: str
     kind: Kind
-    form: Reader
+    json_type: JsonType
     required: bool
     default: Any
 
     def read(self, value: Any) -> Any:
         """The value for the message. Raises ValueError that names the field."""
         try:
-            found = self.form.read(value)
+            found = self.json_type.read(value)
             if compile_kind(self.kind)(found):
                 return found
         except (ValueError, OverflowError):
             pass
-        raise ValueError(f"{self.name}: must be {self.form.allowed}")
+        raise ValueError(f"{self.name}: must be {self.json_type.allowed}")
 
     def write(self, value: Any) -> Any:
         """The value for JSON."""
@@ -73,7 +78,7 @@ def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
             field=name,
             name=name_in(REST, shape, name),
             kind=kind,
-            form=reader_of(kind),
+            json_type=_json_type_of(kind),
             required=name not in defaults and not isinstance(kind, Maybe),
             default=defaults.get(name),
         )
@@ -82,14 +87,14 @@ def fields_of(shape: type, names: frozenset[str]) -> tuple[Field, ...]:
     )
 
 
-def reader_of(kind: Kind) -> Reader:
+def _json_type_of(kind: Kind) -> JsonType:
     """How JSON gives the values of a kind."""
     match kind:
         case Maybe(inner):
-            return _nullable(reader_of(inner))
+            return _nullable(_json_type_of(inner))
         case kinds.Selection():
-            reader = _list(kinds.ListOf(kind.inner, kind.count_max, 1))
-            return Reader(reader.schema, reader.allowed, lambda ids: reader.read(ids or None))
+            as_list = _list(kinds.ListOf(kind.inner, kind.count_max, 1))
+            return JsonType(as_list.schema, as_list.allowed, lambda ids: as_list.read(ids or None))
         case kinds.ListOf():
             return _list(kind)
         case kinds.MapOf():
@@ -97,20 +102,20 @@ def reader_of(kind: Kind) -> Reader:
         case kinds.Int():
             return _number(kind)
         case kinds.Real(low, high):
-            return Reader({"type": "number", "minimum": low, "maximum": high}, kind.allowed())
+            return JsonType({"type": "number", "minimum": low, "maximum": high}, kind.allowed())
         case kinds.Bool():
-            return Reader({"type": "boolean"}, kind.allowed())
+            return JsonType({"type": "boolean"}, kind.allowed())
         case Text():
-            return Reader(_text(kind), kind.allowed())
+            return JsonType(_text(kind), kind.allowed())
         case kinds.Id():
-            return Reader({"type": "string", "format": "uuid"}, "a UUID", _read_id)
+            return JsonType({"type": "string", "format": "uuid"}, "a UUID", _read_id)
         case kinds.Bytes():
             schema = {"type": "string", "maxLength": -(-kind.size_max // 3) * 4}
             is_cursor = isinstance(kind, kinds.Position)
             words = "a valid cursor, from the previous page" if is_cursor else "base64url"
-            return Reader(schema, words, _read_base64)
+            return JsonType(schema, words, _read_base64)
         case kinds.Answer():
-            return Reader({}, kind.allowed())
+            return JsonType({}, kind.allowed())
     raise AssertionError(f"REST has no form for {kind}: add one in cluster/gateway/rest/fields.py")
 
 
@@ -121,7 +126,7 @@ def _text(kind: Text) -> Schema:
     return {**schema, "minLength": kind.size_min} if kind.size_min else schema
 
 
-def _nullable(inner: Reader) -> Reader:
+def _nullable(inner: JsonType) -> JsonType:
     schema = dict(inner.schema)
     if isinstance(schema.get("type"), str):
         schema["type"] = [schema["type"], "null"]
@@ -129,11 +134,13 @@ def _nullable(inner: Reader) -> Reader:
             schema["enum"] = [*schema["enum"], None]
     elif schema:
         schema = {"anyOf": [inner.schema, {"type": "null"}]}
-    return Reader(schema, inner.allowed, lambda value: None if value is None else inner.read(value))
+    return JsonType(
+        schema, inner.allowed, lambda value: None if value is None else inner.read(value)
+    )
 
 
-def _list(kind: kinds.ListOf) -> Reader:
-    inner = reader_of(kind.inner)
+def _list(kind: kinds.ListOf) -> JsonType:
+    inner = _json_type_of(kind.inner)
     schema = {"type": "array", "items": inner.schema, "maxItems": kind.count_max}
     if kind.count_min:
         schema["minItems"] = kind.count_min
@@ -143,11 +150,11 @@ def _list(kind: kinds.ListOf) -> Reader:
         return [inner.read(one) for one in value] if fits else value
 
     words = f"an array of {kind.count_min} to {kind.count_max} items, each {inner.allowed}"
-    return Reader(schema, words, read)
+    return JsonType(schema, words, read)
 
 
-def _map(kind: kinds.MapOf) -> Reader:
-    key, value = reader_of(kind.key), reader_of(kind.value)
+def _map(kind: kinds.MapOf) -> JsonType:
+    key, value = _json_type_of(kind.key), _json_type_of(kind.value)
     schema = {
         "type": "object",
         "additionalProperties": value.schema,
@@ -156,27 +163,29 @@ def _map(kind: kinds.MapOf) -> Reader:
     if isinstance(kind.key, Text) and kind.key.size_min:
         schema["propertyNames"] = key.schema
     words = f"each name {key.allowed} and each value {value.allowed}"
-    return Reader(schema, f"an object of at most {kind.count_max} properties, {words}")
+    return JsonType(schema, f"an object of at most {kind.count_max} properties, {words}")
 
 
-def _number(kind: kinds.Int) -> Reader:
+def _number(kind: kinds.Int) -> JsonType:
     schema: Schema = {"type": "integer", "minimum": kind.low, "maximum": kind.high}
     match kind:
         case kinds.StateNumber():
             words = [word for word, number in _STATES.items() if number <= kind.high]
             schema = {"type": "string", "enum": words}
-            return Reader(schema, f"one of {', '.join(words)}", _read_state)
+            return JsonType(schema, f"one of {', '.join(words)}", _read_state)
         case kinds.PriorityNumber():
             schema = {"anyOf": [schema, {"type": "string", "enum": list(PRIORITIES)}]}
-            return Reader(schema, f"{', '.join(PRIORITIES)} or {kind.allowed()}", _read_priority)
+            return JsonType(schema, f"{', '.join(PRIORITIES)} or {kind.allowed()}", _read_priority)
         case kinds.Time():
             schema = {"type": ["string", "null"], "format": "date-time"}
-            return Reader(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
+            return JsonType(schema, "a time from 1970 on, such as 2027-01-31T08:00:00Z", _read_time)
         case kinds.Duration():
             low, high = kind.low / 1000, kind.high / 1000
             text = f"a number of seconds from {low:.10g} to {high:.10g}"
-            return Reader({"type": "number", "minimum": low, "maximum": high}, text, _read_seconds)
-    return Reader(schema, kind.allowed(), _read_int)
+            return JsonType(
+                {"type": "number", "minimum": low, "maximum": high}, text, _read_seconds
+            )
+    return JsonType(schema, kind.allowed(), _read_int)
 
 
 def _read_int(value: Any) -> Any:
@@ -217,3 +226,62 @@ def _read_base64(value: Any) -> bytes:
     if not isinstance(value, str):
         raise ValueError
     return base64.b64decode(value, altchars=b"-_", validate=True)
+
+
+# --- terms ----------------------------------------------------------------------------------------
+# On the wire, the terms of a task are a map of strings. In JSON each is a field of its own, with
+# the type, name and meaning of its option.
+
+# The field of messages that holds the map.
+TERMS = "terms"
+# The name of an option in Python -> that of its field in JSON, where they differ.
+ALIASES = {
+    name: field
+    for name, one in OPTIONS.items()
+    if (wire := OPTIONS[one.alias_of or name].wire) in SubmitTask._fields
+    and (field := name_in(REST, SubmitTask, wire)) != name
+}
+
+_HINTS = [
+    (term, Annotated[Any, Maybe(rule.kind), JsonName(OPTION_OF_TERM[term])])
+    for term, rule in RULES.items()
+]
+_Typed = NamedTuple("_Typed", _HINTS)  # type: ignore[misc]
+_LISTS = [term for term, rule in RULES.items() if isinstance(rule.kind, ListOf)]
+
+TERM_FIELDS = {field.name: field for field in fields_of(_Typed, frozenset(RULES))}
+TERM_SCHEMAS = {
+    name: {**field.json_type.schema, "description": OPTIONS[name].meaning}
+    for name, field in TERM_FIELDS.items()
+}
+
+
+def rename_aliases(given: dict[str, Any], fields: Container[str]) -> None:
+    """Gives the properties of a request the names of their `fields`. Raises ValueError."""
+    for alias, name in ALIASES.items():
+        if name in fields and (value := given.pop(alias, None)) is not None:
+            if name in given:
+                raise ValueError(f"{alias}: is another name for {name}; pass only one of them")
+            given[name] = value
+
+
+def take_terms(given: dict[str, Any]) -> dict[str, str]:
+    """Takes the terms out of the properties of a request. Raises ValueError that names one."""
+    if TERM_FIELDS.keys().isdisjoint(given):
+        return {}
+    values = {one.field: one.read(given.pop(name, None)) for name, one in TERM_FIELDS.items()}
+    values |= {term: write_tags(values[term] or ()) for term in _LISTS}
+    written = write_terms(Terms(**values))
+    try:
+        read_terms(written)
+    except ValueError as error:
+        raise ValueError(re.sub(r"(_wall)?_ms\b", "", str(error))) from None
+    return written
+
+
+def shown_terms(written: Mapping[str, str]) -> dict[str, Any]:
+    """The terms of a reply, as a request would give them."""
+    values = read_terms(written)._asdict()
+    values |= {term: read_tags(values[term]) for term in _LISTS}
+    said = (one for one in TERM_FIELDS.values() if values[one.field])
+    return {one.name: one.write(values[one.field]) for one in said}

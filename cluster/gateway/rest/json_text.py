@@ -3,15 +3,23 @@
 `json.loads` needs up to 40 times the size of a text, and holds the loop until it is done. So a long
 text goes to its scanner window by window, and payloads never become objects as a whole: they are
 written again, compactly, as they are read.
+
+`msgspec.Raw` would skip over a payload much faster, but cannot replace this:
+
+- It accepts a name twice, `1e999`, invalid UTF-8 and any depth up to the recursion limit.
+- It keeps the client's spelling of numbers and escapes, which would change the stored bytes, and
+  with them the fingerprints of long submits that have an idempotency key.
+- It cannot pause, so a body of 15 MB would keep all other clients waiting for about 0.2 s.
 """
 
 from __future__ import annotations
 
 import base64
+import codecs
 import json
 import math
 import re
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any
 
 from cluster.gateway.http.pacing import Steps
@@ -107,6 +115,21 @@ def read_json(data: bytes) -> Any:
     return value
 
 
+def text_of(parts: Iterable[bytes], charset: str) -> Iterator[str]:
+    """The text in short pieces. Raises ValueError."""
+    try:
+        yield from codecs.iterdecode(windows_of(parts), charset)
+    except UnicodeError:
+        raise ValueError(f"not {charset.removesuffix('-sig').upper()}") from None
+
+
+def windows_of(parts: Iterable[bytes]) -> Iterator[bytes]:
+    """The same bytes, in pieces of at most `WINDOW_SIZE`."""
+    for part in parts:
+        for at in range(0, len(part), WINDOW_SIZE):
+            yield part[at : at + WINDOW_SIZE]
+
+
 def _check_depth(written: bytes, depth_max: int) -> None:
     if written.count(b"[") + written.count(b"{") <= depth_max:
         return
@@ -120,8 +143,8 @@ def _check_depth(written: bytes, depth_max: int) -> None:
         raise ValueError(_TOO_DEEP)
 
 
-class Reader:
-    """Reads one text that comes in short `pieces`. Its methods raise ValueError. `charge` is told
+class JsonParser:
+    """Reads one text that comes in short `pieces`. Its methods raise ValueError. `charge` hears
     by how many bytes the text should count as longer, for values that became objects."""
 
     def __init__(self, pieces: Iterator[str], charge: Callable[[int], None] | None = None) -> None:

@@ -21,18 +21,18 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from cluster.gateway.broker import Broker, Caller
 from cluster.gateway.http.body import Body, body_of
 from cluster.gateway.http.pacing import Steps
-from cluster.gateway.http.problem import RETRY_STATUSES, Problem, problem_from
+from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, problem_from
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams, event_text
+from cluster.gateway.upstream.broker import Broker, Caller
 from taskq import sealed
 from taskq.client.notation import STATE_WORDS
 from taskq.client.output import Again, Follower, Item, Piece, Progress, place_of
 from taskq.commands import Number
-from taskq.errors import ErrorCode, TaskqError
+from taskq.errors import TaskqError
 from taskq.fields import ListOf, Text
 from taskq.messages.output import (
     PIECE_SIZE_MAX,
@@ -68,12 +68,12 @@ class RunWrite(NamedTuple):
     step: Annotated[MaybeName, "the step that wrote the pieces; empty: the task itself"] = ""
 
 
-def write_command(task_id: bytes, token: int, told: RunWrite) -> WriteOutput:
+def write_command(task_id: bytes, token: int, given: RunWrite) -> WriteOutput:
     """The command for one write. On the wire, an empty piece or line would stand for lost ones."""
-    pieces = [text.encode() for text in told.pieces if text]
-    lines = [text.encode() or b" " for text in told.lines]
-    parts = [Part(told.step, pieces)] if pieces else []
-    write = Write(task_id, token, told.sequence, parts, lines, told.progress, told.progress_of)
+    pieces = [text.encode() for text in given.pieces if text]
+    lines = [text.encode() or b" " for text in given.lines]
+    parts = [Part(given.step, pieces)] if pieces else []
+    write = Write(task_id, token, given.sequence, parts, lines, given.progress, given.progress_of)
     return WriteOutput([write])
 
 
@@ -138,18 +138,18 @@ def _asked_in(request: Request) -> tuple[bytes, str]:
     """The task and the cursor. A browser that connects again keeps its URL, so the header counts
     before the query. Raises Problem."""
     if [name for name, _ in request.query_params.multi_items()] not in ([], ["after"]):
-        raise Problem(400, ErrorCode.INVALID_REQUEST, "the only parameter is after")
+        raise BadRequest("the only parameter is after")
     try:
         task_id = fields_by_name(ReadOutput)["task_id"].read(request.path_params["task_id"])
     except ValueError as error:
-        raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from None
+        raise BadRequest(str(error)) from None
     last = request.headers.get("last-event-id")
     cursor = last or request.query_params.get("after") or "0"
     try:
         place_of(cursor.removesuffix(END_SUFFIX))
     except ValueError:
         text = f"{'Last-Event-ID' if last else 'after'}: must be the id of an event"
-        raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
+        raise BadRequest(text) from None
     return task_id, cursor
 
 

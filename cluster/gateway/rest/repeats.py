@@ -19,11 +19,11 @@ from typing import Any
 
 from starlette.requests import Request
 
-from cluster.gateway.broker import GATEWAY, Broker, Caller
 from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.ids import id_field_of, is_repeatable, with_ids
 from cluster.gateway.rest.json_text import is_short
+from cluster.gateway.upstream.broker import GATEWAY, Broker, Caller
+from cluster.gateway.upstream.ids import id_field_of, is_repeatable, with_ids
 from taskq.client.notation import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import re
+from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from hashlib import sha256
+from importlib.resources import files
 from typing import Any
 from urllib.parse import quote, urlencode
 from uuid import UUID
@@ -17,17 +20,11 @@ from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from cluster.gateway.bounds.answers import WEIGHT
-from cluster.gateway.broker import Caller
 from cluster.gateway.http.application import Handler, Resource
 from cluster.gateway.http.body import body_of
-from cluster.gateway.http.caller import caller_of
-from cluster.gateway.http.problem import Problem
-from cluster.gateway.http.proxies import prefix_of
-from cluster.gateway.interface import Context
+from cluster.gateway.http.caller import caller_of, prefix_of
+from cluster.gateway.http.problem import JSON_TYPE, BadRequest, Problem
 from cluster.gateway.rest.claims import Claims
-from cluster.gateway.rest.description.openapi import openapi
-from cluster.gateway.rest.description.try_page import TRY_HEADERS, TRY_PAGE
 from cluster.gateway.rest.documents import (
     answers_text,
     command_of,
@@ -36,8 +33,8 @@ from cluster.gateway.rest.documents import (
     read_command,
     reply_text,
 )
-from cluster.gateway.rest.encodings import JSON_TYPE
 from cluster.gateway.rest.events import Events
+from cluster.gateway.rest.openapi import openapi
 from cluster.gateway.rest.output import Output, RunWrite, write_command
 from cluster.gateway.rest.repeats import repeatable
 from cluster.gateway.rest.requests import (
@@ -49,16 +46,23 @@ from cluster.gateway.rest.requests import (
 )
 from cluster.gateway.rest.streams import Streams, hung_up
 from cluster.gateway.rest.submits import Submits
-from cluster.gateway.rest.warnings import warning_headers
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.context import Context
+from cluster.gateway.upstream.memory import WEIGHT
 from taskq.client.notation import REST, converted
 from taskq.commands import ClaimTask, Ping, SubmitTask
+from taskq.cron.schedules import put_warnings
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown
+from taskq.messages.flow import PutLimit
 from taskq.messages.maps import Pair, SetKey
+from taskq.messages.schedules import PutSchedule
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
+from taskq.text.duration import duration_warning
 
 _PING_SECS = 2.0
 _CLAIM = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\.([0-9]{1,19})")
+WARNING_HEADER = "Taskq-Warning"
 
 
 class _AnyText(PathConvertor):
@@ -70,10 +74,10 @@ register_url_convertor("any", _AnyText())
 
 def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     """The resources, in the order of `ROUTES`."""
-    answers = _Answers(context, streams)
+    handlers = _Handlers(context, streams)
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
-        methods.setdefault(route.pattern, {})[route.method] = partial(answers.answer, route)
+        methods.setdefault(route.pattern, {})[route.method] = partial(handlers.answer, route)
     parts = openapi(context.settings.version)
     document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
 
@@ -81,18 +85,37 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
         servers = {"servers": [{"url": prefix}]} if (prefix := prefix_of(request)) else {}
         return Response(msgspec.json.encode({**document, **servers}), media_type=JSON_TYPE)
 
-    async def tried(_: Request) -> Response:
-        return Response(TRY_PAGE, media_type="text/html", headers=TRY_HEADERS)
-
     return [
         routing.Route("/openapi.json", Resource({"GET": described})),
-        routing.Route("/try", Resource({"GET": tried})),
+        routing.Route("/try", Resource({"GET": _try_page()})),
         routing.Route("/v1/events", Resource({"GET": Events(context, streams).answer})),
         *(routing.Route(path, Resource(found)) for path, found in methods.items()),
     ]
 
 
-class _Answers:
+def _try_page() -> Handler:
+    """Serves the page on which requests can be tried. It loads nothing from elsewhere."""
+    page = files(__package__).joinpath("try.html").read_text("utf-8")
+
+    def digest(tag: str) -> str:
+        """The hash by which a browser knows the only script, or style, that may run."""
+        content = page.partition(f"<{tag}>")[2].partition(f"</{tag}>")[0]
+        return f"'sha256-{b64encode(sha256(content.encode()).digest()).decode()}'"
+
+    policy = (
+        f"default-src 'none'; connect-src 'self'; script-src {digest('script')};"
+        f" style-src {digest('style')}; base-uri 'none'; form-action 'none';"
+        " frame-ancestors 'none'"
+    )
+    headers = {"Content-Security-Policy": policy, "Referrer-Policy": "no-referrer"}
+
+    async def answer(_: Request) -> Response:
+        return Response(page, media_type="text/html", headers=headers)
+
+    return answer
+
+
+class _Handlers:
     """Makes commands of requests, and answers of replies."""
 
     def __init__(self, context: Context, streams: Streams) -> None:
@@ -120,7 +143,7 @@ class _Answers:
         try:
             return await self._ways[route.way](route, request, caller, given)
         except ValueError as error:
-            raise Problem(400, ErrorCode.INVALID_REQUEST, str(error)) from error
+            raise BadRequest(str(error)) from error
 
     async def _plain(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -135,7 +158,7 @@ class _Answers:
         place = f"{request.method} {route.path.format_map(names)}"
         reply = await self._call(request, caller, repeatable(request, place, command))
         response = await _response(request, route, reply)
-        response.headers.update(warning_headers(command, rate))
+        response.headers.update(_warning_headers(command, rate))
         return response
 
     async def _one_key(
@@ -210,8 +233,8 @@ class _Answers:
         return response
 
     async def _refuse_if_revoked(self, caller: Caller) -> None:
-        """The node drops the calls of a revoked key without an answer. A worker that was told to
-        send its claim again would be misled."""
+        """The node drops the calls of a revoked key without an answer. An error that asks the
+        worker to send its claim again would be misleading."""
         with suppress(ConnectionFailed, OutcomeUnknown):
             await self._broker.call(caller, Ping(), _PING_SECS)
 
@@ -271,3 +294,16 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
         path = prefix_of(request) + quote(request.scope["path"], safe="/%")
         headers["Link"] = f'<{path}?{urlencode(query)}>; rel="next"'
     return Response(text, headers=headers, media_type=JSON_TYPE)
+
+
+def _warning_headers(command: Any, rate: Any) -> dict[str, str]:
+    """Warnings go into a header, because these answers have no body.
+
+    `rate` is that field as the request wrote it.
+    """
+    text = ""
+    if type(command) is PutSchedule:
+        text = " ".join(put_warnings(command))
+    elif type(command) is PutLimit and isinstance(rate, str):
+        text = duration_warning(rate)
+    return {WARNING_HEADER: text.encode("ascii", "backslashreplace").decode()} if text else {}

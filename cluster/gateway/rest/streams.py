@@ -13,8 +13,8 @@ from contextlib import AbstractContextManager, aclosing
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from cluster.gateway.broker import Caller
-from cluster.gateway.keys import KeyCheck, Rights
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.keys import KeyCheck, Rights
 
 EVENT_STREAM = "text/event-stream"
 # A comment is sent so often, so that proxies keep a quiet connection.
@@ -53,10 +53,10 @@ class Streams:
         """An answer that sends `events`, each item of which ends where an event does. Sending it
         raises Unavailable if there is no `place`."""
         ends = (self._stopping.wait, lambda: self._keys.until_changed(caller, rights))
-        return _Stream(events, place, *ends)
+        return _EventResponse(events, place, *ends)
 
 
-class _Stream(Response):
+class _EventResponse(Response):
     media_type = EVENT_STREAM
 
     def __init__(

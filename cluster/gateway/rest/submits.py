@@ -7,11 +7,10 @@ from typing import Any
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
-from cluster.gateway.broker import Broker, Caller
 from cluster.gateway.http.body import body_of
+from cluster.gateway.http.caller import prefix_of
 from cluster.gateway.http.pacing import Steps
-from cluster.gateway.http.proxies import prefix_of
-from cluster.gateway.ids import with_ids
+from cluster.gateway.http.problem import JSON_TYPE
 from cluster.gateway.rest import repeats
 from cluster.gateway.rest.documents import (
     answers_text,
@@ -20,7 +19,8 @@ from cluster.gateway.rest.documents import (
     only_answer,
     write_reply,
 )
-from cluster.gateway.rest.encodings import JSON_TYPE
+from cluster.gateway.upstream.broker import Broker, Caller
+from cluster.gateway.upstream.ids import with_ids
 from taskq.commands import QueryStatus, SubmitTask, SubmitTasks
 from taskq.errors import NotFound
 from taskq.keyed_ids import FINGERPRINT, keyed_id
@@ -31,7 +31,7 @@ from taskq.telemetry.trace_context import carrying, context_of
 
 
 class Submits:
-    """See the module. Its methods raise ValueError for a request that is invalid."""
+    """Picks the cheapest command that can carry a submit. Raises ValueError if it is invalid."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker

@@ -1,5 +1,5 @@
 """Webhooks: the gateway as the worker of the queue into which the machine puts deliveries.
 
-dispatcher.py (claims, outcomes) --> event.py (body, signature) --> sender.py --> guard.py
-                                 --> receivers.py (whose turn it is)
+dispatcher.py (claims, signs, reports) --> receivers.py (whose turn it is)
+                                       --> sender.py (one attempt) --> guard.py (where it may go)
 """

@@ -1,29 +1,31 @@
 """The worker for deliveries, one in each gateway: claims them, posts them, reports the outcomes.
 
 Retries, leases and dead letters are those of any task. So another node takes over the deliveries of
-one that dies.
+one that dies. Body and signature have the form of Standard Webhooks.
 """
 
 from __future__ import annotations
 
 import asyncio
+import base64
+import hmac
 import math
 import os
 import time
+from collections.abc import Sequence
 from uuid import UUID
 
 import structlog
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
 
 from cluster.config.webhooks import key_of
-from cluster.gateway.broker import GATEWAY
-from cluster.gateway.interface import Context
-from cluster.gateway.node_client import NodeClient
+from cluster.gateway.rest.contents import write_content
 from cluster.gateway.rest.json_text import write_json
-from cluster.gateway.webhooks.event import Ended, body_of, signed
+from cluster.gateway.upstream.broker import GATEWAY
+from cluster.gateway.upstream.context import Context
+from cluster.gateway.upstream.node_client import NodeClient
 from cluster.gateway.webhooks.guard import NotAllowed
-from cluster.gateway.webhooks.places import Later
-from cluster.gateway.webhooks.receivers import PARKED_COUNT_MAX, Receivers
+from cluster.gateway.webhooks.receivers import PARKED_COUNT_MAX, Later, Receivers
 from cluster.gateway.webhooks.sender import (
     Declined,
     Gone,
@@ -36,10 +38,11 @@ from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import Keeper
 from taskq.client.leases.link import SessionLink
+from taskq.client.notation import time_text
 from taskq.client.worker_session import completed, failed
 from taskq.commands import Nack, QueryStatus
 from taskq.errors import NotFound, TaskqError
-from taskq.limits import GATEWAY_WORKER_MARK, RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
+from taskq.limits import GATEWAY_WORKER_MARK, KIB, RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
 from taskq.messages.flow import RetryAfter
 from taskq.results import ClaimedTask, TaskView
 
@@ -57,10 +60,25 @@ STOP_STEP_SECS = 0.9
 SLOW_COUNT_MAX = PARKED_COUNT_MAX + 500
 # With these, `Retry-After` speaks for the receiver as a whole.
 OVERLOADED = (429, 503)
+# Web frameworks refuse bodies from 100 kB on by default. Receivers fetch larger results.
+RESULT_SIZE_MAX = 64 * KIB
+
+
+class _EndedTask(BaseModel):
+    """The payload of a delivery, which the machine wrote when the task ended."""
+
+    url: str
+    task_id: UUID
+    queue: str
+    name: str
+    state: str
+    attempt: int
+    ended_wall_ms: int
+    reason: str
 
 
 class WebhookDispatcher:
-    """See the module."""
+    """Holds the leases of deliveries, and runs one asyncio task for each."""
 
     def __init__(self, context: Context) -> None:
         settings = context.settings.webhooks
@@ -141,7 +159,7 @@ class WebhookDispatcher:
     async def _attempt(self, task: ClaimedTask) -> Report:
         delivery_id = str(UUID(bytes=task.task_id))
         try:
-            status = await self._post(delivery_id, Ended.model_validate_json(task.payload))
+            status = await self._post(delivery_id, _EndedTask.model_validate_json(task.payload))
         except Later as later:
             return Nack(task.task_id, task.token, math.ceil(later.secs * 1000))
         except ValidationError:
@@ -161,10 +179,12 @@ class WebhookDispatcher:
             return failed(task, f"{type(error).__name__}: {error}", retry=retry)
         return completed(task, write_json({"status": status}))
 
-    async def _post(self, delivery_id: str, ended: Ended) -> int:
+    async def _post(self, delivery_id: str, ended: _EndedTask) -> int:
         async with self._receivers.turn(self._sender.origin_of(ended.url)) as receiver:
-            body = body_of(ended, await self._completed_task(ended))
-            headers = self._headers | signed(self._keys, delivery_id, int(time.time()), body)
+            body = _event_body(ended, await self._completed_task(ended))
+            headers = self._headers | _signature_headers(
+                self._keys, delivery_id, int(time.time()), body
+            )
             try:
                 status = await self._sender.post(ended.url, headers, body)
             except Declined as error:
@@ -178,7 +198,7 @@ class WebhookDispatcher:
             receiver.responded()
             return status
 
-    async def _completed_task(self, ended: Ended) -> TaskView | None:
+    async def _completed_task(self, ended: _EndedTask) -> TaskView | None:
         if ended.state != "completed":
             return None
         try:
@@ -186,3 +206,27 @@ class WebhookDispatcher:
         except NotFound:
             return None
         return view
+
+
+def _event_body(ended: _EndedTask, task: TaskView | None) -> bytes:
+    """`task`: what the cluster has under that id now, for the result."""
+    data = ended.model_dump(mode="json", exclude={"url", "ended_wall_ms"})
+    # After its retention, the id may have been given to a task of somebody else.
+    same = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
+    if task and same and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
+        data |= write_content("result", task.result, task.headers, as_bytes=False)
+    moment = time_text(ended.ended_wall_ms)
+    return write_json({"type": f"task.{ended.state}", "timestamp": moment, "data": data})
+
+
+def _signature_headers(
+    keys: Sequence[bytes], delivery_id: str, unix_secs: int, body: bytes
+) -> dict[str, str]:
+    """The headers that prove where a body is from: one signature for each key."""
+    content = f"{delivery_id}.{unix_secs}.".encode() + body
+    digests = (base64.b64encode(hmac.digest(key, content, "sha256")).decode() for key in keys)
+    return {
+        "webhook-id": delivery_id,
+        "webhook-timestamp": str(unix_secs),
+        "webhook-signature": " ".join(f"v1,{digest}" for digest in digests),
+    }

@@ -41,7 +41,7 @@ class Destination(NamedTuple):
 
 
 class Guard:
-    """See the module."""
+    """Checks URLs against `webhooks.allowed_hosts`, and addresses against `own_networks`."""
 
     def __init__(self, settings: Webhooks) -> None:
         self._allowed = [Origin.parse(one) for one in settings.allowed_hosts]

@@ -98,7 +98,7 @@ def _unix_secs_of(date: str) -> float | None:
 
 
 class Sender:
-    """See the module."""
+    """Posts to the URLs that `settings` allow, within their time-out."""
 
     def __init__(
         self, settings: Webhooks, resolve: Resolve, transport: httpx.AsyncBaseTransport

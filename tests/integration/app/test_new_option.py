@@ -28,7 +28,7 @@ import taskq
 from click.testing import CliRunner
 from cluster.gateway.http.pacing import finish
 from cluster.gateway.rest.submits import read_task
-from cluster.gateway.rest.terms import TERM_SCHEMAS, shown_terms
+from cluster.gateway.rest.fields import TERM_SCHEMAS, shown_terms
 from docs.generate.reference import render
 from taskq.cli.flow.schedules import put_schedule
 from taskq.cli.submit.submit import submit_command

@@ -23,7 +23,7 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from cluster.gateway.rest.description.openapi import openapi
+from cluster.gateway.rest.openapi import openapi
 from tests.integration.gateway.rest_node import rest_node
 
 CHECKS = [

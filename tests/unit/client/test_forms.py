@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cluster.gateway.page.rows import brief
-from cluster.gateway.page.views.task import attempt
+from cluster.gateway.page.task import attempt
 from cluster.gateway.rest.documents import write_reply
 from taskq.cli.tasks.task import task_document
 from taskq.client.views import task_status

@@ -7,9 +7,9 @@ from typing import Annotated, Any, NamedTuple
 import pytest
 
 from cluster.gateway.grpc import schema
-from cluster.gateway.ids import id_field_of, with_ids
-from cluster.gateway.rest.description.schemas import schema_of_request
 from cluster.gateway.rest.documents import read_command, write_reply
+from cluster.gateway.rest.openapi import schema_of_request
+from cluster.gateway.upstream.ids import id_field_of, with_ids
 from taskq import fields
 from taskq.fields import Bytes, Int, JsonName, ListOf, MapOf, Maybe, Text
 from taskq.messages.flow import Enqueue, NewTask

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.gateway.watchdog import Watchdog
+from cluster.gateway.process import Watchdog
 
 
 def secs_until_frozen(ticks_at, *, started=True, beats=False):

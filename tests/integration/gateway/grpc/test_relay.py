@@ -15,8 +15,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from cluster.gateway.grpc import keyless
 from cluster.gateway.grpc.caller import Callers
-from cluster.gateway.grpc.health import Health
 from cluster.gateway.grpc.interface import UNREAD_SIZE_MAX
+from cluster.gateway.grpc.keyless import HealthService
 from cluster.gateway.grpc.relay import Relay
 
 CHECK = health_pb2.HealthCheckRequest()
@@ -34,7 +34,7 @@ class Node:
 async def served(count_max: int = 10) -> AsyncIterator[tuple[Relay, int]]:
     """Health and reflection behind a relay, and its port."""
     relay, server = Relay(lambda: count_max, auth_enabled=True), grpc.aio.server(options=WINDOW)
-    services = keyless.Keyless(Callers(relay, None), Health(Node(), asyncio.Event()))
+    services = keyless.Keyless(Callers(relay, None), HealthService(Node(), asyncio.Event()))
     server.add_generic_rpc_handlers(services.handlers)
     server.add_insecure_port(relay.target)
     await server.start()

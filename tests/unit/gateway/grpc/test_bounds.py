@@ -10,8 +10,8 @@ import pytest
 from grpc import StatusCode
 
 from cluster.gateway.grpc import schema
+from cluster.gateway.grpc.calls import CUT_MARK, MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
 from cluster.gateway.grpc.messages import BadField, class_of, command_of
-from cluster.gateway.grpc.replies import CUT_MARK, MESSAGE_SIZE_MAX, fitting_count, with_cut_texts
 from cluster.gateway.grpc.requests import decode
 from cluster.gateway.grpc.statuses import STATUSES, status_of
 from taskq import errors, limits

@@ -5,13 +5,13 @@ from __future__ import annotations
 import pytest
 from starlette.datastructures import Headers
 
-from cluster.gateway.http.admission import Admission
+from cluster.gateway.http.admission import OriginCheck
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.page.files import FOLDER
 
 
 def admitted(headers: dict[str, str], names: tuple[str, ...] | None = ()) -> bool:
-    admission = Admission(names, ("https://tasks.example.com",))
+    admission = OriginCheck(names, ("https://tasks.example.com",))
     try:
         admission.check("http", Headers(headers))
     except Problem as problem:
@@ -68,6 +68,8 @@ def test_every_module_of_the_page_may_be_asked_for_with_any_origin() -> None:
     modules = list(FOLDER.rglob("*.js"))
     assert modules
     for path in modules:
-        Admission(None, ()).check("http", sent, f"/page/01ab/{path.relative_to(FOLDER).as_posix()}")
+        OriginCheck(None, ()).check(
+            "http", sent, f"/page/01ab/{path.relative_to(FOLDER).as_posix()}"
+        )
     with pytest.raises(Problem):
-        Admission(None, ()).check("http", sent, "/page/view/overview.js")
+        OriginCheck(None, ()).check("http", sent, "/page/view/overview.js")

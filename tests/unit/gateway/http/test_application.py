@@ -14,14 +14,13 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from cluster.config.groups import Api
-from cluster.gateway.broker import Caller
-from cluster.gateway.http.admission import Admission
+from cluster.gateway.http.admission import OriginCheck
 from cluster.gateway.http.application import Application, Resource
 from cluster.gateway.http.body import LARGEST_SIZE_MIN, body_of
-from cluster.gateway.http.caller import caller_of
-from cluster.gateway.http.proxies import prefix_of
-from cluster.gateway.keys import KeyCheck
+from cluster.gateway.http.caller import caller_of, prefix_of
 from cluster.gateway.rest.requests import read_object
+from cluster.gateway.upstream.broker import Caller
+from cluster.gateway.upstream.keys import KeyCheck
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.results import PingReply
 
@@ -50,7 +49,7 @@ def port(peer: str = "127.0.0.1") -> httpx.AsyncClient:
     node: Any = Node()
     application = Application(
         [Route("/{name}", Resource({"POST": echo}))],
-        Admission(None, [SITE]),
+        OriginCheck(None, [SITE]),
         Api(body_size_max=LARGEST_SIZE_MIN),
         KeyCheck(node, auth_enabled=True),
     )
@@ -154,7 +153,7 @@ async def test_a_body_waits_only_for_those_of_its_own_key(monkeypatch: pytest.Mo
     waiting = asyncio.create_task(uploads.status("a"))
     await asyncio.sleep(0)
     assert (await uploads.status("c"), await uploads.status("a", b"{}")) == (200, 200)
-    monkeypatch.setattr("cluster.gateway.http.body.PATIENCE_SECS", 0)
+    monkeypatch.setattr("cluster.gateway.http.body.BODY_WAIT_SECS", 0)
     assert await uploads.status("b") == 429
     assert await uploads.status("b", b'{"a":[' + b"{}," * 2000 + b"1]}") == 429  # many values
     assert await uploads.status("b", gzip.compress(b" " * 99_000), Content_Encoding="gzip") == 429

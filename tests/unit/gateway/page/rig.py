@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from cluster.gateway.broker import Caller
-from cluster.gateway.page.asking import Asker
-from cluster.gateway.page.shared import Shared
+from cluster.gateway.page.asking import AnswerCache, Asker
 from cluster.gateway.page.survey import survey
 from cluster.gateway.page.views import VIEWS
+from cluster.gateway.upstream.broker import Caller
 from taskq import AsyncClient
 from taskq.commands import TaskResult, TaskResults
 
@@ -24,7 +23,7 @@ class Channel:
 
 
 def asker_of(client: AsyncClient) -> Asker:
-    return Asker(Channel(client), Caller(None, "192.0.2.7:1"), Shared())  # type: ignore[arg-type]
+    return Asker(Channel(client), Caller(None, "192.0.2.7:1"), AnswerCache())  # type: ignore[arg-type]
 
 
 async def view(client: AsyncClient, name: str, **asked: str) -> dict[str, Any]:

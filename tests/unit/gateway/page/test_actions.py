@@ -8,8 +8,8 @@ import pytest
 
 from cluster.gateway.http.problem import Problem, problem_from
 from cluster.gateway.page.actions import delete, on_tasks, redrive
-from cluster.gateway.page.groups import PIECE_COUNT, count_group
-from cluster.gateway.page.scans import count
+from cluster.gateway.page.failures import PIECE_COUNT, count_group
+from cluster.gateway.page.search import count
 from taskq.errors import RequestRefused
 from taskq.testing import Broker
 from tests.unit.gateway.page.rig import asker_of, fail

@@ -7,14 +7,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.http.problem import Problem
-from cluster.gateway.login_secrets import secret_of
-from cluster.gateway.page.session import LIFE_SECS, Sessions, key_of
+from cluster.gateway.page.session import LIFE_SECS, Logins, key_of
+from cluster.gateway.upstream.login_secrets import secret_of
 
 OURS = {"taskq-page": "1"}
 
 
-def node(*keys: str, auth_enabled: bool = True) -> Sessions:
-    return Sessions(lambda: [secret_of(key) for key in keys], auth_enabled=auth_enabled)
+def node(*keys: str, auth_enabled: bool = True) -> Logins:
+    return Logins(lambda: [secret_of(key) for key in keys], auth_enabled=auth_enabled)
 
 
 def request(headers: dict[str, str]) -> Request:
@@ -23,7 +23,7 @@ def request(headers: dict[str, str]) -> Request:
     return Request({"type": "http", "scheme": "http", "headers": raw, "client": client})
 
 
-def cookie_of(sessions: Sessions, key: str = "tq_key") -> str:
+def cookie_of(sessions: Logins, key: str = "tq_key") -> str:
     response = Response()
     sessions.begin(request({"origin": "https://tasks.example.com"}), response, key)
     said = response.headers["set-cookie"]
@@ -34,7 +34,7 @@ def cookie_of(sessions: Sessions, key: str = "tq_key") -> str:
     return said.partition(";")[0]
 
 
-def refused(sessions: Sessions, headers: dict[str, str]) -> int:
+def refused(sessions: Logins, headers: dict[str, str]) -> int:
     with pytest.raises(Problem) as caught:
         sessions.caller(request(headers))
     return caught.value.status

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from cluster.gateway.page.shared import COUNT_MAX, Shared
+from cluster.gateway.page.asking import CACHED_COUNT_MAX, AnswerCache
 
 
 async def test_who_asks_at_the_same_time_shares_the_answer() -> None:
-    shared, asked = Shared(), []
+    shared, asked = AnswerCache(), []
 
     async def make() -> int:
         asked.append(1)
@@ -24,7 +24,7 @@ async def test_who_asks_at_the_same_time_shares_the_answer() -> None:
 
 
 async def test_errors_are_not_kept() -> None:
-    shared = Shared()
+    shared = AnswerCache()
 
     async def fail() -> None:
         raise ValueError
@@ -39,11 +39,11 @@ async def test_errors_are_not_kept() -> None:
 
 
 async def test_it_does_not_grow_without_end() -> None:
-    shared = Shared()
+    shared = AnswerCache()
 
     async def make() -> int:
         return 1
 
-    for number in range(2 * COUNT_MAX):
+    for number in range(2 * CACHED_COUNT_MAX):
         await shared.take(number, make)
-    assert len(shared._answers) == COUNT_MAX
+    assert len(shared._answers) == CACHED_COUNT_MAX

@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import pytest
 
-from cluster.gateway.page.sentences import CLOSE, OPEN, why_text
+from cluster.gateway.page import failures, views
+from cluster.gateway.page.rows import CLOSE, OPEN, why_text
 from cluster.gateway.page.survey import survey
-from cluster.gateway.page.views import failures, flow, workers
 from taskq import AsyncClient
 from taskq.limits import EXPLAIN_COUNT_MAX, FAILURE_SCAN_MAX
 from taskq.results import Cause, MemberView, WaitCode
@@ -52,7 +52,7 @@ async def test_the_failures_of_workers_say_if_they_are_a_sample(
     await fail(client, 3, "ValueError")
     whole = await view(client, "workers")
     assert (whole["workers"][0]["failed"], whole["complete"]) == (3, True)
-    monkeypatch.setattr(workers, "BLAMED_COUNT", 2)
+    monkeypatch.setattr(views, "BLAMED_COUNT", 2)
     part = await view(client, "workers")
     assert (part["workers"][0]["failed"], part["complete"]) == (2, False)
 
@@ -67,10 +67,10 @@ async def test_the_head_says_if_it_has_not_examined_every_queue(client: AsyncCli
 async def test_a_search_in_some_lanes_says_how_many_it_has_seen(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(flow, "LIST_LIMIT_MAX", 1)
+    monkeypatch.setattr(views, "LIST_LIMIT_MAX", 1)
     await client.submit_many([{"queue": "mail", "lane": f"lane-{number}"} for number in range(7)])
     lanes = (await view(client, "limits", find="lane-6"))["lanes"]
-    assert lanes == {"rows": [], "count": 0, "seen": flow.SEARCHED_PAGES_MAX, "complete": False}
+    assert lanes == {"rows": [], "count": 0, "seen": views.SEARCHED_PAGES_MAX, "complete": False}
 
 
 async def test_a_bare_value_finds_its_tags(client: AsyncClient) -> None:

@@ -17,8 +17,15 @@ import pytest
 from cluster.gateway.http.pacing import finish
 from cluster.gateway.rest import json_text
 from cluster.gateway.rest.contents import write_content
-from cluster.gateway.rest.encodings import inflated, text_of
-from cluster.gateway.rest.json_text import DEPTH_MAX, Reader, TooLarge, read_json, write_json
+from cluster.gateway.rest.json_text import (
+    DEPTH_MAX,
+    JsonParser,
+    TooLarge,
+    read_json,
+    text_of,
+    write_json,
+)
+from cluster.gateway.rest.requests import inflated
 
 TEXTS = ("", "a", "é,😀", '",]}', "\\", "\\u0041\n", "😀\\" * 40, "x" * 150)
 LEAVES = (None, True, False, 0, -12, 1.5e300, 10**25, *TEXTS)
@@ -26,11 +33,11 @@ MSGPACK = {"content-type": "application/msgpack"}
 
 
 def content(data: bytes) -> bytes:
-    return finish(Reader(text_of([data], "utf-8")).content())
+    return finish(JsonParser(text_of([data], "utf-8")).content())
 
 
 def document(data: bytes) -> Any:
-    return finish(Reader(text_of([data], "utf-8")).document({"payload"}))
+    return finish(JsonParser(text_of([data], "utf-8")).document({"payload"}))
 
 
 def value_of(chance: random.Random, depth: int) -> Any:
@@ -53,9 +60,11 @@ def test_windows_change_nothing(monkeypatch: pytest.MonkeyPatch, window: int) ->
     monkeypatch.setattr(json_text, "WINDOW_SIZE", window)
     chance = random.Random(window)
 
-    def reader(data: bytes) -> Reader:
+    def reader(data: bytes) -> JsonParser:
         size = chance.randrange(1, 2 * window)
-        return Reader(text_of([data[at : at + size] for at in range(0, len(data), size)], "utf-8"))
+        return JsonParser(
+            text_of([data[at : at + size] for at in range(0, len(data), size)], "utf-8")
+        )
 
     for _ in range(150):
         indent, is_ascii = chance.choice((None, 1)), chance.random() < 0.5

@@ -10,8 +10,8 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from cluster.gateway.rest.dead_letters import place_for
-from cluster.gateway.rest.description.openapi import fixed_fields, openapi
 from cluster.gateway.rest.documents import read_command, write_reply
+from cluster.gateway.rest.openapi import fixed_fields, openapi
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of

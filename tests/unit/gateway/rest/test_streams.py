@@ -12,12 +12,12 @@ import pytest
 from starlette.routing import Route
 
 from cluster.config.groups import Api
-from cluster.gateway.http.admission import Admission
+from cluster.gateway.http.admission import OriginCheck
 from cluster.gateway.http.application import Application, Resource
 from cluster.gateway.http.caller import caller_of
-from cluster.gateway.keys import KeyCheck
 from cluster.gateway.rest import streams
 from cluster.gateway.rest.output import Output
+from cluster.gateway.upstream.keys import KeyCheck
 from taskq.errors import ErrorCode, Unavailable
 from taskq.messages.output import Entry, OutputPage
 from taskq.results import TaskState
@@ -44,7 +44,7 @@ async def read(node: Any, last: str | None = None) -> httpx.Response:
     keys = KeyCheck(node, auth_enabled=False)
     output = Output(node, streams.Streams(keys, asyncio.Event()))
     route = Route("/{task_id}", Resource({"GET": lambda one: output.answer(one, caller_of(one))}))
-    transport = httpx.ASGITransport(Application([route], Admission(None, []), Api(), keys))
+    transport = httpx.ASGITransport(Application([route], OriginCheck(None, []), Api(), keys))
     async with httpx.AsyncClient(transport=transport) as client:
         return await client.get(
             f"http://a/{uuid4()}", headers={"Last-Event-ID": last} if last else {}

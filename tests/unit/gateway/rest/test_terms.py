@@ -1,7 +1,7 @@
 """The options of a task in the body of a request."""
 
-from cluster.gateway.rest.description.schemas import schema_of_request
 from cluster.gateway.rest.documents import read_command
+from cluster.gateway.rest.openapi import schema_of_request
 from taskq.client.options import OPTIONS
 from taskq.messages.flow import NewTask
 from taskq.messages.schedules import PutSchedule

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from cluster.gateway.webhooks import places as module
-from cluster.gateway.webhooks.places import Later, Pace, Places
+from cluster.gateway.webhooks import receivers as module
+from cluster.gateway.webhooks.receivers import Later, Places, Responsiveness
 
 COUNT = 8
 
@@ -46,34 +46,34 @@ async def node(monkeypatch):
 
 
 async def test_a_backlog_for_silent_receivers_does_not_enter_the_reserve(node):
-    await node.post_to_silent([Pace(), Pace()] * 16)
-    await node.post(Pace())
+    await node.post_to_silent([Responsiveness(), Responsiveness()] * 16)
+    await node.post(Responsiveness())
     assert not node.aborted()
 
 
 @pytest.mark.parametrize("were_fast", [False, True])
 async def test_any_number_of_silent_receivers_gives_way(node, were_fast):
-    healthy, silent = Pace(), [Pace() for _ in range(3 * COUNT)]
+    healthy, silent = Responsiveness(), [Responsiveness() for _ in range(3 * COUNT)]
     for pace in (healthy, *(silent if were_fast else ())):
         await node.post(pace)
     await node.post_to_silent(silent * 2)
-    await asyncio.gather(*(node.post(pace) for pace in (healthy, Pace()) * 10))
+    await asyncio.gather(*(node.post(pace) for pace in (healthy, Responsiveness()) * 10))
     assert {type(error) for error in node.aborted()} == {Later}
 
 
 async def test_one_slow_request_does_not_keep_a_receiver_out(node):
-    pace, answers = Pace(), asyncio.Event()
+    pace, answers = Responsiveness(), asyncio.Event()
     slow = asyncio.create_task(node.post(pace, answers))
     await node.slowed.wait()
     answers.set()
     await slow
-    await node.post_to_silent([Pace()] * 16)
+    await node.post_to_silent([Responsiveness()] * 16)
     await node.post(pace)
     assert pace.is_slow is False
 
 
 async def test_a_delivery_without_a_place_is_put_off(node):
-    pace = Pace()
+    pace = Responsiveness()
     await node.post_to_silent([pace] * COUNT)
     with pytest.raises(Later):
         async with node.places.place(pace, 0.01, 5):

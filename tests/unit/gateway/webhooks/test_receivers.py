@@ -7,8 +7,7 @@ import pytest
 from cluster.config.webhooks import Origin
 from cluster.gateway.webhooks import receivers as module
 from cluster.gateway.webhooks import sender
-from cluster.gateway.webhooks.places import Later
-from cluster.gateway.webhooks.receivers import Receivers
+from cluster.gateway.webhooks.receivers import Later, Receivers
 from cluster.gateway.webhooks.sender import RETRY_SECS_MAX, retry_secs_of
 
 ONE, OTHER_PORT = Origin("https", "a.example", 443), Origin("https", "a.example", 8443)

@@ -8,7 +8,7 @@ const SVG = new Set(["svg", "g", "path", "line", "text", "rect"]);
 // Characters that change the direction of the text after them, or end a paragraph. They can break
 // out of any element, so every text and label shows them as escapes.
 const TURNING = /[\u001c-\u001e\u0085\u2028-\u202e\u2066-\u2069]/g;
-// The marks around a part of a sentence that a user wrote. The node uses them too (sentences.py).
+// The marks around a part of a sentence that a user wrote. The node uses them too (rows.py).
 const OPEN = "\ufdd0", CLOSE = "\ufdd1";
 const MARKS = /[\ufdd0\ufdd1]/g;
 const MARKED = /\ufdd0([^\ufdd0\ufdd1]*)\ufdd1/g;
