@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import base64
-import ipaddress
-import re
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, SecretStr
 
 from cluster.config.fields import Number, Whole, count, span, text
 from cluster.config.groups import Group, Networks
 from cluster.config.numbers import misspelt
-from cluster.config.places import PORT_MAX, as_list, join_address
+from cluster.config.places import as_list
 from taskq.text.spelling import plain
+from taskq.webhook_url import Origin
 
-USUAL_PORTS = {"https": 443, "http": 80}
 # Libraries for Standard Webhooks write a key as this prefix and base64.
 KEY_PREFIX = "whsec_"
 SECRET_SIZE_MIN = 16
@@ -23,56 +21,6 @@ A_SECRET = (
     f"at least {SECRET_SIZE_MIN} characters, or {KEY_PREFIX} followed by at least that many bytes"
     " in base64"
 )
-
-_ORIGIN = re.compile(r"(https?)://(?:\[([0-9a-f:.]+)\]|([^:/]+?)\.?)(?::([0-9]{1,5}))?")
-_NAME = re.compile(r"\*|(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
-# Resolvers read a name that ends like this as an IPv4 address in one of many spellings.
-_ENDS_AS_NUMBER = re.compile(r"(.*\.)?(0x[0-9a-f]*|[0-9]+)")
-
-
-class Origin(NamedTuple):
-    """Scheme, host and port in one spelling. `host` may be a pattern: `*`, or `*.example.com`."""
-
-    scheme: str
-    host: str
-    port: int
-
-    @classmethod
-    def parse(cls, written: str) -> Origin:
-        """Of `https://host:port`. Raises ValueError."""
-        found = _ORIGIN.fullmatch(written.lower())
-        if found is None:
-            raise ValueError("expected https://HOST or https://HOST:PORT")
-        scheme, ipv6, name, port = found.groups()
-        number = int(port) if port else USUAL_PORTS[scheme]
-        if not 1 <= number <= PORT_MAX:
-            raise ValueError(f"the port must be from 1 to {PORT_MAX}")
-        return cls(scheme, str(ipaddress.IPv6Address(ipv6)) if ipv6 else _host(name), number)
-
-    @property
-    def authority(self) -> str:
-        """Host and port as the header Host has them."""
-        return join_address(self.host, self.port).removesuffix(f":{USUAL_PORTS[self.scheme]}")
-
-    def covers(self, other: Origin) -> bool:
-        """Whether this one, as a pattern, allows the other."""
-        if (self.scheme, self.port) != (other.scheme, other.port):
-            return False
-        if self.host.startswith("*"):
-            return other.host.endswith(self.host[1:])
-        return self.host == other.host
-
-    def __str__(self) -> str:
-        return f"{self.scheme}://{self.authority}"
-
-
-def _host(name: str) -> str:
-    if not name.isascii():
-        # The two standards for such names disagree on which host some of them mean.
-        raise ValueError("write an international host name in Punycode (xn--)")
-    if not _NAME.fullmatch(name):
-        raise ValueError("the host is not a valid name or address")
-    return str(ipaddress.IPv4Address(name)) if _ENDS_AS_NUMBER.fullmatch(name) else name
 
 
 def _as_origin(value: Any) -> Any:

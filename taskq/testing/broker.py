@@ -72,7 +72,7 @@ class Broker:
 
     def client(self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None) -> Client:
         """A blocking client. It is closed together with the broker."""
-        client = MemoryClient(self, timeout, name)
+        client = MemoryClient(self.connect, timeout, name)
         self._clients.append(client)
         return client
 
@@ -80,14 +80,14 @@ class Broker:
         self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None
     ) -> AsyncClient:
         """An asyncio client. Close it on the event loop that uses it (`async with`)."""
-        return MemoryAsyncClient(self, timeout, name)
+        return MemoryAsyncClient(self.connect, timeout, name)
 
     @property
     def url(self) -> str:
         """A url for programs that connect by themselves: a worker, the command line, a client that
         the code under test makes. The first use opens a free port on 127.0.0.1."""
         if self._port is None:
-            self._port = LoopbackPort(self)
+            self._port = LoopbackPort(self.connect)
         return self._port.url
 
     def disconnect(self) -> None:
@@ -131,7 +131,7 @@ class Broker:
         works only in its first run. The app must use this broker: see `url`.
         """
         if app not in self._runners:
-            self._runners[app] = Runner(self, app)
+            self._runners[app] = Runner(app, self.client(), lambda: self.now, self.advance)
         return self._runners[app].run(replay=replay)
 
     def check(self) -> None:

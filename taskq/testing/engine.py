@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from taskq import commands
+from taskq.checks import check_schedules, check_tasks
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
@@ -22,7 +23,6 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules.claim import why_no_claim
 from taskq.machine.rules.schedule import set_due
-from taskq.machine.schedules.admission import WITH_TIMINGS, admitted
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.selection import Selection
@@ -41,6 +41,7 @@ from taskq.results import (
     TaskDetails,
     Upgraded,
 )
+from taskq.webhook_url import why_never_called
 
 NODE_ID = "memory"
 CLUSTER_ID = "in-memory-broker"
@@ -57,9 +58,10 @@ class WaitingRequest:
 
 
 class Engine:
-    """See the module. `on_cancel` is called for running tasks that should stop.
+    """Carries out requests as the only node of a cluster would, each in an entry of its own.
 
-    Raises ValueError for an unknown setting.
+    It checks them with the functions that nodes use (`taskq/checks.py`). `on_cancel` is called for
+    running tasks that should stop. Raises ValueError for an unknown setting.
     """
 
     def __init__(
@@ -123,18 +125,19 @@ class Engine:
             self._act(command, answer)
         elif MESSAGE_OF[shape].sort is Sort.READ:
             answer(self._read(command))
-        elif shape in WITH_TIMINGS and isinstance(
-            command := admitted(self.machine.state, command, self.wall_ms), Refusal
-        ):
-            answer(command)
         else:
             self._command(command, answer)
         return None
 
     def _command(self, command: Any, answer: Callable[[Any], None]) -> None:
+        command = check_tasks(command, new_task_id, why_never_called)
+        command = check_schedules(command, self.machine.state, self.wall_ms, why_never_called)
+        if type(command) is Refusal:
+            answer(command)
+            return
         if type(command) is commands.DeregisterWorker:
             self._withdraw(command.worker_id)
-        self._carry_out(_with_ids(command), answer)
+        self._carry_out(command, answer)
         if type(command) is StopWorker:
             self._refuse_claims_of(command.worker_id)
         self._fire()
@@ -268,6 +271,10 @@ class Engine:
         self._settle(applied)
 
     def _apply(self, command: Any) -> tuple[Any, Applied]:
+        if type(command) in (commands.ClaimTask, commands.Heartbeat):
+            # As on a node, a worker that was taken for dead gets its registration back first.
+            for registration in self.machine.recall_worker(command.worker_id):
+                self._apply(registration)
         level = command.level if type(command) is commands.RaiseLevel else self.machine.level
         entry = encode_entry(self.elapsed_ms, self.wall_ms, [command], level)
         applied = self.machine.apply(entry)
@@ -370,15 +377,3 @@ class Engine:
 
 def _nobody(_: Any) -> None:
     """Takes the answer to a command that no client sent."""
-
-
-def _with_ids(command: Any) -> Any:
-    """Adds ids to tasks that came without one."""
-    if type(command) is commands.SubmitTask and command.id is None:
-        return command._replace(id=new_task_id())
-    if command._fields[:1] == ("tasks",):  # the commands that submit many
-        members: list[Any] = command.tasks  # lists of fields, as they came
-        for fields in members:
-            if fields[0] is None:
-                fields[0] = new_task_id()
-    return command

@@ -5,13 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from taskq.client.runtime.loop_thread import loop_thread
-from taskq.testing.transport import BrokerEnd
-
-if TYPE_CHECKING:
-    from taskq.testing.broker import Broker
+from taskq.testing.transport import BrokerEnd, Connect
 
 HOST = "127.0.0.1"
 
@@ -19,15 +16,15 @@ HOST = "127.0.0.1"
 class LoopbackPort:
     """Listens on the event loop of the process's blocking clients. `url` has the address."""
 
-    def __init__(self, broker: Broker) -> None:
-        self._broker = broker
+    def __init__(self, connect: Connect) -> None:
+        self._connect = connect
         self._connections: set[_PortConnection] = set()
         self._server = loop_thread().run(self._listen())
         self.url = f"taskq://{HOST}:{self._server.sockets[0].getsockname()[1]}"
 
     async def _listen(self) -> asyncio.Server:
         loop = asyncio.get_running_loop()
-        make = partial(_PortConnection, loop, self._broker, self._connections)
+        make = partial(_PortConnection, loop, self._connect, self._connections)
         return await loop.create_server(make, HOST, 0)
 
     def close(self) -> None:
@@ -45,10 +42,10 @@ class _PortConnection(asyncio.Protocol):
     """One connection from outside."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, broker: Broker, all_: set[_PortConnection]
+        self, loop: asyncio.AbstractEventLoop, connect: Connect, all_: set[_PortConnection]
     ) -> None:
         self._loop = loop
-        self._broker = broker
+        self._connect = connect
         self._all = all_
         self._line: BrokerEnd | None = None
         self._transport: asyncio.Transport | None = None
@@ -57,7 +54,7 @@ class _PortConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._all.add(self)
         on_loop: Callable[..., object] = self._loop.call_soon_threadsafe
-        self._line = self._broker.connect(
+        self._line = self._connect(
             partial(on_loop, self._transport.write),
             partial(on_loop, self._transport.close),
             self._loop.call_later,

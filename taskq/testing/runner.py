@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import Future
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from taskq.client.blocking import Client
 from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Report
 from taskq.client.runtime.loop_thread import loop_thread
@@ -29,22 +32,24 @@ from taskq.workflows.host import Done, Host
 
 if TYPE_CHECKING:
     from taskq.app.application import App
-    from taskq.testing.broker import Broker
 
 
 class Runner:
-    """A worker for one app. Its process hooks run when it is made and closed."""
+    """A worker for one app. Its process hooks run when it is made and closed. `now` and `advance`
+    read and move the broker's time."""
 
-    def __init__(self, broker: Broker, app: App) -> None:
-        self._broker, self._app = broker, app
-        self._client = broker.client()
+    def __init__(
+        self, app: App, client: Client, now: Callable[[], datetime], advance: Callable[[int], None]
+    ) -> None:
+        self._client = client
+        self._advance = advance
         self._shared = SharedLoop()
         # By token, the id of the task that runs now.
         self._running: dict[int, bytes] = {}
         # Waits for several children or a pause. Time stands still, so they are sent last.
         self._merged: list[tuple[ClaimedTask, Wait]] = []
         self._output = Sender(loop_thread().loop, self._client.core.send, self._running.get)
-        self._host = Host(self._send, now=lambda: broker.now, outlet=self._output)
+        self._host = Host(self._send, now=now, outlet=self._output)
         self._workload = Workload(app, repr(app))
         self._workload.start(self._shared.loop)
 
@@ -63,7 +68,7 @@ class Runner:
         try:
             while True:
                 if not (tasks := session.claim(queues)):
-                    self._broker.advance(0)
+                    self._advance(0)
                     queues = self._queues_with_work()
                     if not (tasks := session.claim(queues)):
                         if not self._merged:

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from taskq import commands
+from taskq.checks import why_no_session
 from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.steps import Wait
@@ -22,9 +23,12 @@ _OF_WORKERS = (commands.RegisterWorker, commands.ClaimTask, commands.Heartbeat)
 
 
 class MemorySession:
-    """See the module. `send` takes frames for the client, `hang_up` closes the connection, and
-    `later(seconds, act)` calls `act` after that time. `workers`: the workers that were heard
-    here. With `ends_pauses`, the pause of a `Wait` also ends after that much real time."""
+    """Reads the requests of one client, passes them to the engine, and packs its answers.
+
+    `send` takes frames for the client, `hang_up` closes the connection, and `later(seconds, act)`
+    calls `act` after that time. `workers` are the workers that were heard here. With `ends_pauses`,
+    the pause of a `Wait` also ends after that much real time.
+    """
 
     def __init__(
         self,
@@ -51,6 +55,8 @@ class MemorySession:
             for request in self._connection.receive(data):
                 if isinstance(request, Rejected):
                     self._send(self._connection.reply(0, request.request_id, request.refusal))
+                    if not self._connection.opened:  # a connection has only one Hello
+                        self._hang_up()
                 else:
                     self._take(request)
         except ProtocolError as error:
@@ -116,9 +122,8 @@ class MemorySession:
             self._later(secs, lambda: self._engine.expire(expiring))
 
     def _greet(self, request: Request) -> None:
-        if commands.PROTOCOL_VERSION not in request.command.versions:
-            text = f"this broker supports protocol version {commands.PROTOCOL_VERSION}"
-            self._answer(request, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
+        if refusal := why_no_session(request.command):
+            self._answer(request, refusal)
             self._hang_up()
             return
         settings = self._engine.machine.settings

@@ -1,4 +1,4 @@
-"""Broker a client to the broker in memory. All code is the client's own, except that it opens no
+"""Connects a client to the broker in memory. All code is the client's own, except that it opens no
 socket."""
 
 from __future__ import annotations
@@ -7,7 +7,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client
@@ -17,9 +17,6 @@ from taskq.client.network.channel import Channel
 from taskq.client.network.connection import Connection
 from taskq.client.network.dial import Dialer
 from taskq.client.network.link import Link
-
-if TYPE_CHECKING:
-    from taskq.testing.broker import Broker
 
 # No connection is made to it, but a client needs a url, and shows it.
 URL = "taskq://in-memory"
@@ -32,12 +29,16 @@ class BrokerEnd(NamedTuple):
     lose: Callable[[], None]  # the client has hung up
 
 
+# `Broker.connect`: opens a connection.
+Connect = Callable[..., BrokerEnd]
+
+
 class MemoryTransport(asyncio.Transport):
     """The client's end of a connection. The broker may answer from any thread. The protocol gets
     the answer on its own loop, and never from inside `write`."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, broker: Broker
+        self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, connect: Connect
     ) -> None:
         super().__init__()
         self._loop = loop
@@ -45,7 +46,7 @@ class MemoryTransport(asyncio.Transport):
         self._arrived: deque[bytes | None] = deque()  # None: the broker hangs up
         self._closing = False
         self._lost = False
-        self._line = broker.connect(self._arrive, partial(self._arrive, None), loop.call_later)
+        self._line = connect(self._arrive, partial(self._arrive, None), loop.call_later)
         protocol.connection_made(self)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -97,23 +98,23 @@ class MemoryTransport(asyncio.Transport):
 class MemoryChannel(Channel):
     """A client's channel whose links reach one broker in memory."""
 
-    def __init__(self, broker: Broker, timeout: float, name: str | None) -> None:
+    def __init__(self, connect: Connect, timeout: float, name: str | None) -> None:
         super().__init__(URL, timeout, name, None)
-        self._broker = broker
+        self._connect = connect
 
     def _new_link(self) -> Link:
         link = super()._new_link()
         dialer = link._dialer
-        dialer.connect = partial(_connect, self._broker, dialer)  # type: ignore[method-assign]
+        dialer.connect = partial(_dial, self._connect, dialer)  # type: ignore[method-assign]
         dialer._reach_node = self._reach  # for overflow connections
         return link
 
     async def _reach(self, make: Callable[[], Any]) -> None:
-        MemoryTransport(asyncio.get_running_loop(), make(), self._broker)
+        MemoryTransport(asyncio.get_running_loop(), make(), self._connect)
 
 
-async def _connect(
-    broker: Broker,
+async def _dial(
+    connect: Connect,
     dialer: Dialer,
     address: Address,
     _seconds: float,
@@ -122,7 +123,7 @@ async def _connect(
     """Takes the place of `Dialer.connect`."""
     connection = dialer._make()
     connection.address = address
-    MemoryTransport(asyncio.get_running_loop(), connection, broker)
+    MemoryTransport(asyncio.get_running_loop(), connection, connect)
     dialer.learn(await connection.opened)
     return connection
 
@@ -130,13 +131,13 @@ async def _connect(
 class MemoryAsyncClient(AsyncClient):
     """An `AsyncClient` of a broker in memory. Made by `Broker.async_client`."""
 
-    def __init__(self, broker: Broker, timeout: Duration, name: str | None) -> None:
+    def __init__(self, connect: Connect, timeout: Duration, name: str | None) -> None:
         super().__init__(URL, timeout=timeout, name=name)
-        self.channel = MemoryChannel(broker, seconds_of(timeout, "timeout"), name)
+        self.channel = MemoryChannel(connect, seconds_of(timeout, "timeout"), name)
 
 
 class MemoryClient(Client):
     """A `Client` of a broker in memory. Made by `Broker.client`."""
 
-    def __init__(self, broker: Broker, timeout: Duration, name: str | None) -> None:
-        self.core = MemoryAsyncClient(broker, timeout, name)
+    def __init__(self, connect: Connect, timeout: Duration, name: str | None) -> None:
+        self.core = MemoryAsyncClient(connect, timeout, name)

@@ -17,6 +17,7 @@ from uuid import UUID
 
 import structlog
 from pydantic import BaseModel, ValidationError
+from taskq.webhook_url import NotAllowed
 
 from cluster.config.webhooks import key_of
 from cluster.gateway.rest.contents import write_content
@@ -24,7 +25,6 @@ from cluster.gateway.rest.json_text import write_json
 from cluster.gateway.upstream.broker import GATEWAY
 from cluster.gateway.upstream.context import Context
 from cluster.gateway.upstream.node_client import NodeClient
-from cluster.gateway.webhooks.guard import NotAllowed
 from cluster.gateway.webhooks.receivers import PARKED_COUNT_MAX, Later, Receivers
 from cluster.gateway.webhooks.sender import (
     Declined,

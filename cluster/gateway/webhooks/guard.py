@@ -11,7 +11,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
 from urllib.parse import quote
 
-from cluster.config.webhooks import Origin, Webhooks
+from taskq.webhook_url import Origin
+
+from cluster.config.webhooks import Webhooks
 
 Address = IPv4Address | IPv6Address
 

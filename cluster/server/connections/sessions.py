@@ -23,6 +23,7 @@ from cluster.server.requests.admission import Admission
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.quota import Quota
 from cluster.server.requests.requester import Requester, Tag
+from taskq.checks import why_no_session
 from taskq.commands import PROTOCOL_VERSION, SPARE_PREFIX
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX
@@ -142,9 +143,8 @@ class Sessions:
         """Answers Hello: opens the session, or refuses it with the reason and closes."""
         assert isinstance(session, ClientSession), "Hello is not expected from other nodes"
         hello = tag.request.command
-        if PROTOCOL_VERSION not in hello.versions:
-            text = f"this node supports protocol version {PROTOCOL_VERSION}, not {hello.versions}"
-            session.turn_away(tag, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
+        if refusal := why_no_session(hello):
+            session.turn_away(tag, refusal)
             return
         grant = session.given or self._access.admit(hello.key)
         if isinstance(grant, Refusal):

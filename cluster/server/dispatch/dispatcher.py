@@ -6,7 +6,7 @@ there `Forwarding` passes it to the leader, or holds it until there is one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -32,13 +32,14 @@ from cluster.server.requests.requester import Handler, Requester, Tag
 from cluster.server.requests.turns import ROUND_COST, Turns
 from cluster.server.waiting.waiters import Waiting
 from taskq import commands
+from taskq.checks import WhyNotNotify, check_schedules, check_tasks
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.features import FEATURES
 from taskq.machine.machine import HANDLERS, QUESTIONS, Applied
 from taskq.machine.output.questions import continues
 from taskq.machine.output.writing import without_content
-from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
+from taskq.machine.schedules.admission import WITH_TIMINGS
 from taskq.messages.actions import LEVEL, ActOnTasks, StopWorker
 from taskq.messages.flow import Enqueue, terms_in
 from taskq.messages.maps import GetKeys
@@ -65,8 +66,6 @@ _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # The first may count the tasks that are before another; the second may read a page of steps.
 _COSTLY = (commands.DescribeTask, LoadSteps)
 _DESCRIBE_COST = ROUND_COST // 10
-# The members of a batch are plain lists.
-_ID = commands.SubmitTask._fields.index("id")
 _CLAIM = MESSAGE_OF[commands.ClaimTask].code
 
 # Otherwise the command would stop the node, after it has entered the log.
@@ -121,8 +120,8 @@ class Dispatcher:
         self.handlers |= _by_code({**cluster, **with_terms, WriteOutput: self._write_output})
         self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
         self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
-        # Why a URL may not be notified, or None. Replaced if webhooks are configured.
-        self.why_not_notify: Callable[[str], str | None] = lambda _: "webhooks are off"
+        # The node replaces it with one that follows its settings.
+        self.why_not_notify: WhyNotNotify = lambda _: "webhooks are off"
         special: dict[type, Handler] = {
             commands.Ping: self._ping,
             commands.Withdraw: _withdraw,
@@ -252,47 +251,40 @@ class Dispatcher:
             self.forwarding.take(session, tag)
 
     def _submit(self, session: Requester, tag: Tag) -> None:
-        command = tag.request.command
-        if command.id is None:
-            command = command._replace(id=new_task_id())
+        command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
         self._waiting.claims.submitted(session, command)
         self.propose(session, tag, command)
 
     def _submit_many(self, session: Requester, tag: Tag) -> None:
-        self._waiting.claims.gathering.end()
-        for fields in tag.request.command.tasks:
-            if fields[_ID] is None:
-                fields[_ID] = new_task_id()
-        self._command(session, tag)
+        command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
+        if type(command) is Refusal:
+            session.deliver(tag, command)
+        else:
+            self._waiting.claims.gathering.end()
+            self.propose(session, tag, command)
 
     def _enqueue(self, session: Requester, tag: Tag) -> None:
-        for fields in tag.request.command.tasks:
-            if refusal := self._may_not_notify(terms_in(fields)):
-                session.deliver(tag, refusal)
-                return
-            if _CLAIM not in session.handlers:  # only a key that runs tasks can hold them up
+        if _CLAIM not in session.handlers:  # only a key that runs tasks can hold them up
+            for fields in tag.request.command.tasks:
                 terms_in(fields).pop(PAST_CAPS, None)
         self._submit_many(session, tag)
 
     def _put_steps(self, session: Requester, tag: Tag) -> None:
-        """A child that is refused fails its own step. Only nodes know the webhooks and keys of the
-        configuration, so they write into the `Child` what these forbid."""
-        for child in tag.request.command.children:
+        """A child that is refused fails its own step. Only nodes know the API keys, so they write
+        into the `Child` whether it uses a limit that belongs to other keys."""
+        command = check_tasks(tag.request.command, new_task_id, self.why_not_notify)
+        for child in command.children:
             fields = child[1]
-            if fields[_ID] is None:
-                fields[_ID] = new_task_id()
-            if terms := terms_in(fields):
-                refusal = self._may_not_notify(terms)
-                denied = self._tenants.why_denied(fields)
-                if denied and self.replica.unavailable() is None:  # its submitter may own the limit
+            if terms_in(fields) and (denied := self._tenants.why_denied(fields)):
+                if self.replica.unavailable() is None:  # its submitter may own the limit
                     try:
-                        patterns = patterns_of(self.replica.machine, tag.request.command.task_id)
+                        patterns = patterns_of(self.replica.machine, command.task_id)
                     except Exception as error:  # noqa: BLE001  # handed on
-                        session.deliver(tag, self._cannot_read(tag.request.command, error))
+                        session.deliver(tag, self._cannot_read(command, error))
                         return
                     denied = self._tenants.why_denied(fields, patterns)
-                child[2:] = refusal.message if refusal else "", denied
-        self._command(session, tag)
+                child[3] = denied
+        self.propose(session, tag, command)
 
     def _write_output(self, session: Requester, tag: Tag) -> None:
         command = tag.request.command
@@ -301,22 +293,14 @@ class Dispatcher:
         self.propose(session, tag, command)
 
     def _schedule(self, session: Requester, tag: Tag) -> None:
-        """The leader checks, because its tables of time zones are those that count."""
         replica, command = self.replica, tag.request.command
         if replica.is_leader():
-            refusals = (self._may_not_notify(put.terms) for put in puts_in(command))
-            command = next(filter(None, refusals), None) or admitted(
-                replica.machine.state, command, replica.wall_ms()
-            )
+            state, wall_ms = replica.machine.state, replica.wall_ms()
+            command = check_schedules(command, state, wall_ms, self.why_not_notify)
         if type(command) is Refusal:
             session.deliver(tag, command)
         else:
             self.propose(session, tag, command)
-
-    def _may_not_notify(self, terms: Mapping[str, str]) -> Refusal | None:
-        url = terms.get("notify")
-        why = self.why_not_notify(url) if url else None
-        return refuse(ErrorCode.INVALID_REQUEST, f"notify: {why}") if why else None
 
     def _act(self, session: Requester, tag: Tag) -> None:
         """Selecting the tasks is a read: it waits for a barrier, and then for its turn."""

@@ -10,16 +10,21 @@ from typing import Any
 
 import pytest
 
+from cluster.config.webhooks import Webhooks
+from cluster.gateway.webhooks.guard import Guard
 from taskq import commands
 from taskq.commands import TaskResult
 from taskq.errors import Refusal
+from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.schedules import DeclareSchedules, PutSchedule
+from taskq.messages.steps import Child, PutSteps, ReadSteps
 from taskq.protocol.codec import NO_REQUEST, Push, Reply
 from taskq.protocol.connection import ClientConnection
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.testing.engine import Engine
 from taskq.testing.session import MemorySession
 from tests.unit.server.memory_replica import WALL_MS
-from tests.unit.server.rig import Rig, claim, submit, task_id
+from tests.unit.server.rig import Peer, Rig, claim, submit, task_id
 
 WORKER = b"w" * 16
 
@@ -27,7 +32,7 @@ WORKER = b"w" * 16
 class Memory:
     """A client of the broker in memory, with the face of the rig's `Peer`."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, greet: bool = True) -> None:
         self.answers: dict[int, Any] = {}
         self.pushes: list[Any] = []
         self.connection = ClientConnection()
@@ -35,7 +40,8 @@ class Memory:
         engine = Engine(WALL_MS, {}, lambda wanted: self.session.cancel(*wanted[:2]))
         self.engine = engine
         self.session = MemorySession(engine, self._read, self._hang_up, lambda secs, act: None)
-        self.session.receive(self.connection.greet("test", None))
+        if greet:
+            self.session.receive(self.connection.greet("test", None))
 
     def _hang_up(self) -> None:
         self.hung_up = True
@@ -148,6 +154,98 @@ def test_every_request_is_answered_as_by_a_node() -> None:
         assert without_names(ours) == without_names(theirs), (number, request)
         assert theirs is not None, (number, request)
     assert memory.pushes == peer.pushes != []
+
+
+def lenient_node() -> Peer:
+    """A node whose settings allow every receiver here. It has no gateway, so nothing is sent."""
+    rig = Rig()
+    settings = Webhooks(allowed_hosts=("http://127.0.0.1", "http://*"), own_networks=("127.0.0.1",))
+    rig.server.dispatcher.why_not_notify = Guard(settings).why_not
+    return rig.peer()
+
+
+INVALID_URLS = [
+    "127.0.0.1/done",
+    "ftp://127.0.0.1/",
+    "http://",
+    "http://*/",
+    "http://ann:secret@127.0.0.1/",
+    "http://127.0.0.1:0/",
+    "http://127.0.0.1/a\nb",
+    "http://127.1/",
+    "http://bücher.test/",
+    "http://0.0.0.0/",
+]
+
+
+def notifying(url: str) -> list[Any]:
+    terms = {"notify": url}
+    put = PutSchedule("s", "q", cron="* * * * *", terms=terms)
+    batch = [NewTask(task_id(1), "q"), NewTask(task_id(2), "q", terms=terms)]
+    return [Enqueue(batch), put, DeclareSchedules("app", [put])]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        *(command for url in INVALID_URLS for command in notifying(url)),
+        PutSchedule("s", "q", cron="61 * * * *"),
+        PutSchedule("s", "q", cron="0 0 30 2 *"),
+        PutSchedule("s", "q", cron="* * * * *", timezone="Mars/Olympus"),
+        DeclareSchedules("app", [PutSchedule("s", "q", cron="never")]),
+        Enqueue([NewTask(task_id(1), "q", terms={"unknown": "1"})], atomic=True),
+        commands.ClaimTask(WORKER, 1, 2, ["q"]),
+        submit(1, "no spaces"),
+        commands.Advance(),
+        commands.RaiseLevel(1),
+    ],
+)
+def test_an_invalid_request_is_refused_as_by_a_node(command: Any) -> None:
+    theirs = lenient_node().ask(command)
+    assert isinstance(theirs, Refusal)
+    assert Memory().ask(command) == theirs
+
+
+@pytest.mark.parametrize("command", notifying("http://127.0.0.1/done?order=7"))
+def test_a_webhook_that_settings_can_allow_is_accepted(command: Any) -> None:
+    assert not isinstance(lenient_node().ask(command), Refusal)
+    assert not isinstance(Memory().ask(command), Refusal)
+
+
+@pytest.mark.parametrize("url", INVALID_URLS)
+def test_a_child_with_an_invalid_webhook_fails_its_step_as_on_a_node(url: str) -> None:
+    child = Child("c", NewTask(task_id(2), "q", terms={"notify": url}))
+    script = [submit(1), claim(), PutSteps(task_id(1), 1, children=[child]), ReadSteps(task_id(1))]
+    theirs, ours = ([end.ask(one) for one in script] for end in (lenient_node(), Memory()))
+    assert "notify: " in repr(theirs[-1])
+    assert ours == theirs
+
+
+def test_a_child_gets_the_id_that_its_client_leaves_out() -> None:
+    for end in (Rig().peer(), Memory()):
+        end.ask(submit(1))
+        end.ask(claim())
+        end.ask(PutSteps(task_id(1), 1, children=[Child("c", NewTask(None, "q"))]))
+        assert len(end.ask(commands.ListTasks()).tasks) == 2
+
+
+@pytest.mark.parametrize("versions", [[99], "all"])
+def test_an_invalid_hello_ends_the_connection_as_on_a_node(versions: Any) -> None:
+    peer, memory = Rig().peer(greet=False), Memory(greet=False)
+    hello = commands.Hello(versions, "test", None)
+    assert memory.ask(hello) == peer.ask(hello)
+    assert memory.hung_up
+    assert peer.pipe.closing
+
+
+@pytest.mark.parametrize("sign_of_life", [claim(wait_ms=0), commands.Heartbeat(WORKER, [])])
+def test_a_worker_that_was_taken_for_dead_gets_its_name_back(sign_of_life: Any) -> None:
+    memory = Memory()
+    memory.ask(commands.RegisterWorker(WORKER, "mailer", 2))
+    memory.engine.advance(3_600_000)
+    assert memory.ask(commands.ListWorkers()).workers == []
+    memory.ask(sign_of_life)
+    assert "mailer" in memory.ask(commands.ListWorkers()).workers[0]
 
 
 BACKUPS = (commands.BeginBackup, commands.ReadBackup, commands.EndBackup)

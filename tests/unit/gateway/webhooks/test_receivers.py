@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
+from taskq.webhook_url import Origin
 
-from cluster.config.webhooks import Origin
 from cluster.gateway.webhooks import receivers as module
 from cluster.gateway.webhooks import sender
 from cluster.gateway.webhooks.receivers import Later, Receivers
