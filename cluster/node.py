@@ -57,11 +57,9 @@ from cluster.replication.members.founding_record import claim_folder
 from cluster.replication.replica import Replica
 from cluster.server.access.access import Access
 from cluster.server.connections.tcp import BrokerServer
-from cluster.server.monitoring.certificate_metrics import CertificateMetrics
-from cluster.server.monitoring.gateway_metrics import GatewayMetrics
-from cluster.server.monitoring.health import Health
+from cluster.server.monitoring.health import Health, probes
 from cluster.server.monitoring.http_port import HttpPort, probe
-from cluster.server.monitoring.metrics import Metrics, probes
+from cluster.server.monitoring.node_metrics import CertificateMetrics, GatewayMetrics, Metrics
 from cluster.server.requests.quota import quota_of
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, FolderGone, StorageError

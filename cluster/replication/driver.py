@@ -38,8 +38,9 @@ from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
 from cluster.replication.raft.transfer import Done
 from cluster.replication.state.applier import Applier
-from cluster.replication.state.packing import Overtaking, Proposal, Sink, pack
+from cluster.replication.state.packing import Overtaking, Proposal, pack
 from cluster.replication.state.state_writer import StateWriter
+from cluster.sinks import Sink
 from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse

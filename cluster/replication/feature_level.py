@@ -12,8 +12,7 @@ from typing import Any
 
 import structlog
 
-from cluster.replication.sinks import Told
-from cluster.replication.state.packing import Sink
+from cluster.sinks import CallbackSink, Sink
 from taskq.commands import RaiseLevel
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import Build
@@ -126,7 +125,7 @@ class FeatureLevel:
             done(value)
 
         self._raises += 1
-        self._propose(RaiseLevel(level), Told(delivered), None)
+        self._propose(RaiseLevel(level), CallbackSink(delivered), None)
 
     # --- founding ---------------------------------------------------------------------------------
 

@@ -8,27 +8,26 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any, Generic, ParamSpec, cast
 
 import structlog
 
 from cluster.replication import status
 from cluster.replication.core import Core, DiskPolicy
 from cluster.replication.disk_space import LOOK_BYTES, DiskSpace
-from cluster.replication.driver import Driver
+from cluster.replication.driver import NOT_LEADER_RETRY_MS, Driver
 from cluster.replication.exports import Exports
 from cluster.replication.feature_level import FeatureLevel
 from cluster.replication.keeper import Keeper
 from cluster.replication.leader_watch import LeaderWatch
 from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
-from cluster.replication.links.listeners import Listeners
 from cluster.replication.membership import Membership
-from cluster.replication.sinks import Configured, Once, Reader
-from cluster.replication.state.packing import Sink
 from cluster.replication.upkeep import Upkeep
 from cluster.replication.vitals import vitals
+from cluster.sinks import CallbackSink, Sink
 from cluster.storage.directory import DataDirectory
 from cluster.vitals import Vitals
 from taskq.commands import AddMember, Configure, RemoveMember
@@ -43,6 +42,7 @@ log = structlog.get_logger(__name__)
 RETRY_MS = 1_000
 # The client of a removed node tries another one, which needs no pause.
 ELSEWHERE_MS = 100
+_NOT_LEADER = refuse(ErrorCode.NO_LEADER, "this node is not the leader", NOT_LEADER_RETRY_MS)
 # A stop that was announced and has not come after this time is forgotten. Seconds.
 STOP_NOTICE_SECS = 60.0
 
@@ -83,13 +83,13 @@ class Replica:
         )
         space.on_failure = self._keeper.fail
         self._listeners: list[Callable[[Applied], None]] = []
-        self._leadership: Listeners[[bool]] = Listeners()
-        self._packing: Listeners[[list[Any]]] = Listeners()
-        self._leaders: Listeners[[str]] = Listeners()
-        self._forwards: Listeners[[str, bytes]] = Listeners()
-        self._losses: Listeners[[str]] = Listeners()
-        self._closings: Listeners[[]] = Listeners()
-        self._removals: Listeners[[]] = Listeners()
+        self._leadership: _Listeners[[bool]] = _Listeners()
+        self._packing: _Listeners[[list[Any]]] = _Listeners()
+        self._leaders: _Listeners[[str]] = _Listeners()
+        self._forwards: _Listeners[[str, bytes]] = _Listeners()
+        self._losses: _Listeners[[str]] = _Listeners()
+        self._closings: _Listeners[[]] = _Listeners()
+        self._removals: _Listeners[[]] = _Listeners()
         self._membership: Membership | None = None
         self._machine = Machine(MemoryView())
         self.build = self._environment.build
@@ -157,7 +157,8 @@ class Replica:
         if self._group is None or not self.is_leader():
             return
         handed = asyncio.get_running_loop().create_future()
-        self.transfer("", Once(handed), None)
+        # The answer also comes after the caller has given up, and cancelled the future.
+        self.transfer("", CallbackSink(lambda why: handed.done() or handed.set_result(why)), None)
         refusal = await handed
         if refusal is not None:
             log.warning(
@@ -254,10 +255,20 @@ class Replica:
 
     def _configure(self, done: Callable[[], None]) -> None:
         """Puts this leader's settings in force."""
+
+        def configured(value: Any) -> None:
+            if isinstance(value, Refusal):
+                log.warning(
+                    "the limits in this node's configuration were refused; the cluster keeps the"
+                    " previous ones",
+                    error=value.message,
+                )
+            done()
+
         if self.machine.settings == self._settings:
             done()
         else:
-            self.propose(Configure(self._settings.as_map()), Configured(done), None)
+            self.propose(Configure(self._settings.as_map()), CallbackSink(configured), None)
 
     def _is_ready(self) -> None:
         if self._ready is not None and not self._ready.done():
@@ -382,7 +393,7 @@ class Replica:
         if refusal is not None:
             sink.deliver(tag, refusal)
         else:
-            self._driver.read(Reader(sink, tag))
+            self._driver.read(partial(_end_barrier, sink, tag))
 
     def transfer(self, target: str, sink: Sink, tag: Any) -> None:
         """A7: hands leadership to `target`; if it is empty, to the member with most of the log.
@@ -514,3 +525,26 @@ class Replica:
         """How many entries this leader has sent to all other nodes in its term."""
         leading = None if self._core is None else self._core.consensus.leading
         return 0 if leading is None else sum(peer.sent_count for peer in leading.peers.values())
+
+
+def _end_barrier(sink: Sink, tag: Any, is_current: bool) -> None:
+    sink.deliver(tag, None if is_current else _NOT_LEADER)
+
+
+Arguments = ParamSpec("Arguments")
+
+
+class _Listeners(Generic[Arguments]):
+    """Callbacks that are called one after the other."""
+
+    def __init__(self) -> None:
+        self._all: list[Callable[Arguments, None]] = []
+
+    def append(self, listener: Callable[Arguments, None]) -> None:
+        """Adds a listener for later calls of `tell`."""
+        self._all.append(listener)
+
+    def tell(self, *arguments: Arguments.args, **named: Arguments.kwargs) -> None:
+        """Calls all listeners, in the order in which they were added."""
+        for listener in self._all:
+            listener(*arguments, **named)

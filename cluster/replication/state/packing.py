@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from cluster.sinks import Sink
 from taskq import commands
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import ENTRY_SIZE_MAX, ENTRY_WEIGHT
 from taskq.machine.records.entry import encode_entry
 from taskq.messages.flow import Enqueue
 from taskq.registry import weigh
-
-
-class Sink(Protocol):
-    """Takes the answers; see `Replica.propose`."""
-
-    def deliver(self, tag: Any, value: Any) -> None: ...
-
 
 Proposal = tuple[Any, Sink, Any]  # command, sink, tag
 Part = tuple[list[Proposal], bytes]

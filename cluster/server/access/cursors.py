@@ -31,7 +31,7 @@ _DIGEST_SIZE = 32
 
 
 class Cursors:
-    """See the module. `hashes`: of all API keys, in any order."""
+    """Seals and opens cursors. `hashes` are those of all API keys, in any order."""
 
     def __init__(self, hashes: Iterable[str]) -> None:
         self.renew(hashes)

@@ -19,8 +19,7 @@ from functools import partial
 from hashlib import sha256
 from typing import Any
 
-from cluster.server.access.graphs import with_pattern
-from cluster.server.access.tenants import MAKE_TASKS, Tenants
+from cluster.server.access.tenants import MAKE_TASKS, Tenants, with_pattern
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, record_in
 from taskq.machine.machine import Machine
@@ -67,8 +66,8 @@ def _queue(scope: Scope, _machine: Machine, queue: str | None) -> Refusal | None
 
 
 def _queues(scope: Scope, machine: Machine, queues: list[str]) -> Refusal | None:
-    """The worker of a claim is of this scope (`limit`), so a repeated claim returns only tasks that
-    a key of this scope was given before."""
+    """The worker of a claim is of this scope (`with_scope`), so a repeated claim returns only tasks
+    that a key of this scope was given before."""
     return next(filter(None, (_queue(scope, machine, queue) for queue in queues)), None)
 
 
@@ -97,7 +96,7 @@ _OF_WORKERS = frozenset(one for one in _RULES if hasattr(one, By.WORKER.value)) 
 LIMITED_CODES = frozenset(MESSAGE_OF[shape].code for shape in _RULES)
 
 
-def limit(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, Any], None]:
+def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[Any, Any], None]:
     """A handler that adds the scope to each request, and replaces its worker id by one of the
     scope. Both stay with the request if it goes to another node."""
 

@@ -6,6 +6,9 @@ them, because it has the patterns of all keys.
 A limit belongs to each pattern that matches its name. A key with such a pattern may use it. Any
 other key may use it only for a queue that all of these patterns match, so a further key never opens
 a limit to anybody else. A limit that belongs to no pattern is shared.
+
+A graph is run by a worker whose key may cover more queues than that of its submitter. So a graph
+from a limited key gets a header with the key's pattern, which its children must match.
 """
 
 from __future__ import annotations
@@ -18,24 +21,27 @@ from typing import Any
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.keyed_ids import is_keyed
-from taskq.limits import BATCH_COUNT_MAX, LIMITS_PER_TASK_MAX
+from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, LIMITS_PER_TASK_MAX
+from taskq.machine.machine import Machine
 from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
 from taskq.messages.flow import Enqueue, terms_in
-from taskq.messages.schedules import TriggerSchedule
-from taskq.messages.steps import PutSteps, Wait
+from taskq.messages.schedules import PutSchedule, TriggerSchedule
+from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, PutSteps, Wait
 from taskq.terms import limit_names
 
 MAKE_TASKS = frozenset(
     {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *WITH_TIMINGS}
 )
-# The members of a batch are plain lists.
+# The members of a batch are plain lists, which may lack fields at their end.
 _ID, _QUEUE = SubmitTask._fields.index("id"), SubmitTask._fields.index("queue")
+_NAME, _HEADERS = SubmitTask._fields.index("name"), SubmitTask._fields.index("headers")
+_DEFAULTS = list(SubmitTask(None, ""))
 _NAMED_COUNT_MAX = BATCH_COUNT_MAX * LIMITS_PER_TASK_MAX
 _KNOWN_COUNT_MAX = 1_024
 
 
 class Tenants:
-    """See the module. `patterns`: those of the limited keys."""
+    """Knows which keys own a limit. `patterns` are those of the limited keys."""
 
     def __init__(self, patterns: Iterable[str] = ()) -> None:
         self.renew(patterns)
@@ -83,7 +89,7 @@ class Tenants:
         return [pattern for pattern in self._patterns if fnmatchcase(name, pattern)]
 
 
-def members_in(command: Any) -> list[Any]:
+def _members_in(command: Any) -> list[Any]:
     """The new tasks that a command has as plain lists: those of a batch, or children."""
     if type(command) in (PutSteps, Wait):
         return [fields for _, fields, *_ in command.children]
@@ -91,11 +97,50 @@ def members_in(command: Any) -> list[Any]:
 
 
 def _ids_in(command: Any) -> list[bytes | None]:
-    return [getattr(command, "id", None), *[fields[_ID] for fields in members_in(command)]]
+    return [getattr(command, "id", None), *[fields[_ID] for fields in _members_in(command)]]
 
 
 def _terms_in(command: Any) -> Iterator[tuple[str, Mapping[str, str]]]:
     if type(command) in WITH_TIMINGS:
         yield from ((put.queue, put.terms) for put in puts_in(command))
     elif type(command) is not SubmitTasks:
-        yield from ((fields[_QUEUE], terms_in(fields)) for fields in members_in(command))
+        yield from ((fields[_QUEUE], terms_in(fields)) for fields in _members_in(command))
+
+
+def with_pattern(command: Any, pattern: str) -> Any:
+    """A command that makes tasks, with the pattern in each of its graphs; or its refusal."""
+    try:
+        return _marked(command, pattern)
+    except ValueError as error:
+        return refuse(ErrorCode.INVALID_REQUEST, str(error))
+
+
+def patterns_of(machine: Machine, task_id: bytes) -> list[str]:
+    """The patterns that a graph is limited to; none for another task."""
+    task = machine.state.tasks.load(task_id)
+    return [] if task is None else task.headers.get(SCOPE_HEADER, "").splitlines()
+
+
+def _marked(command: Any, pattern: str) -> Any:
+    shape = type(command)
+    if shape in (SubmitTask, PutSchedule):
+        name = command.name if shape is SubmitTask else command.task
+        if not name.startswith(GRAPH_NAME):
+            return command
+        return command._replace(headers=_headers(command.headers, pattern))
+    if shape in WITH_TIMINGS:
+        return command._replace(schedules=[list(_marked(put, pattern)) for put in puts_in(command)])
+    for fields in _members_in(command):
+        if len(fields) > _NAME and fields[_NAME].startswith(GRAPH_NAME):
+            fields.extend(_DEFAULTS[len(fields) : _HEADERS + 1])
+            fields[_HEADERS] = _headers(fields[_HEADERS], pattern)
+    return command
+
+
+def _headers(given: dict[str, str], pattern: str) -> dict[str, str]:
+    headers = {**given, SCOPE_HEADER: pattern}
+    if len(headers) > HEADER_COUNT_MAX:
+        raise ValueError(
+            f"headers: a graph of a limited key may have {HEADER_COUNT_MAX - 1} at most"
+        )
+    return headers

@@ -16,16 +16,22 @@ from collections import deque
 from collections.abc import Callable, Iterator, MutableSet
 from typing import TYPE_CHECKING, Any, ClassVar
 
+import structlog
+
 from cluster.server.access.scope import Scope
 from cluster.server.forwarding.forward_messages import (
     MESSAGE_SIZE,
     SCOPE,
     Requests,
     pack_answers,
+    pack_reset,
+    read_message,
     read_scope,
 )
+from cluster.server.forwarding.forwarding import Forwarding
 from cluster.server.requests.account import Account
 from cluster.server.requests.intake import answer_deferred, take, take_backlog
+from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Tag
 from taskq.errors import ErrorCode, ProtocolError, refuse
 from taskq.limits import MIB
@@ -42,6 +48,8 @@ from taskq.protocol.frame import Frame
 if TYPE_CHECKING:
     from cluster.server.connections.sessions import Sessions
     from cluster.server.waiting.wait_clock import Waiter
+
+log = structlog.get_logger(__name__)
 
 ANSWER_WINDOW_SIZE = 16 * MIB
 # How soon answers that the connection did not take are tried again. Seconds.
@@ -89,7 +97,8 @@ class ParkedById:
 
 
 class RemoteSession:
-    """See the module. `post(message)` sends to the other node. False: it was not sent."""
+    """One stream of requests from another node. `post(message)` sends to that node, and returns
+    false if the message was not sent."""
 
     __slots__ = (
         "_consumed",
@@ -305,3 +314,91 @@ class RemoteSession:
         """Ends the stream and tells the other node."""
         self.sessions.counters.drop(reason)
         self.sessions.remotes.reset(self)
+
+
+class Remotes:
+    """Keeps one `RemoteSession` for each node that passes requests on to this one.
+
+    It reads every message of other nodes about requests. Requests go to the session of that node,
+    where `handlers` carry them out. Answers go to `Forwarding`.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaPort,
+        sessions: Sessions,
+        forwarding: Forwarding,
+        handlers: dict[int, Handler],
+    ) -> None:
+        self._replica = replica
+        self._sessions = sessions
+        self._forwarding = forwarding
+        self._handlers = handlers
+        self._by_peer: dict[str, RemoteSession] = {}
+        # Node -> its stream that has ended and must not begin again.
+        self._ended: dict[str, int] = {}
+        sessions.remotes = self
+        replica.on_forward(self._receive)
+        replica.on_peer_lost(self._lost)
+
+    def all(self) -> list[RemoteSession]:
+        """Sessions of all nodes that pass on requests."""
+        return list(self._by_peer.values())
+
+    def _receive(self, peer_id: str, data: bytes) -> None:
+        try:
+            message = read_message(data)
+            if isinstance(message, Requests):
+                self._take(peer_id, message)
+            else:
+                self._forwarding.receive(peer_id, message)
+        except ProtocolError as error:
+            # The sender is proved to be a member, so this is a bug or another version.
+            log.error(
+                "a forwarded message from another node could not be decoded: the outcome of its"
+                " requests is unknown, and clients retry them. Run the same version on all nodes",
+                peer=peer_id,
+                why=str(error),
+            )
+            session = self._by_peer.get(peer_id)
+            if session is not None:
+                self.reset(session)
+            self._forwarding.lost(peer_id)
+
+    def _take(self, peer_id: str, message: Requests) -> None:
+        if not self._replica.trusts(peer_id):
+            self._lost(peer_id)  # it may have been a member
+            self._replica.send(peer_id, pack_reset(message.stream))
+            return
+        session = self._by_peer.get(peer_id)
+        if session is None or session.stream != message.stream:
+            if self._ended.get(peer_id) == message.stream:
+                self._replica.send(peer_id, pack_reset(message.stream))
+                return
+            if session is not None:
+                self._end(session)
+            session = self._begin(peer_id, message.stream)
+        session.receive(message)
+
+    def _begin(self, peer_id: str, stream: int) -> RemoteSession:
+        def post(message: bytes) -> bool:
+            return self._replica.send(peer_id, message)
+
+        session = RemoteSession(self._sessions, peer_id, stream, self._handlers, post)
+        self._by_peer[peer_id] = session
+        return session
+
+    def _lost(self, peer_id: str) -> None:
+        session = self._by_peer.get(peer_id)
+        if session is not None:
+            self._end(session)
+
+    def _end(self, session: RemoteSession) -> None:
+        self._by_peer.pop(session.peer, None)
+        self._ended[session.peer] = session.stream
+        session.close()
+
+    def reset(self, session: RemoteSession) -> None:
+        """Ends a session and tells the other node. The outcome of its open requests is unknown."""
+        self._end(session)
+        self._replica.send(session.peer, pack_reset(session.stream))

@@ -19,15 +19,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from cluster.server.access import audit
 from cluster.server.access.access import Grant
-from cluster.server.access.scope import limit
+from cluster.server.access.scope import with_scope
 from cluster.server.connections.tls_port import read_more
-from cluster.server.connections.turned_away import address_of
 from cluster.server.requests.account import Account
 from cluster.server.requests.intake import answer_deferred, take, take_backlog
 from cluster.server.requests.quota import PROGRESS_SIZE
 from cluster.server.requests.requester import Handler, Tag
-from cluster.server.waiting.withdrawals import Withdrawals
-from taskq.commands import Hello
+from taskq.commands import ClaimTask, Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.primitives.packing import pack_array
 from taskq.protocol.codec import Rejected, Request, join_reply
@@ -44,7 +42,7 @@ NO_LEADER = ErrorCode.NO_LEADER.value
 
 
 class ClientSession(asyncio.Protocol):
-    """See the module. Only the other modules of the server use its public attributes."""
+    """The asyncio protocol of one client. Only the server uses its public attributes."""
 
     __slots__ = (
         "_arrivals",
@@ -99,7 +97,7 @@ class ClientSession(asyncio.Protocol):
         self._progress = 0  # bytes of an incomplete frame since the last sign of life
         self._noted: Mapping[str, Any] | None = None  # the last line of the audit log
         self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
-        self._withdrawals: Withdrawals | None = None  # made with the first
+        self._withdrawals: _Withdrawals | None = None  # made with the first
         self.handlers: dict[int, Handler] = {HELLO: sessions.greet}
         self.deferred: deque[Tag] = deque()  # reads that wait until the peer has read
         self.parked: MutableSet[Any] = set()  # what `Waiting` keeps for this session
@@ -204,7 +202,7 @@ class ClientSession(asyncio.Protocol):
     def withdraw(self, tag: Tag) -> None:
         """Carries out a `Withdraw`."""
         if self._withdrawals is None:
-            self._withdrawals = Withdrawals(self)
+            self._withdrawals = _Withdrawals(self)
         self._withdrawals.add(tag.request.command.request_id, tag.arrival)
         self.answer(tag, Done())
 
@@ -286,7 +284,9 @@ class ClientSession(asyncio.Protocol):
         if self._transport is not None:
             read_more(self._transport)
         if grant.scope is not None:
-            handlers = {code: limit(handler, grant.scope) for code, handler in handlers.items()}
+            handlers = {
+                code: with_scope(handler, grant.scope) for code, handler in handlers.items()
+            }
         self.handlers = handlers
         self.sessions.counters.answered[HELLO] += 1
         self._send(self._connection.accept(request.request_id, reply))
@@ -416,3 +416,57 @@ class ClientSession(asyncio.Protocol):
         if self._transport is not None:
             self.sessions.counters.drop(reason)
             self._transport.abort()
+
+
+class _Withdrawals:
+    """Waiting requests that the client has withdrawn, while its connection stays open.
+
+    A withdrawn request is treated like one whose connection was lost (`wants`), but it is answered,
+    so that the client can forget it.
+    """
+
+    def __init__(self, session: ClientSession) -> None:
+        self._session = session
+        # Request id -> when it was withdrawn; the oldest first. A later request may reuse the id.
+        self._times: dict[int, float] = {}
+        self._forwarded: Tag | None = None  # the one that is being dropped
+        self._is_due = False
+
+    def add(self, request_id: int, arrival: float) -> None:
+        """Withdraws a request. All of one round are looked for together."""
+        self._times.pop(request_id, None)
+        self._times[request_id] = arrival
+        if len(self._times) > self._session.account.request_count_max:
+            del self._times[next(iter(self._times))]
+        if not self._is_due:
+            self._is_due = True
+            self._session.sessions.loop.call_soon(self._drop)
+
+    def has(self, tag: Tag) -> bool:
+        """Whether the request was withdrawn."""
+        arrival, request = tag
+        withdrawn_at = self._times.get(request.request_id)
+        return withdrawn_at is not None and arrival <= withdrawn_at and request.message.may_wait
+
+    def refusal(self, tag: Tag) -> Refusal:
+        """The answer to a withdrawn request. The leader may have granted a forwarded claim."""
+        unknown = tag is self._forwarded and type(tag.request.command) is ClaimTask
+        return Refusal(ErrorCode.DEADLINE_EXCEEDED.value, "the request was withdrawn", 0, unknown)
+
+    def _drop(self) -> None:
+        self._is_due = False
+        session = self._session
+        for waiter in [one for one in session.parked if self.has(one.tag)]:
+            session.sessions.drop_parked(waiter)
+        for one in [one for one in session.forwarded if self.has(one.tag)]:
+            self._forwarded = one.tag
+            session.sessions.forwarding.drop_one(one)
+        self._forwarded = None
+
+
+def address_of(name: Any) -> str:
+    """The address of a peer, as its transport names it."""
+    if not isinstance(name, tuple):
+        return str(name or "")
+    host, port = name[:2]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

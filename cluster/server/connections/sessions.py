@@ -7,22 +7,21 @@ limit of their own. A periodic sweep does all time-outs of connections, so no re
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import select
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 import structlog
 
 from cluster.server.access.access import Access
-from cluster.server.connections.departed import departed
 from cluster.server.connections.session import ClientSession
 from cluster.server.connections.tls_port import TLS_HANDSHAKE
-from cluster.server.connections.turned_away import FOREIGN, WITH_TLS, TurnedAwayLog
 from cluster.server.dispatch.dispatcher import Dispatcher
 from cluster.server.requests.account import Total
 from cluster.server.requests.admission import Admission
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.quota import Quota
-from cluster.server.requests.requester import Requester, Tag
+from cluster.server.requests.requester import Handler, Requester, Tag
 from taskq.checks import why_no_session
 from taskq.commands import PROTOCOL_VERSION, SPARE_PREFIX
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
@@ -32,7 +31,7 @@ from taskq.protocol.foreign import foreign_answer, recognise
 from taskq.results import HelloReply
 
 if TYPE_CHECKING:
-    from cluster.server.connections.remotes import Remotes
+    from cluster.server.connections.remote_session import Remotes
 
 log = structlog.get_logger(__name__)
 
@@ -43,7 +42,7 @@ RETRY_AFTER_MS = 1_000
 
 
 class Sessions:
-    """See the module. `total` is what all sessions hold together."""
+    """Opens, flushes and closes the sessions of a node. `total` is what they hold together."""
 
     def __init__(
         self,
@@ -70,13 +69,15 @@ class Sessions:
         self._paused: dict[Requester, None] = {}  # sessions that wait until the node holds less
         self._was_over = False  # at the last sweep
         self._told_full = False
-        self._without_key = TurnedAwayLog(loop)
-        self._with_tls = TurnedAwayLog(loop, WITH_TLS)
-        self._foreign = TurnedAwayLog(loop, FOREIGN)
+        self._without_key = _RefusalLog(loop, "it sent no valid API key")
+        self._with_tls = _RefusalLog(loop, "it uses TLS, and this port does not")
+        self._foreign = _RefusalLog(loop, "it does not use the taskq protocol")
         self._sweeping: asyncio.TimerHandle | None = None
         self.answer: Callable[[Requester, Tag], None] = dispatcher.answer
         self.elsewhere: Callable[[Requester, Tag], None] = dispatcher.forwarding.refused
         self.forwarding = dispatcher.forwarding
+        self.forward_again: Callable[[Requester, Tag], None] = self.forwarding.take_again
+        self.admit: Callable[[Requester, Tag, Handler], None] = self.admission.come
         self.drop_parked = dispatcher.drop_parked
         self.remotes: Remotes  # set by `Remotes`
         dispatcher.replica.on_leader(self._leader_changed)
@@ -291,7 +292,7 @@ class Sessions:
             if reason:
                 log.debug("a connection was closed", reason=reason, address=session.peer)
                 session.abort(reason)
-        for session in departed(self._sessions):
+        for session in _departed(self._sessions):
             session.abort("gone")
         self._shed()
         self._resume_reading()
@@ -331,3 +332,49 @@ class Sessions:
                 )
                 session.abort("memory")
         self._was_over = over
+
+
+_PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
+
+
+def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:
+    """The sessions whose peers have closed the connection while the node was not reading from it.
+
+    The end of a stream is seen only by reading. Without this check, claims of a worker that is gone
+    stay parked and are given tasks. Linux can tell without reading. On other systems such a session
+    ends with its requests.
+    """
+    unread = {one.descriptor(): one for one in sessions if not one.reads()}
+    unread.pop(-1, None)  # those without a socket
+    if not unread or not _PEER_CLOSED:
+        return []
+    poll = select.poll()
+    for fd in unread:
+        poll.register(fd, _PEER_CLOSED)
+    return [unread[fd] for fd, _ in poll.poll(0)]
+
+
+# Clients that were refused for one reason are logged at most once in this time. Seconds.
+QUIET_SECS = 60.0
+
+
+class _RefusalLog:
+    """Logs clients that were refused for one reason: the first one, then at most one line a minute,
+    with the number of the others. So clients cannot fill a disk by trying again and again."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, reason: str) -> None:
+        self._loop = loop
+        self._text = f"a client was refused: {reason}"
+        self._quiet_until = 0.0
+        self._unsaid = 0
+
+    def note(self, address: str, why: str) -> None:
+        """A client at `address` was refused."""
+        now = self._loop.time()
+        if now < self._quiet_until:
+            self._unsaid += 1
+            return
+        self._quiet_until = now + QUIET_SECS
+        more = {"others_since": self._unsaid} if self._unsaid else {}
+        log.warning(self._text, address=address, why=why, **more)
+        self._unsaid = 0

@@ -16,7 +16,7 @@ from cluster.config.groups import ApiKey
 from cluster.history.series import Series
 from cluster.listening import ListeningPort, open_port
 from cluster.server.access.access import GATEWAY, Access
-from cluster.server.connections.remotes import Remotes
+from cluster.server.connections.remote_session import Remotes
 from cluster.server.connections.session import ClientSession
 from cluster.server.connections.sessions import Sessions
 from cluster.server.connections.tls_port import PortRules, TlsPort

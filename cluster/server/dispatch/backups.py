@@ -49,7 +49,7 @@ class _Backup:
 
 
 class Backups:
-    """See the module."""
+    """The open backups of a node, and the handlers of the three requests about them."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, server_version: str

@@ -14,19 +14,15 @@ import structlog
 
 from cluster.history.series import Series
 from cluster.server.access.access import Access
-from cluster.server.access.graphs import patterns_of
 from cluster.server.access.scope import BY_MEMBER, refusal_of, refusals_of
-from cluster.server.dispatch.actions import Acting
+from cluster.server.access.tenants import patterns_of
 from cluster.server.dispatch.backups import Backups
-from cluster.server.dispatch.cluster_questions import ClusterQuestions
-from cluster.server.dispatch.node_answers import with_node
+from cluster.server.dispatch.node_answers import ClusterQuestions, with_node
 from cluster.server.dispatch.pushes import WorkerLinks
 from cluster.server.forwarding.forwarding import Forwarding
 from cluster.server.requests import pieces
-from cluster.server.requests.growth import grows
-from cluster.server.requests.growth import refusals_of as growing
+from cluster.server.requests.growth import grows, refuse_growing
 from cluster.server.requests.intake import defer_if_full
-from cluster.server.requests.partial_batch import propose_rest
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
 from cluster.server.requests.turns import ROUND_COST, Turns
@@ -54,8 +50,6 @@ log = structlog.get_logger(__name__)
 
 RETRY_AFTER_MS = 200
 
-_GROWING = (commands.SubmitTask, commands.TaskResult, PutSteps, Wait)
-_ALWAYS_GROWING = frozenset(shape for feature in FEATURES for shape in feature.growing)
 _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, Enqueue)
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
@@ -148,7 +142,7 @@ class Dispatcher:
             lambda session: self.remote_handlers if session.remote else self.handlers
         )
         self.drop_parked = waiting.drop_one
-        waiting.bind(self.answer, self._read)
+        waiting.queries.bind(self.answer, self._read)
         replica.subscribe(self._applied)
         replica.on_leadership(self._leadership)
 
@@ -200,10 +194,8 @@ class Dispatcher:
             except Exception as error:  # noqa: BLE001  # handed on
                 session.deliver(tag, self._cannot_read(command, error))
                 return
-            propose_rest(replica, refusals, session, tag, command)
-        elif refusal is not None and (
-            shape in _ALWAYS_GROWING or (shape in _GROWING and grows(replica.machine, command))
-        ):
+            pieces.propose_allowed(replica, refusals, session, tag, command)
+        elif refusal is not None and grows(replica.machine, command):
             session.deliver(tag, refusal)
         else:
             replica.propose(command, session, tag)
@@ -219,7 +211,7 @@ class Dispatcher:
             limited = refusals_of(scope, machine, command)
         if refusal is None or type(command) not in _BATCHES:
             return limited
-        grown = growing(machine, refusal, command)
+        grown = refuse_growing(machine, refusal, command)
         return [one or other for one, other in zip(limited, grown, strict=True)]
 
     def _is_out_of_scope(self, session: Requester, tag: Tag) -> bool:
@@ -316,7 +308,7 @@ class Dispatcher:
         if not self.replica.is_leader():
             self._elsewhere(session, tag)
         elif not self._is_out_of_scope(session, tag):
-            self._waiting.stop_worker(session, tag)
+            self._waiting.claims.stop_worker(session, tag)
 
     def _register(self, session: Requester, tag: Tag) -> None:
         self._links.note(tag.request.command.worker_id, session)
@@ -328,7 +320,7 @@ class Dispatcher:
 
     def _heartbeat_remote(self, session: Requester, tag: Tag) -> None:
         if self.replica.is_leader():
-            self._waiting.renew(tag.request.command.worker_id)
+            self._waiting.claims.register_again(tag.request.command.worker_id)
         self._command(session, tag)
 
     def _deregister(self, session: Requester, tag: Tag) -> None:
@@ -340,19 +332,19 @@ class Dispatcher:
         if not self.replica.is_leader():
             self._elsewhere(session, tag)
         elif not self._is_out_of_scope(session, tag):
-            self._waiting.claim(session, tag)
+            self._waiting.claims.claim(session, tag)
 
     def _claim_remote(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
             self._elsewhere(session, tag)
         elif self._may_enter(session, tag) and not self._is_out_of_scope(session, tag):
-            self._waiting.claim(session, tag)
+            self._waiting.claims.claim(session, tag)
 
     def _deregister_remote(self, session: Requester, tag: Tag) -> None:
         if not self.replica.is_leader():
             self._elsewhere(session, tag)
         elif not self._is_out_of_scope(session, tag):
-            self._waiting.deregister(session, tag)
+            self._waiting.claims.deregister(session, tag)
 
     def _query_remote(self, session: Requester, tag: Tag) -> None:
         if self._may_enter(session, tag):
@@ -419,13 +411,13 @@ class Dispatcher:
         if type(command) in _MAY_WAIT and command.wait_ms and self._park(session, tag):
             return
         if type(command) is ActOnTasks:
-            Acting(self.replica, session, tag, self._ask, self._cannot_read).go_on()
+            pieces.Acting(self.replica, session, tag, self._ask, self._cannot_read).go_on()
         elif type(command) in pieces.PAGED and command.limit > pieces.PIECE_COUNT:
-            self._read_piece(pieces.Page(command), session, tag)
+            self._read_piece(pieces.PagedRead(command), session, tag)
         else:
             session.deliver(tag, self._ask(command, tag.request.scope))
 
-    def _read_piece(self, page: pieces.Page, session: Requester, tag: Tag) -> None:
+    def _read_piece(self, page: pieces.PagedRead, session: Requester, tag: Tag) -> None:
         if not session.wants(tag):
             session.answer(tag, None)
             return

@@ -72,7 +72,7 @@ class Forwarded:
         self.waits = getattr(tag.request.command, "wait_ms", 0) > 0  # for a task or a result
         self.number = 0  # in its stream, set when it is sent
         self.size = 0  # of its frame, set when it is sent
-        self.stream: Stream | None = None  # while it is under way
+        self.stream: ForwardStream | None = None  # while it is under way
 
     def refuse(self, refusal: Refusal) -> None:
         """Refuses it without an answer of the leader. If it is doubtful, its outcome is unknown."""
@@ -80,7 +80,7 @@ class Forwarded:
         self.session.answer(self.tag, refusal._replace(unknown=unknown))
 
 
-class Stream:
+class ForwardStream:
     """See the module. `post(message)` returns false if the message was not sent. `clock` watches
     requests that wait here. `is_over()`: this node holds so much that it should get no more
     answers. `refusal_of(command)`: why the other node must not get it, or None."""

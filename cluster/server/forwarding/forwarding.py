@@ -14,15 +14,16 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 
 from cluster.server.forwarding.forward_messages import Answers, Reset
-from cluster.server.forwarding.forward_stream import Forwarded, Stream
-from cluster.server.forwarding.held_requests import HeldRequests
+from cluster.server.forwarding.forward_stream import Forwarded, ForwardStream
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
+from cluster.server.waiting.wait_clock import WaitClock
 from taskq.commands import ClaimTask
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DEADLINE_MS_DEFAULT
@@ -69,7 +70,7 @@ class Forwarding:
         self._route = route
         self._is_over = is_over
         self._held = HeldRequests(loop, count_max)
-        self._streams: dict[str, Stream] = {}
+        self._streams: dict[str, ForwardStream] = {}
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._reviewing: asyncio.TimerHandle | None = None
@@ -168,7 +169,7 @@ class Forwarding:
                 break  # this node does not lead any more
         self._soon()
 
-    def _send(self, stream: Stream, now: float) -> None:
+    def _send(self, stream: ForwardStream, now: float) -> None:
         before = len(stream.under_way)
         queue = self._held.queue
         if not stream.send(queue, now):
@@ -182,7 +183,7 @@ class Forwarding:
         if self._reviewing is None and stream.under_way:
             self._reviewing = self._loop.call_later(REVIEW_SECS, self._review)
 
-    def _stream_to(self, peer_id: str) -> Stream:
+    def _stream_to(self, peer_id: str) -> ForwardStream:
         stream = self._streams.get(peer_id)
         if stream is None:
 
@@ -193,7 +194,7 @@ class Forwarding:
                 return self._replica.level.too_new_for(peer_id, command)
 
             number = secrets.randbits(63)
-            stream = Stream(number, post, self._held.clock, self._is_over, refusal_of)
+            stream = ForwardStream(number, post, self._held.clock, self._is_over, refusal_of)
             self._streams[peer_id] = stream
         return stream
 
@@ -397,3 +398,80 @@ def _stopping() -> Refusal:
 def _unknown(peer_id: str) -> Refusal:
     text = f"the request was forwarded to {peer_id}, and the reply was lost"
     return Refusal(ErrorCode.UNAVAILABLE.value, text, 0, True)
+
+
+# Ended requests are removed from the queue only if there are more than this.
+PRUNE_COUNT = 64
+
+
+class HeldRequests:
+    """Requests that wait on this node until they can be sent to the leader, in order.
+
+    Most wait for one round of the loop: `ForwardStream.send` takes them from the left of `queue`.
+    `clock` watches the deadlines of those that wait longer, at most `count_max` of them.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, count_max: int) -> None:
+        self.clock = WaitClock(loop, count_max)
+        self.queue: deque[Forwarded] = deque()
+        self._ended_count = 0  # since the queue was last cleaned
+
+    def __len__(self) -> int:
+        return len(self.queue)
+
+    @property
+    def full(self) -> bool:
+        """Whether no more can wait."""
+        return self.clock.full
+
+    def add(self, one: Forwarded) -> None:
+        """The request waits from now on."""
+        one.session.forwarded.add(one)
+        self.queue.append(one)
+
+    def end(self, one: Forwarded) -> None:
+        """The request waits no more. The caller answers it or carries it out."""
+        self._ended_count += 1
+        self.clock.remove(one)
+        one.session.forwarded.discard(one)
+
+    def watch(self) -> None:
+        """Called at the end of a round: requests that are still here are watched from now on. All
+        in front of a watched one are watched already."""
+        for one in reversed(self.queue):
+            if one.timed:
+                break
+            if not one.answered:
+                self.clock.add(one)
+
+    def take_next(self) -> Forwarded | None:
+        """Takes out the request that has waited longest. None if there is none."""
+        while self.queue:
+            one = self.queue.popleft()
+            if not one.answered:
+                self.end(one)
+                return one
+        return None
+
+    def take_remote(self) -> list[Forwarded]:
+        """Takes out the requests of other nodes."""
+        found = [one for one in self.queue if one.session.remote and not one.answered]
+        for one in found:
+            self.end(one)
+        self.prune()
+        return found
+
+    def prune(self) -> None:
+        """Removes requests that have ended: there may be no leader for long."""
+        queue = self.queue
+        while queue and queue[0].answered:
+            queue.popleft()
+        if 2 * self._ended_count > len(queue) + PRUNE_COUNT:
+            self._ended_count = 0
+            left = [one for one in queue if not one.answered]
+            queue.clear()
+            queue.extend(left)
+
+    def stop(self) -> None:
+        """Cancels all timers."""
+        self.clock.stop()

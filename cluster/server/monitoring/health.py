@@ -2,7 +2,7 @@
 cluster can spare a member.
 
 Looks at the node twice a second, because one look does not show a stall.
-`stall_detector.py` and `readiness.py` judge what it sees.
+`Readiness` and `StallDetector` judge what it sees. They have no clock of their own.
 """
 
 from __future__ import annotations
@@ -11,8 +11,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from cluster.server.monitoring.readiness import NO_LEADER, Readiness
-from cluster.server.monitoring.stall_detector import StallDetector
+from cluster.server.monitoring.http_port import PageMaker, probe
 from cluster.vitals import Vitals
 from taskq.errors import Refusal
 from taskq.quorum import headcount, majority, relied_on, voters
@@ -35,7 +34,7 @@ class Monitored(Protocol):
 
 
 class Health:
-    """See the module. Each probe returns an empty string for yes, else the reason.
+    """Watches one node. Each probe returns an empty string for yes, else the reason.
 
     The node sets `started` when its ports are open, `stopping` and `gateway_trouble`.
     `stall_limit_secs`: see `StallDetector`."""
@@ -122,3 +121,142 @@ class Health:
         """Whether REST and gRPC requests sent here would be served. `ready` does not ask the
         gateway: a fault that all gateways share must not cut off the node's own clients."""
         return self.ready() or self.gateway_trouble()
+
+
+def probes(health: Health) -> dict[str, PageMaker]:
+    """The pages for probes. They are there from the start, before there are metrics."""
+    return {
+        "/livez": probe(health.live),
+        "/readyz": probe(health.ready),
+        "/readyz?exclude=disk": probe(health.ready_but_for_disk),
+        "/sparez": probe(health.spare),
+        "/startupz": probe(health.started_up),
+        "/gatewayz": probe(health.gateway_ready),
+    }
+
+
+# A node that was behind is ready when it has kept up for this time. Seconds.
+HELD_SECS = 1.0
+# A node stays ready if it is behind, or knows no leader, for less than this: an election, or a
+# burst of entries, is soon over. Seconds.
+GRACE_SECS = 5.0
+# A node under load may always be so far behind the leader's commit index. Entries.
+LAG_MAX = 1_000
+# A longer time between two looks counts as this: the process may have been stopped. Seconds.
+READY_LOOK_SECS_MAX = 0.75
+
+LOST_LOG = "has no vote until it has caught up: it lost its log, or is not a member yet"
+NO_LEADER = "no leader is known"
+
+
+class Readiness:
+    """Decides whether requests should be sent to a node.
+
+        not ready --whole and caught up for 1 s; a leader at once--> ready
+        ready --cannot serve (stopping, removed, disk, log lost)--> not ready, at once
+              --no leader known, or behind, for 5 s--> not ready
+
+    So an election makes no node unready. A node that was just started becomes ready only after it
+    has kept up for a while.
+    """
+
+    def __init__(self) -> None:
+        self._ready = False
+        self._looked_at: float | None = None
+        self._held_secs = 0.0  # how long it has been behind, or has kept up
+        self._lacks = ""
+
+    def look(self, vitals: Vitals, refusal: str, now: float) -> None:
+        """Takes the node's vitals at `now`, in seconds. Called at least twice a second. `refusal`:
+        why new tasks are refused (the disk is full), or empty."""
+        passed = 0.0 if self._looked_at is None else now - self._looked_at
+        passed = min(max(passed, 0.0), READY_LOOK_SECS_MAX)
+        self._looked_at = now
+        cannot = vitals.obstacle or refusal
+        cannot = cannot or (LOST_LOG if vitals.lost_log else "")
+        before, self._lacks = self._lacks, cannot or _waits_for(vitals)
+        if bool(before) != bool(self._lacks):
+            self._held_secs = 0.0
+        else:
+            self._held_secs += passed
+        if cannot:
+            self._ready = False
+        elif self._lacks:
+            self._ready = self._ready and self._held_secs < GRACE_SECS
+        else:
+            self._ready = self._ready or vitals.leads or self._held_secs >= HELD_SECS
+
+    def lacking(self) -> str:
+        """Why it is not ready, or empty."""
+        if self._ready:
+            return ""
+        return self._lacks or f"caught up for {self._held_secs:.1f} s; ready after {HELD_SECS:g} s"
+
+
+def _waits_for(vitals: Vitals) -> str:
+    """What is missing and may come by itself within a moment; or empty."""
+    if not vitals.leader:
+        return NO_LEADER
+    behind = vitals.target - vitals.applied
+    if behind > LAG_MAX:
+        return f"{behind} entries behind the leader"
+    return ""
+
+
+# Between two looks at most this time counts. A machine that was suspended has not stood still.
+# Seconds.
+STALL_LOOK_SECS_MAX = 1.0
+
+DRIVER = "the replication loop makes no progress"
+LOG = "a write to the log is stalled"
+STATE = "a write to the state is stalled"
+ENTRIES = "the applied index does not advance, although a majority is available"
+
+
+class StallDetector:
+    """Detects a wedged node: work that should move has stood still for `limit_secs` (A14).
+
+        driver     runs at least four times a second
+        log, state a write that has begun comes to an end
+        entries    committed entries are applied; if a majority can take them, proposed entries are
+                   committed
+
+    A node without a quorum, one that opens its folder again and one that waits for a snapshot are
+    not wedged: a restart would not help them.
+    """
+
+    def __init__(self, limit_secs: float) -> None:
+        self._limit_secs = limit_secs
+        self._looked_at: float | None = None
+        self._seen: dict[str, tuple[int, ...]] = {}
+        self._still_secs: dict[str, float] = {}
+
+    def look(self, vitals: Vitals, now: float) -> None:
+        """Takes the node's vitals at `now`, in seconds. Called at least twice a second."""
+        passed = 0.0 if self._looked_at is None else now - self._looked_at
+        passed = min(max(passed, 0.0), STALL_LOOK_SECS_MAX)
+        self._looked_at = now
+        owed = {} if vitals.obstacle else _owed(vitals)
+        for what, moved in owed.items():
+            still = self._still_secs.get(what, 0.0) + passed
+            self._still_secs[what] = still if self._seen.get(what) == moved else 0.0
+        self._still_secs = {what: secs for what, secs in self._still_secs.items() if what in owed}
+        self._seen = owed
+
+    def wedged(self) -> str:
+        """What has stood still for too long, and for how long; or empty."""
+        for what, secs in self._still_secs.items():
+            if secs >= self._limit_secs:
+                return f"{what}, for {secs:.0f} s"
+        return ""
+
+
+def _owed(vitals: Vitals) -> dict[str, tuple[int, ...]]:
+    """Work that should move -> numbers that change when it does."""
+    owed: dict[str, tuple[int, ...]] = {DRIVER: (vitals.rounds,)}
+    for what, (writing, ended) in zip((LOG, STATE), vitals.writes, strict=True):
+        if writing:
+            owed[what] = (ended,)
+    if vitals.owed:
+        owed[ENTRIES] = vitals.moved
+    return owed

@@ -1,20 +1,61 @@
-"""Metrics that every node has of itself, read at the time of the scrape."""
+"""The page /metrics for Prometheus, and the metrics that every node has of itself.
+
+All values are read at the time of the scrape, so metrics cost requests nothing. Those of the
+replicated state are in `state_metrics.py`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Protocol
 
+from prometheus_client import CollectorRegistry, GCCollector, ProcessCollector, generate_latest
 from prometheus_client.core import (
     CounterMetricFamily,
     GaugeMetricFamily,
     HistogramMetricFamily,
     Metric,
 )
+from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from cluster.server.connections.tcp import BrokerServer
+from cluster.server.monitoring.http_port import Page
+from cluster.server.monitoring.state_metrics import TaskMetrics, WebhookBacklog, cumulative
 from cluster.server.requests.counters import LATENCY_BOUNDS
 from cluster.server.requests.replica import ReplicaPort
+from taskq.quorum import headcount, is_member, relied_on, voters
 from taskq.registry import MESSAGES
+from taskq.results import ClusterStatus
+
+
+class Metrics:
+    """Makes /metrics. `free_size()`: free bytes on the disk of the data folder."""
+
+    def __init__(
+        self, replica: ReplicaPort, server: BrokerServer, free_size: Callable[[], int]
+    ) -> None:
+        # Without descriptions: making them would read the state at the start.
+        self.registry = CollectorRegistry(auto_describe=False)
+        self._tasks = TaskMetrics(replica)
+        self.registry.register(NodeMetrics(replica, server, free_size))
+        self.registry.register(MemberMetrics(replica.cluster_status))
+        self.registry.register(self._tasks)
+        self.registry.register(WebhookBacklog(replica))
+        ProcessCollector(registry=self.registry)
+        GCCollector(registry=self.registry)
+        self._turn = asyncio.Lock()
+
+    async def page(self) -> Page:
+        """The text for Prometheus. Requests for it are answered one after the other."""
+        async with self._turn:
+            parts = [generate_latest(self.registry)]
+            for part in self._tasks.queue_depths():
+                parts.append(part)
+                await asyncio.sleep(0)  # lets requests have their turn
+        return 200, CONTENT_TYPE_LATEST, b"".join(parts)
+
 
 OK = "ok"
 # For frames that were no valid request.
@@ -22,7 +63,7 @@ NO_MESSAGE = "none"
 
 
 class NodeMetrics:
-    """A collector. `free_size()` is the free space on the disk of the data folder, in bytes."""
+    """Connections, requests, the log and the disk. `free_size()` is in bytes."""
 
     def __init__(
         self, replica: ReplicaPort, server: BrokerServer, free_size: Callable[[], int]
@@ -156,12 +197,100 @@ class NodeMetrics:
         )
 
 
-def cumulative(bounds: tuple[float, ...], counts: list[int]) -> list[tuple[str, float]]:
-    """Buckets as Prometheus wants them: (upper bound, count of all values up to it)."""
-    buckets: list[tuple[str, float]] = []
-    total = 0
-    for bound, count in zip(bounds, counts, strict=False):
-        total += count
-        buckets.append((repr(float(bound)), total))
-    buckets.append(("+Inf", total + counts[len(bounds)]))
-    return buckets
+class MemberMetrics:
+    """Counts the members. `status()` returns the cluster as this node knows it.
+
+    Prometheus sees only the nodes that run, so a member whose node is gone shows here alone.
+    """
+
+    def __init__(self, status: Callable[[], ClusterStatus]) -> None:
+        self._status = status
+
+    def collect(self) -> Iterator[Metric]:
+        """All families. A node that is not a member counts nothing: its list may be out of date."""
+        status = self._status()
+        belongs = is_member(status)
+        yield GaugeMetricFamily("tq_is_member", "1 if this node is a member.", value=int(belongs))
+        if not belongs:
+            return
+        count = headcount(status.members)
+        rows = (
+            ("tq_members", "Members of the cluster, running or not.", count.members),
+            ("tq_members_voting", "Members that this node reaches and that vote.", count.voting),
+            ("tq_members_healthy", "Voting members that have no problem.", count.healthy),
+            ("tq_members_spare", "How many more members may fail.", count.spare),
+        )
+        for name, about, value in rows:
+            yield GaugeMetricFamily(name, about, value=value)
+        if status.leader == status.node_id:
+            about = "1 if the member votes and has no problem, as the leader sees it."
+            each = GaugeMetricFamily("tq_member_healthy", about, labels=["member"])
+            for member in voters(status.members):
+                each.add_metric([member.node_id], int(relied_on(member)))
+            yield each
+
+
+class _CertifiedPort(Protocol):
+    """The part of `PortCertificates` that is read here."""
+
+    def expiries(self) -> Mapping[str, datetime]:
+        """Setting -> when its certificate expires."""
+
+
+class CertificateMetrics:
+    """When the certificates of the node's ports expire."""
+
+    def __init__(self, ports: Sequence[_CertifiedPort]) -> None:
+        self._ports = ports
+
+    def collect(self) -> Iterator[Metric]:
+        """One family, with a sample for each file."""
+        about = "Expiry time of the certificate in a setting, in seconds since 1970."
+        family = GaugeMetricFamily("tq_certificate_expiry_seconds", about, labels=["setting"])
+        for port in self._ports:
+            for setting, end in port.expiries().items():
+                family.add_metric([setting], end.timestamp())
+        yield family
+
+
+class _WatchedGateway(Protocol):
+    """What the node knows of its gateway (`cluster/gateway/process.py`)."""
+
+    waiting_count: int
+    refused_count: int
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the node runs a gateway."""
+
+    @property
+    def restarts(self) -> Mapping[str, int]:
+        """How often it was started again, by reason."""
+
+    def trouble(self) -> str:
+        """Why it does not serve; empty if it does."""
+
+
+class GatewayMetrics:
+    """The state of this node's gateway. A node that has none reports nothing."""
+
+    def __init__(self, gateway: _WatchedGateway) -> None:
+        self._gateway = gateway
+
+    def collect(self) -> Iterator[Metric]:
+        """All families."""
+        gateway = self._gateway
+        if not gateway.is_wanted:
+            return
+        about = "1 while the gateway responds; 0 while it is starting, frozen or has exited."
+        yield GaugeMetricFamily("tq_gateway_up", about, value=not gateway.trouble())
+        about = "Restarts of the gateway by reason."
+        restarts = CounterMetricFamily("tq_gateway_restarts", about, labels=["reason"])
+        for reason, count in gateway.restarts.items():
+            restarts.add_metric([reason], count)
+        yield restarts
+        about = "REST and gRPC calls that are waiting, streams included."
+        yield GaugeMetricFamily("tq_gateway_waiting_calls", about, value=gateway.waiting_count)
+        about = "Waiting calls that were refused at a limit."
+        name = "tq_gateway_waiting_calls_refused"
+        yield CounterMetricFamily(name, about, value=gateway.refused_count)

@@ -46,7 +46,7 @@ def take(session: Requester, requests: Sequence[Request | Rejected], arrival: fl
         if handler is None:
             session.answer(tag, lacking(request.message))
         elif request.message.weight and not session.remote:  # else its own node has admitted it
-            sessions.admission.come(session, tag, handler)
+            sessions.admit(session, tag, handler)
         else:
             handler(session, tag)
         if session.closed or session.closing_at:

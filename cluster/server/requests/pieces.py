@@ -1,28 +1,65 @@
-"""Requests that read many tasks from the disk are carried out in pieces.
+"""Requests that do not go to the state or the log in one piece.
 
-A thousand such reads keep the loop for a tenth of a second, and longer while the state is being
-written. Other requests are answered between the pieces.
+A request that reads a thousand tasks from the disk would keep the loop for a tenth of a second, and
+longer while the state is being written. So long listings, commands on many dead letters and actions
+on a filter are carried out piece by piece, and other requests are answered in between. Of a batch
+whose members are refused before the log, only the others are proposed.
+
+The client notices none of this: it gets one answer, in the order of its request.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from cluster.server.requests.replica import ReplicaPort, Sink
+from cluster.server.requests.replica import ReplicaPort
+from cluster.server.requests.requester import Requester, Tag
+from cluster.sinks import Sink
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal
 from taskq.limits import MIB
+from taskq.machine.selection import Selection
+from taskq.messages.actions import Acted, Action, ActOnIds
 from taskq.primitives.packing import pack_array
 from taskq.results import BatchReply, TaskPage
 
 PIECE_COUNT = 200
 PAGED = (commands.ListTasks, commands.ListDead)
-BATCHED = (commands.DeleteDead, commands.RedriveDead)
+_BATCHED = (commands.DeleteDead, commands.RedriveDead)
 # A page gets no further piece that would make it larger. It is far below the size of a frame.
 _PAGE_SIZE_MAX = 4 * MIB
 
 
-class Page:
+def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
+    """As `replica.propose`, in pieces if the command needs them."""
+    if type(command) in _BATCHED:
+        _DeadLetterBatch(replica, command, sink, tag).propose()
+    else:
+        replica.propose(command, sink, tag)
+
+
+def propose_allowed(
+    replica: ReplicaPort,
+    refusals: Sequence[Refusal | None],
+    session: Requester,
+    tag: Tag,
+    command: Any,
+) -> None:
+    """Proposes the members of a batch that have no refusal. An atomic batch is refused whole."""
+    if getattr(command, "atomic", False) and any(refusals):
+        session.deliver(tag, next(filter(None, refusals)))
+        return
+    members = command[0]
+    kept = [member for member, no in zip(members, refusals, strict=True) if no is None]
+    sink = _PartialBatch(session, tag, refusals)
+    if kept:
+        propose(replica, type(command)(kept, *command[1:]), sink, None)
+    else:
+        sink.deliver(None, BatchReply([]))
+
+
+class PagedRead:
     """A page of tasks that is being read. `question` asks for its next piece."""
 
     def __init__(self, question: Any) -> None:
@@ -46,7 +83,7 @@ class Page:
         return None
 
 
-class Batch:
+class _DeadLetterBatch:
     """Proposes the pieces of a command on dead letters, each when the one before is answered."""
 
     def __init__(self, replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
@@ -75,9 +112,72 @@ class Batch:
             self._sink.deliver(self._tag, BatchReply(self._answers))
 
 
-def propose(replica: ReplicaPort, command: Any, sink: Sink, tag: Any) -> None:
-    """As `replica.propose`, in pieces if the command needs them."""
-    if type(command) in BATCHED:
-        Batch(replica, command, sink, tag).propose()
-    else:
-        replica.propose(command, sink, tag)
+class _PartialBatch:
+    """Waits for the answers to the proposed members of a batch."""
+
+    __slots__ = ("_refusals", "_session", "_tag")
+
+    def __init__(self, session: Requester, tag: Tag, refusals: Sequence[Refusal | None]) -> None:
+        self._session = session
+        self._tag = tag
+        self._refusals = refusals
+
+    def deliver(self, _: Any, value: Any) -> None:
+        """Puts refusals and answers in the order of the batch."""
+        if not isinstance(value, Refusal):
+            answers = iter(value.answers)
+            value = BatchReply(
+                [next(answers) if no is None else [False, no] for no in self._refusals]
+            )
+        self._session.deliver(self._tag, value)
+
+
+class Acting:
+    """Carries out an `ActOnTasks` on the leader: proposes its entries, each after the one before.
+
+    `ask(question, scope)` reads the state. `cannot_read(command, error)` returns the refusal for a
+    read that raised.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaPort,
+        session: Requester,
+        tag: Tag,
+        ask: Callable[[Any, Any], Any],
+        cannot_read: Callable[[Any, Exception], Refusal],
+    ) -> None:
+        self._replica = replica
+        self._session = session
+        self._tag = tag
+        self._cannot_read = cannot_read
+        scope = tag.request.scope
+        self._selection = Selection(tag.request.command, lambda one: ask(one, scope), scope)
+
+    def go_on(self) -> None:
+        """Proposes the next entry, or answers."""
+        replica, command = self._replica, self._tag.request.command
+        step: ActOnIds | Acted | Refusal
+        try:
+            step = self._selection.step(replica.machine)
+        except Exception as error:  # noqa: BLE001  # handed on
+            step = self._cannot_read(command, error)
+        if not isinstance(step, ActOnIds):
+            self._answer(step)
+        elif command.action == Action.REDRIVE and (refusal := replica.growth_refused()):
+            self._answer(refusal)
+        else:
+            replica.propose(step, self, None)
+
+    def deliver(self, _: None, value: Acted | Refusal) -> None:
+        """Takes the result of an entry."""
+        if isinstance(value, Refusal):
+            self._answer(value)
+        else:
+            self._selection.add(value)
+            self.go_on()
+
+    def _answer(self, value: Acted | Refusal) -> None:
+        if isinstance(value, Refusal) and self._selection.has_acted:
+            value = Refusal(ErrorCode.UNAVAILABLE.value, value.message, 0, True)
+        self._session.deliver(self._tag, value)

@@ -42,7 +42,7 @@ WAITING_COUNT_MAX = 50_000
 
 @dataclass(frozen=True)
 class Quota:
-    """See the module."""
+    """The limits of one node's connections. The defaults are those of the configuration."""
 
     connection_count_max: int = 1000
     request_count_max: int = 1024  # unanswered, per connection

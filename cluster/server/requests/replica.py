@@ -8,17 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from cluster.sinks import Sink
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import Refusal
 from taskq.machine.machine import Applied, Machine
 from taskq.results import ClusterStatus, MemberChange
-
-
-class Sink(Protocol):
-    """Takes what became of a proposal or a read barrier."""
-
-    def deliver(self, tag: Any, value: Any) -> None:
-        """Called once per proposal, on the loop, in log order."""
 
 
 class Export(Protocol):

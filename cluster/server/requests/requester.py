@@ -8,13 +8,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, MutableSet
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Protocol
+from typing import Any, ClassVar, NamedTuple, Protocol
 
 from cluster.server.requests.account import Account
 from taskq.protocol.codec import Rejected, Request
-
-if TYPE_CHECKING:
-    from cluster.server.connections.sessions import Sessions
 
 
 class Tag(NamedTuple):
@@ -32,10 +29,26 @@ class Bag(Protocol):
     def __iter__(self) -> Iterator[Any]: ...
 
 
-class Requester(Protocol):
-    """See the module. Times are the loop's."""
+class SessionPool(Protocol):
+    """What the code behind the connections asks of all sessions together (`Sessions`)."""
 
-    sessions: Sessions
+    admit: Callable[[Requester, Tag, Handler], None]  # starts a command now, or in its turn
+    answer: Handler  # answers a read from the applied state
+    forward_again: Handler  # sends a claim that may be in the log to the next leader
+
+    def must_wait(self, session: Requester) -> bool:
+        """Whether the node holds too much to read more for this session."""
+
+    def pause_reading(self, session: Requester) -> None:
+        """Reads no more from a session until the node holds less."""
+
+    def is_promised(self) -> bool:
+        """Whether the node reaches its limit once the claims in the log are answered."""
+
+
+class Requester(Protocol):
+    """Takes the answers to its requests, and counts what they hold. Times are the loop's."""
+
     account: Account
     peer: str  # for logs: the address of a client, the id of a node
     remote: ClassVar[bool]  # another node, which passes on requests of its clients
@@ -46,6 +59,10 @@ class Requester(Protocol):
     stuck_at: float  # since when the peer does not read its answers; 0: it reads
     closing_at: float  # since when it is being closed; 0: it is not
     closed: bool
+
+    @property
+    def sessions(self) -> SessionPool:
+        """All sessions of the node."""
 
     @property
     def rights(self) -> tuple[str, str]:

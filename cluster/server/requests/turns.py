@@ -22,7 +22,7 @@ _SIZE = ROUND_SIZE_MAX // ROUND_COST
 
 
 class Turns:
-    """See the module. `answer` answers a read at once."""
+    """Shares the room of each round between the sessions. `answer` answers a read at once."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, answer: Handler) -> None:
         self._loop = loop

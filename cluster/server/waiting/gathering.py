@@ -25,7 +25,8 @@ GATHER_SECS_MAX = 0.015
 
 
 class Gathering:
-    """See the module. `wake(queue)` proposes the claims that are not held back any more."""
+    """Follows the present row of submits, and holds claims back for it. `wake(queue)` proposes the
+    claims that are not held back any more."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, wake: Callable[[str], object]) -> None:
         self._loop = loop

@@ -16,14 +16,15 @@ room for its answer in its session.
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
+from functools import partial
 from typing import Any
 
-from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.gathering import Gathering
 from cluster.server.waiting.limit_turns import LimitTurns
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
+from cluster.sinks import CallbackSink
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import STOPPING, ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
@@ -37,13 +38,10 @@ RETRY_AFTER_MS = 1_000
 
 
 class ParkedClaims:
-    """See the module. Results of proposed claims come to `deliver`, with the waiter as tag."""
+    """The leader's waiting claims. It is the sink of those it proposes, with the waiter as tag."""
 
-    def __init__(
-        self, replica: ReplicaPort, clock: WaitClock, registrations: Registrations
-    ) -> None:
+    def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
-        self._registrations = registrations
         self._clock = clock
         self._queues: dict[str, OrderedDict[Waiter, None]] = {}
         # (worker, claim number) -> the parked claim. A repeat must get the tasks of the first one.
@@ -113,7 +111,7 @@ class ParkedClaims:
             size = min(size, machine.claim_size_max(waiter.want) + coming_size + ANSWER_SIZE)
         waiter.reserve = min(size, waiter.want * machine.settings.payload_size_max)
         waiter.session.account.reserve(waiter.reserve)
-        self._registrations.renew(command.worker_id)
+        self.register_again(command.worker_id)
         self._replica.propose(command, self, waiter)
 
     def deliver(self, waiter: Waiter, value: Any) -> None:
@@ -145,7 +143,7 @@ class ParkedClaims:
         session = waiter.session
         if refusal.unknown and not session.remote and session.wants(waiter.tag):
             self._clock.remove(waiter)
-            session.sessions.forwarding.take_again(session, waiter.tag)
+            session.sessions.forward_again(session, waiter.tag)
         else:
             self._answer(waiter, refusal)
 
@@ -271,26 +269,53 @@ class ParkedClaims:
             del self._workers[_worker(waiter)]
         waiter.session.parked.discard(waiter)
 
-    # --- deregistrations and stops ----------------------------------------------------------------
+    # --- workers that come back or leave ----------------------------------------------------------
 
-    def withdraw(self, worker_id: bytes) -> None:
-        """The worker deregisters: its claims wait no longer, including those in the log now."""
-        self._leaving[worker_id] += 1
-        for waiter in list(self._workers.get(worker_id, ())):
+    def register_again(self, worker_id: bytes) -> None:
+        """Restores a worker that was removed as dead, before its claim or heartbeat is proposed.
+
+        Otherwise it would be known without its name and with the default interval. If it died
+        again, its tasks would wait for longer than it had asked for. Every node keeps the
+        registrations of dead workers, so the next leader has them, too. A worker that an operator
+        had stopped is stopped again.
+        """
+        for command in self._replica.machine.recall_worker(worker_id):
+            # No answer is needed: if there is no place for the worker, its claim is refused, too.
+            self._replica.propose(command, CallbackSink(lambda _: None), None)
+
+    def deregister(self, session: Requester, tag: Tag) -> None:
+        """Answers the parked claims of a worker empty, and then proposes its `DeregisterWorker`.
+
+        A claim that was woken later would register the worker again, and lease a task to a worker
+        that is gone. For the same reason, a claim that is in the log just now and finds no task is
+        not parked again. The deregistration itself gives back the tasks that the worker has.
+        """
+        command = tag.request.command
+        self._leaving[command.worker_id] += 1
+        for waiter in list(self._workers.get(command.worker_id, ())):
             self._unpark(waiter)
             self._answer(waiter, self._nothing(waiter))
+        self._replica.propose(command, CallbackSink(partial(self._left, session, tag)), None)
 
-    def withdrawn(self, worker_id: bytes) -> None:
-        """The deregistration after a `withdraw` is applied, or was refused."""
+    def _left(self, session: Requester, tag: Tag, value: Any) -> None:
+        worker_id = tag.request.command.worker_id
         self._leaving[worker_id] -= 1
         if not self._leaving[worker_id]:
             del self._leaving[worker_id]
+        session.deliver(tag, value)
 
-    def stopped(self, worker_id: bytes) -> None:
-        """An operator has stopped the worker: its parked claims are refused."""
-        for waiter in list(self._workers.get(worker_id, ())):
-            self._unpark(waiter)
-            self._answer(waiter, STOPPING)
+    def stop_worker(self, session: Requester, tag: Tag) -> None:
+        """Proposes an operator's `StopWorker`. Once that is applied, the worker's parked claims are
+        refused, so an idle worker learns of it at once."""
+        sink = CallbackSink(partial(self._stopped, session, tag))
+        self._replica.propose(tag.request.command, sink, None)
+
+    def _stopped(self, session: Requester, tag: Tag, value: Any) -> None:
+        if type(value) is not Refusal:
+            for waiter in list(self._workers.get(tag.request.command.worker_id, ())):
+                self._unpark(waiter)
+                self._answer(waiter, STOPPING)
+        session.deliver(tag, value)
 
     # --- answers ----------------------------------------------------------------------------------
 

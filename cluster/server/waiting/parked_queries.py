@@ -21,7 +21,7 @@ ROUND_COUNT_MAX = 200
 
 
 class ParkedQueries:
-    """See the module."""
+    """Parks queries by what they wait for, and answers them after the entry that brings it."""
 
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica

@@ -7,27 +7,21 @@ leading, or when it stops.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Any
 
-from cluster.server.requests.registrations import Registrations
 from cluster.server.requests.replica import ReplicaPort
-from cluster.server.waiting.deregistrations import Deregistrations
-from cluster.server.waiting.outcomes import Outcomes
+from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.parked_claims import ParkedClaims
 from cluster.server.waiting.parked_queries import ParkedQueries
-from cluster.server.waiting.stops import Stops
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
-from taskq.commands import ClaimTask
+from taskq.commands import ClaimTask, SubmitTask, TaskResults
 from taskq.errors import Refusal
 from taskq.machine.machine import Applied
-
-if TYPE_CHECKING:
-    from cluster.server.requests.requester import Requester, Tag
+from taskq.messages.flow import Enqueue
 
 
 class Waiting:
-    """See the module."""
+    """The parked claims and queries of a node, and what concerns both."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, replica: ReplicaPort, count_max: int
@@ -36,25 +30,14 @@ class Waiting:
         # Each kind has its own places, so that readers cannot keep workers from their tasks.
         self._claim_clock = WaitClock(loop, count_max)
         self._query_clock = WaitClock(loop, count_max)
-        registrations = Registrations(replica)
-        self.renew = registrations.renew
-        self.claims = ParkedClaims(replica, self._claim_clock, registrations)
+        self.claims = ParkedClaims(replica, self._claim_clock)
         self.queries = ParkedQueries(replica, self._query_clock)
         self.outcomes = Outcomes(replica, self.queries)
-        self.claim = self.claims.claim
-        self.deregister = Deregistrations(replica, self.claims).deregister
-        self.stop_worker = Stops(replica, self.claims).stop
 
     def query(self, session: Requester, tag: Tag) -> bool:
         """Parks a query if it has to wait. False if it can be answered at once."""
         self.claims.gathering.end()
         return self.queries.query(session, tag)
-
-    def bind(
-        self, answer: Callable[[Requester, Tag], None], read: Callable[[Requester, Tag], None]
-    ) -> None:
-        """`answer` reads the applied state. `read` does so after a read barrier."""
-        self.queries.bind(answer, read)
 
     def applied(self, applied: Applied) -> None:
         """An entry was applied and its results delivered."""
@@ -82,3 +65,32 @@ class Waiting:
         """Cancels all timers."""
         self._claim_clock.stop()
         self._query_clock.stop()
+
+
+# A larger batch of outcomes is worth an entry.
+OUTCOME_COUNT_MAX = 16
+
+
+class Outcomes:
+    """Lets outcomes that nobody waits for share the entry of the next submit.
+
+    A program that submits in a loop sends its next task as soon as the last one is on disk.
+    Meanwhile a worker reports the outcome of that one. An entry of its own would double the work of
+    all nodes, and the next submit would wait for it.
+    """
+
+    def __init__(self, replica: ReplicaPort, queries: ParkedQueries) -> None:
+        self._queries = queries
+        self._expects_submit = False  # whether the last entry had a submit
+        replica.on_packing(self._packing)
+
+    def _packing(self, commands: list[Any]) -> None:
+        self._expects_submit = not {SubmitTask, Enqueue}.isdisjoint(map(type, commands))
+
+    def may_wait(self, batch: TaskResults) -> bool:
+        """Whether another entry will probably follow at once, and no query waits for a task of the
+        batch."""
+        if not self._expects_submit or len(batch.outcomes) > OUTCOME_COUNT_MAX:
+            return False
+        # The members of a batch are plain lists, which begin with the id.
+        return not any(self._queries.awaits(fields[0]) for fields in batch.outcomes)

@@ -9,9 +9,9 @@ import msgpack
 import pytest
 
 from cluster.replication.state.packing import pack
-from cluster.server.monitoring.health import Health
+from cluster.server.monitoring.health import Health, probes
 from cluster.server.monitoring.http_port import CONNECTION_COUNT_MAX, HttpPort
-from cluster.server.monitoring.metrics import Metrics, probes
+from cluster.server.monitoring.node_metrics import Metrics
 from cluster.server.requests.quota import ROUND_SIZE_MAX
 from cluster.server.waiting import parked_queries, wait_clock
 from taskq import commands

@@ -9,9 +9,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from cluster.server.monitoring import http_port
-from cluster.server.monitoring.health import Health
+from cluster.server.monitoring.health import Health, probes
 from cluster.server.monitoring.http_port import HttpPort
-from cluster.server.monitoring.metrics import Metrics, probes
+from cluster.server.monitoring.node_metrics import Metrics
 from tests.integration.server.sockets import listening
 
 pytestmark = pytest.mark.usefixtures("steady_clock")

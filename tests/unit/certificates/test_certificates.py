@@ -17,7 +17,7 @@ from cluster.certificates.care import CertificateCare
 from cluster.certificates.certificate import CLIENT, SERVER, read_certificates
 from cluster.certificates.errors import CertificatesRefused
 from cluster.certificates.port_certificates import PortCertificates, PortFiles
-from cluster.server.monitoring.certificate_metrics import CertificateMetrics
+from cluster.server.monitoring.node_metrics import CertificateMetrics
 from cluster.watched_files import WatchedFiles
 from tests.integration.tls.files import LOCAL, Files
 

@@ -10,9 +10,8 @@ import pytest
 
 from cluster.replication.raft.progress import Stage
 from cluster.replication.vitals import vitals
-from cluster.server.monitoring import stall_detector
-from cluster.server.monitoring.readiness import Readiness
-from cluster.server.monitoring.stall_detector import StallDetector
+from cluster.server.monitoring import health
+from cluster.server.monitoring.health import Readiness, StallDetector
 from cluster.storage.folder.recovery import Recovery
 from cluster.vitals import Vitals
 from tests.unit.replication.group_rig import Group
@@ -72,7 +71,7 @@ def test_a_follower_whose_disk_hangs_is_wedged_and_the_others_are_not(group: Gro
     group.elect("n1")
     group.slow.add("n3")
     group.submit("n1", [1, 2, 3])
-    assert verdicts(group) == {"n1": "", "n2": "", "n3": stall_detector.LOG}
+    assert verdicts(group) == {"n1": "", "n2": "", "n3": health.LOG}
     group.slow.clear()
     assert verdicts(group, 1.0) == alive(group)
 
@@ -81,7 +80,7 @@ def test_a_leader_whose_disk_hangs_is_wedged_though_another_leads_now(group: Gro
     group.elect("n1")
     group.slow.add("n1")
     group.submit("n1", [1])
-    assert verdicts(group) == {"n1": stall_detector.LOG, "n2": "", "n3": ""}
+    assert verdicts(group) == {"n1": health.LOG, "n2": "", "n3": ""}
     assert group.leaders() != ["n1"]
 
 
@@ -89,7 +88,7 @@ def test_a_leader_of_a_majority_that_takes_nothing_is_wedged(group: Group) -> No
     group.elect("n1")
     group.slow |= {"n2", "n3"}
     group.submit("n1", [1])
-    wedged = {"n1": stall_detector.ENTRIES, "n2": stall_detector.LOG, "n3": stall_detector.LOG}
+    wedged = {"n1": health.ENTRIES, "n2": health.LOG, "n3": health.LOG}
     assert verdicts(group) == wedged
 
 
@@ -110,7 +109,7 @@ def test_a_node_that_does_not_apply_committed_entries_is_stalled(
     group.elect("n1")
     monkeypatch.setattr(group["n2"].raft, "_SyncObj__applyLogEntries", lambda: False)
     group.submit("n1", [1, 2])
-    assert verdicts(group) == {"n1": "", "n2": stall_detector.ENTRIES, "n3": ""}
+    assert verdicts(group) == {"n1": "", "n2": health.ENTRIES, "n3": ""}
 
 
 @pytest.mark.pure
@@ -119,7 +118,7 @@ def test_a_driver_that_does_not_turn_is_wedged(
 ) -> None:
     group.elect("n1")
     monkeypatch.setattr(group["n3"].driver, "_schedule", lambda: None)
-    assert verdicts(group) == {"n1": "", "n2": "", "n3": stall_detector.DRIVER}
+    assert verdicts(group) == {"n1": "", "n2": "", "n3": health.DRIVER}
 
 
 def test_a_follower_that_is_behind_is_not_ready(group: Group) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Any
 
-from cluster.server.requests.replica import Sink
+from cluster.sinks import Sink
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.records.entry import encode_entry
 from tests.unit.server.memory_replica import MemoryReplica

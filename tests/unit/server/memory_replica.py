@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from cluster.server.requests.replica import Sink
+from cluster.sinks import Sink
 from cluster.vitals import Vitals
 from taskq.commands import RaiseLevel
 from taskq.errors import ErrorCode, Refusal, refuse

@@ -6,7 +6,7 @@ from collections import deque
 from types import SimpleNamespace
 
 from cluster.server.forwarding.forward_stream import Forwarded
-from cluster.server.forwarding.held_requests import PRUNE_COUNT, HeldRequests
+from cluster.server.forwarding.forwarding import PRUNE_COUNT, HeldRequests
 from tests.unit.server.virtual_loop import VirtualLoop
 
 

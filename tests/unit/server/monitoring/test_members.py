@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cluster.server.monitoring.health import Health
-from cluster.server.monitoring.member_metrics import MemberMetrics
+from cluster.server.monitoring.node_metrics import MemberMetrics
 from taskq.results import ClusterStatus, MemberView
 from tests.unit.server.rig import Rig
 

@@ -7,8 +7,8 @@ import asyncio
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from cluster.server.monitoring.health import Health
-from cluster.server.monitoring.metrics import Metrics, probes
+from cluster.server.monitoring.health import Health, probes
+from cluster.server.monitoring.node_metrics import Metrics
 from taskq import commands
 from taskq.errors import ErrorCode, refuse
 from tests.unit.server.rig import Rig, claim, submit, task_id

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cluster.server.monitoring.readiness import (
+from cluster.server.monitoring.health import (
     GRACE_SECS,
     HELD_SECS,
     LAG_MAX,

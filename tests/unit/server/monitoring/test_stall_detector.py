@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cluster.server.monitoring import stall_detector
-from cluster.server.monitoring.stall_detector import StallDetector
+from cluster.server.monitoring import health
+from cluster.server.monitoring.health import StallDetector
 from cluster.vitals import Vitals
 
 LIMIT_SECS = 10.0
@@ -33,12 +33,12 @@ class Course:
 @pytest.mark.parametrize(
     ("vitals", "what"),
     [
-        ({"rounds": 5}, stall_detector.DRIVER),
-        ({"writes": (WRITING, IDLE)}, stall_detector.LOG),
-        ({"writes": (IDLE, WRITING)}, stall_detector.STATE),
-        ({"owed": True, "moved": (3, 9)}, stall_detector.ENTRIES),
-        ({"owed": True, "moved": (3, 9), "leader": "n2"}, stall_detector.ENTRIES),
-        ({"writes": (WRITING, IDLE), "lost_log": True}, stall_detector.LOG),
+        ({"rounds": 5}, health.DRIVER),
+        ({"writes": (WRITING, IDLE)}, health.LOG),
+        ({"writes": (IDLE, WRITING)}, health.STATE),
+        ({"owed": True, "moved": (3, 9)}, health.ENTRIES),
+        ({"owed": True, "moved": (3, 9), "leader": "n2"}, health.ENTRIES),
+        ({"writes": (WRITING, IDLE), "lost_log": True}, health.LOG),
     ],
 )
 def test_what_stands_still_is_named(vitals: dict[str, Any], what: str) -> None:

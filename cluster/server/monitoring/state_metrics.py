@@ -1,0 +1,371 @@
+"""Metrics from the replicated state: tasks, queues, workers, and each feature.
+
+Only the leader reports them, so that a sum over all nodes is right. They survive restarts and
+changes of leader. The number of series is bounded: there may be 100,000 schedules or lanes, so
+these have none of their own, and of limits and task names only the busiest have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from heapq import nlargest
+
+import structlog
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+
+from cluster.server.requests.replica import ReplicaPort
+from taskq.commands import GetStats, ListQueues
+from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX, RULE_COUNT_MAX, WEBHOOK_QUEUE
+from taskq.machine.flow.memory import Flow
+from taskq.machine.machine import Applied, Machine
+from taskq.machine.maps.memory import Maps
+from taskq.machine.schedules.memory import Schedules
+from taskq.machine.store.task import OPEN
+from taskq.messages.flow import LimitView, ListBlocks, ListLimits
+from taskq.results import QueueView, Stats, TaskState, WaitCode
+
+log = structlog.get_logger(__name__)
+
+# The totals that are outcomes of tasks. The others are metrics of their own.
+_OUTCOMES = (
+    "submitted",
+    "completed",
+    "failed",
+    "retried",
+    "dead",
+    "cancelled",
+    "expired",
+    "released",
+)
+# Leases are checked now and then, so one may be a little over its deadline.
+OVER_AGE_MS = 15_000
+# Queues of one page of `queue_depths`: some milliseconds.
+PAGE_COUNT = 500
+
+_BOUNDS = tuple(bound / 1000 for bound in DURATION_BUCKETS_MS)
+_DEPTH = "tq_broker_queue_depth"
+
+
+class TaskMetrics:
+    """A collector. Yields nothing on a node that does not lead."""
+
+    def __init__(self, replica: ReplicaPort) -> None:
+        self._replica = replica
+
+    def collect(self) -> Iterator[Metric]:
+        """All families except the depths of queues (`queue_depths`)."""
+        replica = self._replica
+        if not replica.is_leader() or replica.unavailable() is not None:
+            return
+        stats: Stats = replica.machine.ask(GetStats())
+        yield from _tasks(stats)
+        yield from self._sizes(stats)
+        yield from _flow_metrics(replica.machine, replica.wall_ms())
+        yield from _name_metrics(replica.machine)
+        yield from _step_metrics(replica.machine, stats)
+        yield from _output_metrics(replica.machine)
+        about = "Run time of completed tasks."
+        buckets = cumulative(_BOUNDS, stats.durations)
+        seconds = stats.duration_sum_ms / 1000
+        name = "tq_task_processing_duration_seconds"
+        yield HistogramMetricFamily(name, about, buckets=buckets, sum_value=seconds)
+
+    def _sizes(self, stats: Stats) -> Iterator[Metric]:
+        settings, counters = self._replica.machine.settings, self._replica.machine.state.counters
+        rows = (
+            ("tq_workers_connected", "Live workers.", stats.workers),
+            ("tq_queues", "Queues.", stats.queues),
+            ("tq_queues_limit", "Maximum number of queues.", QUEUE_COUNT_MAX),
+            (
+                "tq_queues_lasting",
+                "Queues that are not replaced by new ones when the maximum is reached.",
+                self._replica.machine.lasting_queue_count(),
+            ),
+            ("tq_tasks_pending_limit", "queue_depth_threshold.", settings.queue_depth_threshold),
+            ("tq_tasks_delayed", "Pending tasks that were scheduled far ahead.", counters.delayed),
+            ("tq_tasks_delayed_limit", "delayed_max.", settings.delayed_count_max),
+            ("tq_delayed_bytes", "Their part of tq_waiting_bytes.", counters.delayed_size),
+            ("tq_waiting_bytes", "Size of waiting tasks.", stats.waiting_size),
+            ("tq_waiting_bytes_limit", "queue_bytes_threshold.", settings.queue_bytes_threshold),
+            ("tq_finished_bytes", "Size of finished tasks and their results.", stats.finished_size),
+            ("tq_dead_letter_bytes", "Size of dead letters.", stats.dead_size),
+            ("tq_dead_letter_bytes_limit", "dead_letter_max_bytes.", settings.dead_size_max),
+            (
+                "tq_overage_leases",
+                "Leases that are more than 15 s overdue. Must be 0.",
+                self._over_age(),
+            ),
+            ("tq_cluster_time_seconds", "Cluster time in the log.", stats.elapsed_ms / 1000),
+        )
+        for name, about, value in rows:
+            yield GaugeMetricFamily(name, about, value=value)
+
+    def _over_age(self) -> int:
+        machine = self._replica.machine
+        until_ms = self._replica.cluster_time_ms() - OVER_AGE_MS
+        if machine.next_due()[0] >= until_ms:
+            return 0  # nothing is that late, so there is no need to look at every lease
+        return machine.overdue_leases(until_ms)
+
+    def queue_depths(self) -> Iterator[bytes]:
+        """`tq_broker_queue_depth` as text, in pieces: there may be 10,000 queues, and the library
+        takes 5 µs for each line. Names need no escapes: their pattern allows nothing special."""
+        replica = self._replica
+        if not replica.is_leader() or replica.unavailable() is not None:
+            return
+        head = f"# HELP {_DEPTH} Ready tasks by queue and tier.\n# TYPE {_DEPTH} gauge\n"
+        after: bytes | None = None
+        while True:
+            page = replica.machine.ask(ListQueues(after, PAGE_COUNT))
+            yield (head + "".join(map(_depth, page.queues))).encode()
+            head, after = "", page.after
+            if after is None or replica.unavailable() is not None:
+                return
+
+
+def _tasks(stats: Stats) -> Iterator[Metric]:
+    states = stats.states
+    about = "Tasks by outcome; a retried task is counted under several."
+    total = CounterMetricFamily("tq_tasks", about, labels=["outcome"])
+    for outcome in _OUTCOMES:
+        total.add_metric([outcome], stats.totals[outcome])
+    yield total
+    pending = states["ready"] + states["scheduled"] + states["retrying"] - stats.suspended
+    about = "Tasks that are ready, scheduled or retrying, without suspended workflows."
+    yield GaugeMetricFamily("tq_tasks_pending", about, value=pending)
+    about = "Leased tasks."
+    yield GaugeMetricFamily("tq_tasks_in_progress", about, value=states["leased"])
+    by_state = GaugeMetricFamily("tq_tasks_by_state", "Tasks by state.", labels=["state"])
+    for state, count in states.items():
+        by_state.add_metric([state], count)
+    yield by_state
+    for name, count in stats.totals.items():
+        if name not in _OUTCOMES and name not in _STEP_TOTALS:
+            about = f"Total count of {name.replace('_', ' ')}."
+            yield CounterMetricFamily(f"tq_{name}", about, value=count)
+
+
+def _depth(queue: QueueView) -> str:
+    start = f'{_DEPTH}{{queue="{queue.name}",tier='
+    return (
+        f'{start}"high"}} {queue.ready_high}\n'
+        f'{start}"normal"}} {queue.ready_normal}\n'
+        f'{start}"low"}} {queue.ready_low}\n'
+    )
+
+
+# Limits with series of their own: those with most tasks. The library takes 5 µs for each line.
+LIMIT_COUNT_SHOWN = 200
+
+_OF_LIMIT: tuple[tuple[str, str, Callable[[LimitView], int]], ...] = (
+    (
+        "held_tasks",
+        "Ready tasks that the limit holds back.",
+        lambda one: one.waiting * bool(one.holding),
+    ),
+    ("running", "Running tasks that count against the limit.", lambda one: one.running),
+    (
+        "concurrency",
+        "Maximum number of concurrent tasks; 0 means unlimited.",
+        lambda one: one.concurrency,
+    ),
+    ("started", "Runs that started in the limit's last period.", lambda one: one.started),
+    ("rate", "Maximum number of starts per period; 0 means unlimited.", lambda one: one.rate),
+    ("closed", "1 while the limit is closed.", lambda one: one.holding == WaitCode.LIMIT_CLOSED),
+)
+
+
+def _flow_metrics(machine: Machine, wall_ms: int) -> Iterator[Metric]:
+    """Schedules, limits, lanes, blocks and maps. Schedules are late relative to `wall_ms`."""
+    state = machine.state
+    figures = state.memory(Schedules).figures(wall_ms)
+    blocks = machine.ask(ListBlocks(limit=RULE_COUNT_MAX)).blocks
+    blocked = sum(one.waiting for one in blocks)
+    late_secs = figures.late_ms_max / 1000
+    rows = (
+        ("tq_schedules", "Schedules.", figures.schedules),
+        ("tq_schedules_paused", "Schedules that are paused.", figures.paused),
+        ("tq_schedules_late", "Schedules whose next run is overdue.", figures.late),
+        ("tq_schedule_late_seconds", "Delay of the most overdue schedule.", late_secs),
+        ("tq_lanes", "Lanes that have tasks.", len(state.memory(Flow).lane_names)),
+        ("tq_blocks", "Active blocks on task names and lanes.", len(blocks)),
+        ("tq_blocked_tasks", "Ready tasks that are blocked, counted once per block.", blocked),
+        ("tq_map_bytes", "Size of all maps.", state.memory(Maps).size),
+    )
+    for name, about, value in rows:
+        yield GaugeMetricFamily(name, about, value=value)
+    about = "Due times of schedules by outcome."
+    due = CounterMetricFamily("tq_schedule_due_times", about, labels=["outcome"])
+    due.add_metric(["submitted"], figures.runs)
+    due.add_metric(["skipped"], figures.skipped)
+    due.add_metric(["missed"], figures.missed)
+    yield due
+    yield from _limits(machine.ask(ListLimits(limit=RULE_COUNT_MAX)).limits)
+
+
+def _limits(limits: list[LimitView]) -> Iterator[Metric]:
+    yield GaugeMetricFamily(
+        "tq_limits", "Number of rate and concurrency limits.", value=len(limits)
+    )
+    shown = nlargest(LIMIT_COUNT_SHOWN, limits, key=lambda one: one.waiting + one.running)
+    for name, about, value_of in _OF_LIMIT:
+        family = GaugeMetricFamily(f"tq_limit_{name}", about, labels=["limit"])
+        for one in shown:
+            family.add_metric([one.name], value_of(one))
+        yield family
+
+
+# Pairs of a queue and a name with series of their own: those with most tasks. Each has 8 lines.
+NAME_COUNT_SHOWN = 100
+
+_STATES = (
+    *(TaskState.SCHEDULED, TaskState.READY, TaskState.LEASED),
+    *(TaskState.RETRYING, TaskState.DEAD),
+)
+_LABELS = ("queue", "name")
+
+
+def _name_metrics(machine: Machine) -> Iterator[Metric]:
+    """Tasks and runs by task name; nothing below feature level 3."""
+    names = machine.state.names
+    if names is None:
+        return
+    rows = [row for of_queue in names.rows.values() for row in of_queue.values()]
+    about = "Task names that are counted, once for each queue."
+    yield GaugeMetricFamily("tq_task_names", about, value=len(rows))
+    about = "Tasks that are not counted by name, because there are too many names."
+    unlisted = sum(row.task_count for row in names.rests.values())
+    yield GaugeMetricFamily("tq_task_names_unlisted_tasks", about, value=unlisted)
+    about = "Tasks of a name by state."
+    tasks = GaugeMetricFamily("tq_task_name_tasks", about, labels=[*_LABELS, "state"])
+    about = "Runs of a name by outcome."
+    runs = CounterMetricFamily("tq_task_name_runs", about, labels=[*_LABELS, "outcome"])
+    about = "Sum of the run times of a name's completed runs."
+    seconds = CounterMetricFamily("tq_task_name_run_seconds", about, labels=_LABELS)
+    for row in nlargest(NAME_COUNT_SHOWN, rows, key=lambda row: row.task_count):
+        labels = [row.queue, row.name or ""]
+        for state in _STATES:
+            tasks.add_metric([*labels, state.name.lower()], row.states[state])
+        runs.add_metric([*labels, "completed"], sum(row.durations))
+        runs.add_metric([*labels, "failed"], row.failed)
+        seconds.add_metric(labels, row.sum_ms / 1000)
+    yield from (tasks, runs, seconds)
+
+
+# The totals of `Stats` that are about workflows.
+_STEP_TOTALS = {
+    "steps": "Steps that were made, with children and timers.",
+    "suspensions": "Runs of workflows that ended in a wait.",
+    "signals": "Signals that were stored; a repeat does not count.",
+    "unread_signals": "Signals that their task had not read when it ended or died.",
+}
+
+
+def _step_metrics(machine: Machine, stats: Stats) -> Iterator[Metric]:
+    """Workflows. The series are there before the first workflow is."""
+    settings = machine.settings
+    rows = (
+        ("tq_workflows_suspended", "Workflows that wait for a result.", stats.suspended),
+        (
+            "tq_workflows_waiting",
+            "Workflows that have begun, and are suspended or about to go on.",
+            machine.state.step_counts.begun,
+        ),
+        ("tq_workflows_waiting_limit", "suspended_max.", settings.suspended_max),
+        ("tq_step_bytes", "Size of workflows that have begun and not ended.", stats.step_size),
+        ("tq_step_bytes_limit", "steps_max_bytes.", settings.steps_size_max),
+    )
+    for name, about, value in rows:
+        yield GaugeMetricFamily(name, about, value=value)
+    for name, about in _STEP_TOTALS.items():
+        yield CounterMetricFamily(f"tq_{name}", about, value=stats.totals.get(name, 0))
+
+
+def _output_metrics(machine: Machine) -> Iterator[Metric]:
+    """Output and kept logs."""
+    counts = machine.state.output_counts
+    about = "Size of the output and kept logs of tasks that have not ended."
+    yield GaugeMetricFamily("tq_output_bytes", about, value=counts.sizes[OPEN])
+    size_max = machine.settings.output_size_max
+    yield GaugeMetricFamily("tq_output_bytes_limit", "output_max_bytes.", value=size_max)
+    for name, about, value in (
+        ("tq_output_pieces", "Pieces of output that were stored.", counts.pieces),
+        ("tq_output_log_lines", "Lines of logs that were stored.", counts.lines),
+        ("tq_output_losses", "Places at which pieces could not be stored.", counts.losses),
+    ):
+        yield CounterMetricFamily(name, about, value=value)
+
+
+# Overflows of webhooks are logged at most once in this time. Seconds.
+LOG_SECS = 10.0
+
+
+class WebhookBacklog:
+    """Reports webhook deliveries that wait, and logs those beyond a receiver's bound.
+
+    Each node counts what overflowed while it led, so a sum over all nodes is right.
+    """
+
+    def __init__(self, replica: ReplicaPort) -> None:
+        self._replica = replica
+        self._count = self._logged = 0
+        self._receiver = ""
+        self._is_quiet = False
+        replica.subscribe(self._applied)
+
+    def _applied(self, applied: Applied) -> None:
+        if not applied.ended:
+            return
+        flow = self._replica.machine.state.memory(Flow)
+        count, flow.overflow_count = flow.overflow_count, 0
+        if count and self._replica.is_leader():
+            self._count += count
+            self._receiver = flow.overflow_receiver
+            if not self._is_quiet:
+                self._log()
+
+    def _log(self) -> None:
+        self._is_quiet = self._count > self._logged
+        if not self._is_quiet:
+            return
+        log.warning(
+            "webhooks became dead letters without an attempt: too many are waiting for their"
+            " receiver. When it is back, send them with"
+            f" `taskq dead redrive --queue {WEBHOOK_QUEUE}`",
+            count=self._count - self._logged,
+            receiver=self._receiver,
+            queue=WEBHOOK_QUEUE,
+        )
+        self._logged = self._count
+        asyncio.get_running_loop().call_later(LOG_SECS, self._log)
+
+    def collect(self) -> Iterator[Metric]:
+        """All families. Only the leader tells of the deliveries in the state."""
+        about = "Webhook deliveries that became dead letters because their receiver had too many."
+        yield CounterMetricFamily("tq_webhook_overflows", about, value=self._count)
+        replica = self._replica
+        if not replica.is_leader() or replica.unavailable() is not None:
+            return
+        queue = replica.machine.state.queues.find(WEBHOOK_QUEUE)
+        about = "Webhook deliveries by state. They are part of tq_tasks_by_state."
+        family = GaugeMetricFamily("tq_webhook_deliveries", about, labels=["state"])
+        for state in ("scheduled", "ready", "leased", "retrying", "dead"):
+            family.add_metric([state], 0 if queue is None else getattr(queue.by_state, state))
+        yield family
+
+
+def cumulative(bounds: tuple[float, ...], counts: list[int]) -> list[tuple[str, float]]:
+    """Buckets as Prometheus wants them: (upper bound, count of all values up to it)."""
+    buckets: list[tuple[str, float]] = []
+    total = 0
+    for bound, count in zip(bounds, counts, strict=False):
+        total += count
+        buckets.append((repr(float(bound)), total))
+    buckets.append(("+Inf", total + counts[len(bounds)]))
+    return buckets
