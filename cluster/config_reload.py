@@ -26,8 +26,11 @@ SECRETS = ("raft.secret", "raft.previous_secret")
 
 
 class ConfigReload:
-    """See the module. `replace_keys(keys)` replaces the API keys and returns how many sessions that
-    ended. `secrets`: the secrets of the nodes; None if they use none."""
+    """Reads the configuration again when its file changes, and applies what it can.
+
+    `replace_keys(keys)` replaces the API keys and returns how many sessions that ended. `secrets`:
+    the secrets of the nodes; None if they use none.
+    """
 
     def __init__(
         self,

@@ -24,7 +24,7 @@ def has_terminal() -> bool:
 
 
 def answer_early_signals() -> None:
-    """Installs the handlers of the module. Under `nohup` SIGHUP stays ignored."""
+    """Lets SIGTERM and SIGINT end the process at once. Under `nohup` SIGHUP stays ignored."""
     had_terminal = has_terminal()
 
     def stop(_number: int, _frame: FrameType | None) -> None:

@@ -23,8 +23,11 @@ RETRY_SECS = 1.0
 
 
 class LineWriter:
-    """See the module. `number`: the file descriptor of the stream. `dropped(count)` makes the line
-    that says how many lines are missing. The methods are safe to call from any thread."""
+    """A queue of lines, and the thread that writes them.
+
+    `number`: the file descriptor of the stream. `dropped(count)` makes the line that says how many
+    lines are missing. The methods are safe to call from any thread.
+    """
 
     def __init__(self, number: int, dropped: Callable[[int], bytes]) -> None:
         self._number = number

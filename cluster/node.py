@@ -32,16 +32,15 @@ from cluster.config_reload import ConfigReload
 from cluster.config_translation import disk_policy_of, port_security_of, settings_of
 from cluster.gateway.process import Gateway, PortTaken
 from cluster.gateway.webhooks.guard import Guard
-from cluster.history.recorder import Recorder
-from cluster.history.saver import Saver
+from cluster.history.recorder import Recorder, Saver
 from cluster.history.series import Series, unpack_slots
 from cluster.logging import set_up_logging
-from cluster.machine_notes import note_build, note_gone_folder, note_new_folder, note_open_files
 from cluster.monitors.duties import standard_duties
 from cluster.monitors.runner import Runner
 from cluster.place import Place, place_of_clients, place_of_monitoring, place_of_raft
 from cluster.process import (
     ReadyFile,
+    allow_open_files,
     bound_memory,
     fill_standard_streams,
     loop_factory,
@@ -60,12 +59,13 @@ from cluster.server.connections.tcp import BrokerServer
 from cluster.server.monitoring.health import Health, probes
 from cluster.server.monitoring.http_port import HttpPort, probe
 from cluster.server.monitoring.node_metrics import CertificateMetrics, GatewayMetrics, Metrics
-from cluster.server.requests.quota import quota_of
+from cluster.server.requests.quota import files_needed, quota_of
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, FolderGone, StorageError
 from cluster.storage.folder.mounts import require_mount
-from cluster.storage.history_file import read_history, write_history
 from cluster.watched_files import WatchedFiles
+from taskq.compiled import BUILD
+from taskq.compiled.choice import COMMAND, PURE, wanted_build
 
 log = structlog.get_logger(__name__)
 
@@ -93,7 +93,7 @@ class Addresses(NamedTuple):
     grpc: str = ""
 
 
-class Monitoring(NamedTuple):
+class _MonitoringPort(NamedTuple):
     """The monitoring port. It is open before the data folder is opened and until it is closed, so
     that a long recovery can be watched. `address`: "host:port"."""
 
@@ -157,8 +157,8 @@ async def serve(
 async def _recorded(replica: Replica, directory: DataDirectory) -> AsyncIterator[Series]:
     """What went on in the queues, recorded meanwhile, and kept in the node's folder."""
     loop = asyncio.get_running_loop()
-    history = Series(unpack_slots(read_history(directory)))
-    saver = Saver(loop, partial(write_history, directory))
+    history = Series(unpack_slots(directory.read_history()))
+    saver = Saver(loop, directory.write_history)
     recorder = Recorder(replica, history, loop, time.time, saver.save, replica.fail)
     recorder.start()
     try:
@@ -222,7 +222,7 @@ async def _start(config: Config, replica: Replica) -> None:
 async def _serve(
     config: Config,
     replica: Replica,
-    monitoring: Monitoring,
+    monitoring: _MonitoringPort,
     care: CertificateCare,
     on_ready: Callable[[Addresses], None],
     stop: asyncio.Event,
@@ -300,14 +300,14 @@ async def _hand_over(replica: Replica) -> None:
         )
 
 
-async def _monitor(config: Config, replica: Replica, care: CertificateCare) -> Monitoring:
+async def _monitor(config: Config, replica: Replica, care: CertificateCare) -> _MonitoringPort:
     health = Health(replica, config.monitoring.stall_limit_secs)
     place = place_of_monitoring(config)
     pages = HttpPort({"/metrics": probe(lambda: "starting"), **probes(health)})
     start = partial(pages.start, context=care.for_anyone if config.monitoring.enable_tls else None)
     port = await _bind(place, start)
     health.watch()
-    return Monitoring(health, pages, place.reached_at(port))
+    return _MonitoringPort(health, pages, place.reached_at(port))
 
 
 async def _listen(
@@ -385,6 +385,55 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     except CannotStart as error:
         log.error("cannot start", why=str(error))
         return FAILED
+
+
+def note_build() -> None:
+    """Warns if the node runs pure Python, unless `TASKQ_BUILD` asks for that."""
+    if BUILD.is_compiled:
+        return
+    if wanted_build() == PURE:
+        log.info("this node runs pure Python", why=BUILD.reason)
+    else:
+        log.warning(
+            f"this node runs pure Python, at about half the rate: run `{COMMAND}`, and restart it",
+            why=BUILD.reason,
+            environment=sys.prefix,
+        )
+
+
+def note_open_files(config: Config) -> None:
+    """Raises the limit of open files, and warns if it is too low for `broker.max_connections`."""
+    needed = files_needed(config.broker.max_connections)
+    allowed = allow_open_files(needed)
+    if allowed < needed:
+        log.warning(
+            f"the open file limit is too low for broker.max_connections: raise it to {needed}"
+            " (LimitNOFILE in systemd, ulimit -n) or lower the setting",
+            limit=allowed,
+            max_connections=config.broker.max_connections,
+            connections_taken=quota_of(config, allowed).connection_count_max,
+        )
+
+
+def note_new_folder(directory: DataDirectory) -> None:
+    """Warns if the node begins without data: perhaps its disk is not mounted."""
+    if directory.is_new:
+        log.warning(
+            "the data folder is empty: this node starts without any tasks",
+            folder=str(directory.path),
+            if_it_had_tasks="stop it, and check that its disk is mounted (persistence.data_dir)",
+        )
+
+
+def note_gone_folder(directory: DataDirectory) -> None:
+    """The folder of a node without peers is gone. Leaves a mark beside it, so that the next start
+    does not begin with an empty folder by itself."""
+    mark = directory.put_gone_mark()
+    log.critical(
+        "the data folder is missing: restore it or mount its disk, and restart the node",
+        folder=str(directory.path),
+        to_begin_with_nothing="" if mark is None else f"delete {mark}",
+    )
 
 
 def _path(_context: click.Context, option: click.Parameter, value: str | None) -> Path | None:

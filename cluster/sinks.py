@@ -20,7 +20,7 @@ class Sink(Protocol):
 class CallbackSink:
     """Calls `done(value)` with the answer. For proposals that are too rare to need a tag."""
 
-    def __init__(self, done: Callable[[Any], object]) -> None:
+    def __init__(self, done: Callable[[Any], None]) -> None:
         self._done = done
 
     def deliver(self, tag: Any, value: Any) -> None:

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Vitals(NamedTuple):
-    """See the module. Indices are those of the log."""
+    """What one look at the node shows. Indices are those of the log."""
 
     # Why the node has not started yet; empty once its log is replayed.
     recovery: str = ""

@@ -42,7 +42,10 @@ def _look_at(path: Path) -> tuple[int, ...] | None:
 
 
 class WatchedFiles:
-    """See the module. Files are checked between `start` and `stop`."""
+    """Calls back when watched files have changed, or when a reload is asked for.
+
+    Files are checked between `start` and `stop`.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

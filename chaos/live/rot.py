@@ -15,7 +15,7 @@ from pathlib import Path
 from cluster.storage.errors import DataDamaged
 from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
 from cluster.storage.leveldb.table import data_blocks
-from cluster.storage.leveldb.wal import HEAD_SIZE, Reader
+from cluster.storage.leveldb.wal import HEAD_SIZE, WalReader
 
 # The end of a table tells where its blocks are. Bytes.
 FOOTER_SIZE = 48
@@ -104,7 +104,7 @@ def _footer(content: bytes, chance: random.Random) -> int | None:
 
 
 def _offsets(content: bytes) -> list[int]:
-    return [record.offset for record in Reader(content).records()]
+    return [record.offset for record in WalReader(content).records()]
 
 
 def _length(content: bytes, chance: random.Random) -> int | None:

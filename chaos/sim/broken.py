@@ -20,7 +20,7 @@ from chaos.sim.leveldb import Cursor, Seeker
 from chaos.sim.oracle import Oracle
 from chaos.sim.plan import HUNTS, WEIGHTS, Fault
 from chaos.sim.seed import TASKS, Outcome, run_seed
-from cluster.replication.members.founding_record import Stage, record_of
+from cluster.replication.members.founding_record import FoundingStage, record_of
 from cluster.replication.membership import Membership
 from cluster.replication.raft import clock
 from cluster.replication.raft.clock import ClusterClock
@@ -180,7 +180,7 @@ def _formed_before_sync(stack: ExitStack) -> None:
     def update_identity(self: SimDirectory, identity: Identity) -> None:
         before = self.identity
         update(self, identity)
-        formed = identity.founding and record_of(identity).stage is Stage.FORMED
+        formed = identity.founding and record_of(identity).stage is FoundingStage.FORMED
         if formed and not (before.founding and record_of(before).formed):
             cached[id(self._disk)] = (self._disk.now, before)
 

@@ -38,7 +38,7 @@ class Pair(NamedTuple):
 
 
 class Authority:
-    """See the module. `pair` is its own certificate and key."""
+    """Signs certificates with one key. `pair` is its own certificate and key."""
 
     def __init__(self, pair: Pair) -> None:
         """Raises ValueError if the certificate is invalid, or the key is encrypted or another

@@ -36,8 +36,10 @@ def _warning_time(lifetime: timedelta) -> timedelta:
 
 
 class CertificateCare:
-    """See the module. `api` and `raft`: the certificates of these ports, or None. `now()`: the wall
-    clock."""
+    """Gives the ports their present TLS contexts, and watches the files behind them.
+
+    `api` and `raft`: the certificates of these ports, or None. `now()`: the wall clock.
+    """
 
     def __init__(
         self,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -120,3 +122,21 @@ def _is_authority(certificate: x509.Certificate) -> bool:
     except x509.ExtensionNotFound:
         return False
     return found.ca
+
+
+def certificate_at(host: str, port: int, timeout_secs: float) -> Certificate:
+    """The certificate that the port sends to a client that asks for `host`. It is not verified.
+
+    Raises OSError (ssl.SSLError if the port does not speak TLS).
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    with (
+        socket.create_connection((host, port), timeout_secs) as stream,
+        # A port that requires a client certificate sends its own first.
+        context.wrap_socket(stream, server_hostname=host) as shaken,
+    ):
+        shown = shaken.getpeercert(binary_form=True)
+    assert shown is not None, "a TLS server always sends a certificate"
+    return read_der(shown)

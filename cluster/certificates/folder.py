@@ -22,7 +22,7 @@ from cluster.certificates.certificate import Certificate, read_certificates
 AUTHORITY = "ca"
 
 
-class FolderRefused(Exception):
+class NotIssued(Exception):
     """Nothing was written. The message says why."""
 
 
@@ -43,7 +43,7 @@ class Issued(NamedTuple):
     clients: list[Signed]
 
 
-class Shared(NamedTuple):
+class SharedCertificate(NamedTuple):
     """The certificate of all nodes. `new`: the authority was made, too. `nodes`: those that have
     certificates of their own in the folder."""
 
@@ -62,7 +62,7 @@ def issue(
     names = [*nodes, *clients]
     double = {name for name in names if names.count(name) > 1 or name == AUTHORITY}
     if double:
-        raise FolderRefused(
+        raise NotIssued(
             f"{', '.join(sorted(double))}: names must be unique, and {AUTHORITY!r} is reserved"
         )
     taken = [path for name in names for path in _paths(folder, name) if path.exists()]
@@ -71,12 +71,12 @@ def issue(
         if whole := [name for name in names if _is_whole(folder, name)]:
             command = shlex.join(["taskq", "certs", "renew", str(folder), *whole])
             text += f"To renew with the same hosts, run `{command}`. "
-        raise FolderRefused(f"{text}To create it again, move the old file away")
+        raise NotIssued(f"{text}To create it again, move the old file away")
     authority, new = _authority(folder)
     try:
         pairs = {name: authority.issue_node(name, hosts, days) for name, hosts in nodes.items()}
     except ValueError as error:
-        raise FolderRefused(str(error)) from error
+        raise NotIssued(str(error)) from error
     pairs |= {name: authority.issue_client(name, days) for name in clients}
     if new:
         _found(folder, authority)
@@ -90,22 +90,20 @@ def renew(folder: Path, names: Sequence[str], days: float) -> list[Signed]:
     signs them. Raises FolderRefused, and OSError."""
     authority, new = _authority(folder)
     if new:
-        raise FolderRefused(
-            f"{folder} has no ca.pem and ca.key: it is not a folder of certificates"
-        )
+        raise NotIssued(f"{folder} has no ca.pem and ca.key: it is not a folder of certificates")
     found = _certificates(folder)
     if unknown := [name for name in names if name not in found]:
         text = f"has no certificate and key for {', '.join(unknown)}"
-        raise FolderRefused(f"{folder} {text}; it has {', '.join(found) or 'none'}")
+        raise NotIssued(f"{folder} {text}; it has {', '.join(found) or 'none'}")
     if not found:
-        raise FolderRefused(
+        raise NotIssued(
             f"{folder} has only an authority. To renew a Secret, run the command that made it again"
         )
     pairs = {name: authority.renew(name, found[name], days) for name in names or found}
     return [_replace(folder, name, pair) for name, pair in pairs.items()]
 
 
-def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> Shared:
+def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> SharedCertificate:
     """Makes one certificate for all nodes, which is not stored. If the folder has no authority, it
     is made first. Raises FolderRefused, and OSError."""
     authority, new = _authority(folder)
@@ -114,11 +112,11 @@ def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> Shared:
         # With a single id it would be the certificate of that node, which talks to no other.
         pair = authority.issue_shared([*hosts, *(nodes if len(nodes) > 1 else ())], days)
     except ValueError as error:
-        raise FolderRefused(str(error)) from error
+        raise NotIssued(str(error)) from error
     if new:
         _found(folder, authority)
     signed = [Signed(name, *_paths(folder, name)) for name in nodes]
-    return Shared(pair, _paths(folder, AUTHORITY)[0], new, signed)
+    return SharedCertificate(pair, _paths(folder, AUTHORITY)[0], new, signed)
 
 
 def _certificates(folder: Path) -> dict[str, Certificate]:
@@ -130,7 +128,7 @@ def _certificates(folder: Path) -> dict[str, Certificate]:
         try:
             first = read_certificates(path)[0]
         except ValueError as error:
-            raise FolderRefused(f"{path} contains no valid certificate") from error
+            raise NotIssued(f"{path} contains no valid certificate") from error
         if not first.authority:
             found[path.stem] = first
     return found
@@ -150,7 +148,7 @@ def _authority(folder: Path) -> tuple[Authority, bool]:
     if not any(there):
         return Authority.new(), True
     if not all(there):
-        raise FolderRefused(f"{folder} has only one of ca.pem and ca.key, and signing needs both")
+        raise NotIssued(f"{folder} has only one of ca.pem and ca.key, and signing needs both")
     try:
         pair = Pair(certificate=paths[0].read_bytes(), key=paths[1].read_bytes())
         authority = Authority(pair)
@@ -158,9 +156,7 @@ def _authority(folder: Path) -> tuple[Authority, bool]:
             raise ValueError(outside)
         return authority, False
     except ValueError as error:
-        raise FolderRefused(
-            f"{paths[0]} and {paths[1]} cannot sign certificates: {error}"
-        ) from error
+        raise NotIssued(f"{paths[0]} and {paths[1]} cannot sign certificates: {error}") from error
 
 
 def _found(folder: Path, authority: Authority) -> None:

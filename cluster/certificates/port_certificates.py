@@ -67,8 +67,11 @@ class _Contexts:
 
 
 class PortCertificates:
-    """See the module. With `dials` there is a context for outgoing connections, too, and both ends
-    require a certificate of the other. Raises CertificatesRefused."""
+    """The TLS contexts of one port, which `reload` makes again from their files.
+
+    With `dials` there is a context for outgoing connections, too, and both ends require a
+    certificate of the other. Raises CertificatesRefused.
+    """
 
     def __init__(
         self, files: PortFiles, *, least: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2, dials: bool

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from cluster.certificates.certificate import certificates_pem
-from cluster.certificates.folder import Shared
+from cluster.certificates.folder import SharedCertificate
 
 
 def hosts_of(service: str, namespace: str) -> list[str]:
@@ -17,7 +17,9 @@ def hosts_of(service: str, namespace: str) -> list[str]:
     return [*names, "localhost"]
 
 
-def secret_of(made: Shared, namespace: str, name: str, others: Sequence[bytes]) -> dict[str, Any]:
+def secret_of(
+    made: SharedCertificate, namespace: str, name: str, others: Sequence[bytes]
+) -> dict[str, Any]:
     """The manifest. `others`: more authorities to trust, as PEM. Raises OSError."""
     trusted = b"".join([certificates_pem(made.ca_file), *others])
     files = {"tls.crt": made.pair.certificate, "tls.key": made.pair.key, "ca.crt": trusted}

@@ -9,7 +9,7 @@ from pydantic import SecretStr
 
 from cluster.config.fields import allowed, unit
 from cluster.config.model import SECRET_PATHS, Config, keys
-from cluster.config.units import format_size
+from cluster.config.numbers import format_size
 
 
 @dataclass(frozen=True, slots=True)

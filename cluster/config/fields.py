@@ -12,9 +12,15 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field
 from pydantic.fields import FieldInfo
 
-from cluster.config.numbers import UNITS_MS, misspelt, parse_time, parse_whole
+from cluster.config.numbers import (
+    UNITS_MS,
+    format_size,
+    misspelt,
+    parse_size,
+    parse_time,
+    parse_whole,
+)
 from cluster.config.places import PORT_MAX
-from cluster.config.units import format_size, parse_size
 from taskq.text.spelling import plain
 
 # A word or a letter behind a number.

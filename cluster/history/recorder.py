@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator, Sequence
 from heapq import nlargest
 from typing import Protocol
 
+import structlog
+
 from cluster.history.series import (
     QUEUE_COUNT_MAX,
     SLOT_COUNT,
@@ -24,10 +26,13 @@ from cluster.history.series import (
     Point,
     Series,
     Slot,
+    pack_slots,
 )
 from taskq.errors import Refusal
 from taskq.machine.machine import Machine
 from taskq.machine.reads.activity import Activity
+
+log = structlog.get_logger(__name__)
 
 TICK_SECS = 10
 # While the state cannot be read, as when a node starts.
@@ -53,8 +58,11 @@ class Replicated(Protocol):
 
 
 class Recorder:
-    """See the module. `wall` is the clock in seconds; `save` is called with all slots after each
-    new one. An error goes to `on_failure`, and nothing is recorded any more."""
+    """Adds a slot to the series every minute.
+
+    `wall` is the clock in seconds; `save` is called with all slots after each new one. An error
+    goes to `on_failure`, and nothing is recorded any more.
+    """
 
     def __init__(
         self,
@@ -209,3 +217,47 @@ def _point_between(before: Activity, now: Activity) -> Point:
         completed=now.completed - before.completed,
         failed=max(now.failed - before.failed, 0),
     )
+
+
+class Saver:
+    """Keeps the slots in a file. A thread writes it, so a slow disk holds up nobody.
+
+    It writes the slots that came last, one write at a time. `write` replaces the file's content; it
+    may raise anything, which is logged once until a write works again.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, write: Callable[[bytes], None]) -> None:
+        self._loop = loop
+        self._write = write
+        self._next: Sequence[Slot] | None = None
+        self._writing: asyncio.Future[None] | None = None
+        self._failed = False
+
+    def save(self, slots: Sequence[Slot]) -> None:
+        """These are to be in the file soon."""
+        self._next = slots
+        if self._writing is None:
+            self._begin()
+
+    async def stop(self) -> None:
+        """Waits for the write that is under way; no other begins."""
+        self._next = None
+        if self._writing is not None:
+            await asyncio.wait([self._writing])
+
+    def _begin(self) -> None:
+        slots, self._next = self._next, None
+        if slots is not None:
+            self._writing = self._loop.run_in_executor(None, self._put, slots)
+            self._writing.add_done_callback(self._done)
+
+    def _put(self, slots: Sequence[Slot]) -> None:
+        self._write(pack_slots(slots))
+
+    def _done(self, writing: asyncio.Future[None]) -> None:
+        self._writing = None
+        error = writing.exception()
+        if error is not None and not self._failed:
+            log.warning("the queue history could not be saved", why=str(error))
+        self._failed = error is not None
+        self._begin()

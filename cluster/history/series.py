@@ -63,7 +63,7 @@ class Slot(NamedTuple):
 
 
 class Series:
-    """See the module."""
+    """The last `SLOT_COUNT` minutes, the oldest first."""
 
     def __init__(self, slots: Iterable[Slot] = ()) -> None:
         self.slots = deque(slots, maxlen=SLOT_COUNT)

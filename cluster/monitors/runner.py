@@ -25,18 +25,20 @@ from taskq.machine.schedules.memory import Schedules
 log = structlog.get_logger(__name__)
 
 # The pause after a refusal, or after a proposal that changed nothing.
-REST_MS = 50
+PAUSE_MS = 50
 # The pause of a duty that may not make tasks now.
 HELD_MS = 500
 # The shortest time between two checks: timers and cluster time use different clocks.
 LOOK_MIN_MS = 1
 # While entries follow each other, the duties are asked this often, unless a deadline is nearer.
 REVIEW_MS = 50
+# How long a duty waits that only warns.
+IDLE_MS = 60_000
 # How often the warnings of the duties are checked.
 WARN_MS = 10_000
 
 
-class Log(Protocol):
+class _Replica(Protocol):
     """The part of the replica that a runner uses."""
 
     @property
@@ -57,10 +59,10 @@ class Duty:
 
     name: str
     # Returns a command to propose, or None.
-    propose: Callable[[Machine, int, int], Any]
+    propose: Callable[[Machine, int, int], Any] = lambda *_: None
     # How long until `propose` may return a command.
-    wake_ms: Callable[[Machine, int, int], int]
-    # A text that is logged when it changes, and before a proposal.
+    wake_ms: Callable[[Machine, int, int], int] = lambda *_: IDLE_MS
+    # A text that is logged when it changes, and before a proposal. Empty if all is well.
     warning: Callable[[Machine], str] | None = None
     # Called when this node begins to lead, and after a refused proposal.
     begin: Callable[[Machine], None] = lambda _: None
@@ -70,12 +72,15 @@ class Duty:
 
 
 class Runner:
-    """See the module. It is the sink of its proposals, with (epoch, name of the duty) as tag.
-    `on_failure(error)`: the state cannot be read, or there is a bug. No duty runs afterwards."""
+    """Asks each duty when it is due, and proposes its command.
+
+    It is the sink of its proposals, with (epoch, name of the duty) as tag. `on_failure(error)`: the
+    state cannot be read, or there is a bug. No duty runs afterwards.
+    """
 
     def __init__(
         self,
-        replica: Log,
+        replica: _Replica,
         duties: Sequence[Duty],
         loop: asyncio.AbstractEventLoop,
         on_failure: Callable[[BaseException], None],
@@ -87,7 +92,7 @@ class Runner:
         self._epoch = 0
         self._running = False
         self._in_flight: dict[str, Any] = {}  # name -> `_due` at the time of the proposal
-        self._rests: dict[str, float] = {}  # name -> loop time at which its pause ends
+        self._paused_until: dict[str, float] = {}  # name -> loop time
         self._warnings: dict[str, str] = {}
         self._refusals: dict[str, str] = {}  # name -> code of its last answer, to log it once
         self._warned_at = 0.0
@@ -113,7 +118,7 @@ class Runner:
         self._epoch += 1
         self._running = leads
         self._in_flight.clear()
-        self._rests.clear()
+        self._paused_until.clear()
         self._disarm()
         if leads:
             for duty in self._duties.values():
@@ -149,7 +154,10 @@ class Runner:
         replica, now = self._replica, self._loop.time()
         machine, elapsed, wall = replica.machine, replica.cluster_time_ms(), replica.wall_ms()
         waits = [
-            max(duty.wake_ms(machine, elapsed, wall), (self._rests.get(name, 0.0) - now) * 1000)
+            max(
+                duty.wake_ms(machine, elapsed, wall),
+                (self._paused_until.get(name, 0.0) - now) * 1000,
+            )
             for name, duty in self._duties.items()
             if name not in self._in_flight
         ]
@@ -196,10 +204,10 @@ class Runner:
         replica, now = self._replica, self._loop.time()
         machine, elapsed, wall = replica.machine, replica.cluster_time_ms(), replica.wall_ms()
         for name, duty in self._duties.items():
-            if name in self._in_flight or self._rests.get(name, 0.0) > now:
+            if name in self._in_flight or self._paused_until.get(name, 0.0) > now:
                 continue
             if duty.submits and not duty.wake_ms(machine, elapsed, wall) and self._is_held():
-                self._rests[name] = now + HELD_MS / 1000
+                self._paused_until[name] = now + HELD_MS / 1000
                 continue
             command = duty.propose(machine, elapsed, wall)
             if command is not None:
@@ -228,10 +236,10 @@ class Runner:
             )
         self._refusals[name] = value.code if refused else ""
         if refused or was_due == _due(self._replica.machine):
-            self._rests[name] = self._loop.time() + REST_MS / 1000
+            self._paused_until[name] = self._loop.time() + PAUSE_MS / 1000
         if refused:
             self._duties[name].begin(self._replica.machine)
-            self._arm(REST_MS)  # no entry will wake it
+            self._arm(PAUSE_MS)  # no entry will wake it
 
     # --- warnings ---------------------------------------------------------------------------------
 

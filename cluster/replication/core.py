@@ -72,7 +72,10 @@ class Others:
 
 
 class Core:
-    """An open node; see the module. `opened`: how the log was found."""
+    """The objects that work on an open data folder, wired together.
+
+    `opened`: how the log was found.
+    """
 
     def __init__(
         self,

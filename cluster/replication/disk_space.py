@@ -28,7 +28,9 @@ HYSTERESIS = 1.05
 
 
 class DiskSpace:
-    """See the module. `refusal`: the answer to commands that need space, or None.
+    """Knows whether the disk has room for the state to grow.
+
+    `refusal`: the answer to commands that need space, or None.
 
     `free()`: free bytes.
     `check()`: raises StorageFailed if the folder is gone. An idle node would not notice it.

@@ -1,23 +1,47 @@
-"""The replication driver. It runs one round each time something is due.
+"""The driver: it gives Raft its inputs, and carries out what Raft decides.
 
-    1 read the messages of the other members; timers
-    2 pack all commands that arrived meanwhile into entries and propose them (group commit)
-    3 send the other members the entries that they lack, at once
-    4 flush the journal: one synced batch, in the log's executor, while the others do the same
-    5 tick: commit flushed entries, apply them, answer
-    6 when the flush returns: send the messages that waited for it, and begin the next round
+`Consensus` and `Raft` have no timer, thread or socket, and do nothing until they are called. The
+driver collects what happens (messages of other members, commands of clients, a flush that returns,
+a timer), and handles all of it together in a *round*: one callback on the event loop, which never
+waits. An event only schedules a round. So whatever arrives before that round shares its entries,
+its sync and its messages, and more load makes batches larger, not latency longer.
 
-While only entries, heartbeats and their answers pass, rounds are short: they leave out timers,
-members and leadership, and a follower applies nothing. So its answer waits for no state machine.
-Anything else causes a whole round, and so does a timer soon after a short one.
+A *whole* round has these steps, in this order:
 
-While the disk syncs, the loop reads sockets. So more load makes batches larger, not latency longer.
-No answer goes out before the flush that it depends on (A2). With `durability: interval` clients do
-not wait for the flush. Term, vote and truncation always do.
+1. Read the messages of the other members. They come before the timers, so that a node which was
+   busy does not take a heartbeat that waits in its inbox for silence (A5).
+2. Advance the clock and run the timers: heartbeats, elections, and a leader's check that it still
+   reaches a majority. This may change who leads, which must be known before the next step.
+3. Pack the waiting commands into entries, and append them to the journal in memory (group commit).
+4. Send the entries to the other members. A leader may do so before they are on its own disk (Raft
+   dissertation, 10.2.1), because it counts itself for a majority only up to what it has flushed.
+5. Begin to flush the journal: one synced batch, in the log's thread. The messages are written
+   first, since that thread competes for the interpreter lock. Now all disks sync at the same time.
+6. Commit what a majority has on disk, apply it, and answer the clients. These are entries of
+   earlier rounds, so the state machine works while the disks are busy with the new ones. A round
+   applies entries for about 2 ms, and leaves the rest to the next.
+7. Flush and send what step 6 has caused, begin a write of the state if one is due, set the timer.
 
-Everything here runs on the event loop, except `LogStore.write` and `StateStore.write`: each runs in
-an executor with one thread. A failed write stops the driver (L2). It calls `on_failure`, answers
-"unknown" to everything that waits, and the node builds a new driver from the disk.
+When the flush returns, another round begins. It sends the votes and acknowledgements that waited
+for the disk: nothing is said before the flush that it depends on (A2). With `durability: interval`
+entries count as flushed at once. Term, vote and truncation are always waited for.
+
+A small entry costs less than the timers, members and leadership that a whole round looks at. So
+while a group is *steady* (it has a leader, its members are settled and up to date, and only
+entries, heartbeats and their answers pass), rounds are *short*:
+
+- A follower only flushes and acknowledges, so its answer does not wait for the state machine. It
+  applies the entries together, in its next whole round.
+- A leader does steps 3 to 6. It sends the first entry after a whole round to all members, and
+  further small ones only to the fastest majority. The same goes for heartbeats that confirm reads.
+
+A short round only postpones work. Any other event makes the next round a whole one (`wake`), and so
+does a timer, `SHORT_ROUNDS_SECS` after the first short round. That round sends the other members
+what they lack, so a member of the fastest majority that stops delays a commit by at most that time.
+
+Everything here runs on the event loop, except `LogStore.write` and `StateStore.write`, which have a
+thread each. After a failed write nobody knows what is on the disk, so the driver stops for good
+(L2). It answers "unknown" to everything that it had appended, and the node builds a new driver.
 """
 
 from __future__ import annotations
@@ -32,7 +56,7 @@ import structlog
 from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.log_writer import LogWriter
-from cluster.replication.raft.clock import ClusterClock
+from cluster.replication.raft.clock import WALL_GOES_BACK, ClusterClock
 from cluster.replication.raft.consensus import Consensus
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
@@ -73,13 +97,49 @@ NOT_LEADER_RETRY_MS = 200
 
 
 class Driver:
-    """Drives one node's Raft.
+    """Drives one node's Raft, from `start` until `stop` or a failure.
 
     `sync_interval_secs`: 0 for durability `fsync`, else how long an acknowledged entry may wait for
     the disk.
     `on_leadership(leads)`: this node may propose from now on, or not any more.
     `on_leader(node_id)`: the node that may propose has changed; empty if none is known.
     `log_thread`, `state_thread`: each runs one write at a time. `stop` ends them.
+
+    A command is in one of two places, and that decides what its client is told if this node stops
+    leading or fails:
+
+    - `_proposals` are not in the log yet. They were certainly not carried out, so they can be sent
+      to another leader.
+    - `_proposed` are in the log, by the index of their entry, until that is applied. Another leader
+      may still commit them, so their outcome is unknown.
+
+    A proposal normally waits only for the flush that is under way. Three things hold it longer, so
+    that there are fewer entries or single submits are quicker:
+
+    - `_lingering` is a timer that is set while only a command of `propose_with_next` waits. The
+      next proposal ends it.
+    - `_crowd_index` is the last entry, if it is small and several callers share it; else 0. Short
+      rounds pack nothing until it is applied. It is set only if `_commit_secs`, the time that the
+      last entry took from its proposal to its answers, is short.
+    - `_overtaking` keeps large commands back while single submits come.
+
+    These decide what kind of round comes next, and every whole round sets them anew:
+
+    - `_is_steady`: whether the group was steady after the last whole round, and nothing unusual has
+      happened since. Only then may a round be short.
+    - `_roster_number`: the set of members at that time. An append can bring another set, and looks
+      like any other, so the number is compared.
+    - `_is_whole_round_armed`: whether a short round has set the timer for the next whole one.
+    - `_has_sent_to_all`, `_has_asked_all`: whether a short round has sent an entry, or the
+      heartbeat of a read, to all members. Their answers show which of them are fastest.
+
+    Raft knows of an election at once, but a leader takes commands only when the first entry of its
+    term is applied (A6). So the driver keeps what it has told the rest of the node:
+
+    - `_leading_term`: the term in which this node is such a leader; 0 if it is none.
+    - `leader`: the node that takes commands; empty if none is known.
+    - `_confirmed_term`: the newest term in which this node, as a follower, has seen an entry of
+      that term committed. It saves reading the log again in each round.
     """
 
     def __init__(
@@ -115,7 +175,7 @@ class Driver:
             on_failure=self.fail,
             wake=self.wake,
         )
-        self.stuck_secs = self._log_writer.stuck_secs  # see there
+        self.stuck_secs = self._log_writer.stuck_secs
         self._state_writer = StateWriter(
             applier,
             self._journal,
@@ -126,28 +186,28 @@ class Driver:
         )
         # Gets the commands of the next entries. What it proposes goes into them, too.
         self.on_packing: Callable[[list[Any]], None] = lambda commands: None
-        self._inbox: list[tuple[str, bytes | memoryview]] = []
+        self._inbox: list[tuple[str, bytes | memoryview]] = []  # (sender, message)
         self._proposals: list[Proposal] = []
-        self._lingering: asyncio.TimerHandle | None = None  # set while all of them may wait
         self._proposed: dict[int, list[Proposal]] = {}
+        self._lingering: asyncio.TimerHandle | None = None
+        self._crowd_index = 0
+        self._commit_secs = 0.0
         self._overtaking = Overtaking()
-        self._commit_secs = 0.0  # from the proposal of the last entry to its answers
-        self._awaited_index = 0  # short rounds pack nothing until this entry is applied
-        self._round_scheduled = False
-        self._is_steady = False  # whether the next round may be a short one
-        self._roster_number = 0  # as of the last whole round
-        self._whole_is_near = False  # whether the timer was set for the short rounds since then
-        self._has_raced = False  # whether an entry went to all members since then
-        self._has_asked_all = False  # the same for the heartbeat of a read
-        self.round_count = 0
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0
-        self._led = 0  # the term in which this node leads
-        self._confirmed_term = 0  # the newest term whose leader is known to be ready
+        self._is_steady = False
+        self._roster_number = 0
+        self._is_whole_round_armed = False
+        self._has_sent_to_all = False
+        self._has_asked_all = False
+        self._round_scheduled = False  # whether the loop is about to call `_round`
+        self.round_count = 0  # shows the probes that the driver runs
+        self._timer: asyncio.TimerHandle | None = None  # for the next whole round
+        self._timer_at = 0.0  # when it rings, in loop time
+        self._leading_term = 0
         self.leader = ""
-        self._stopping = False
-        self.failure: BaseException | None = None
-        self.stopped = False
+        self._confirmed_term = 0
+        self._stopping = False  # `stop` has begun: rounds go on, but new proposals are refused
+        self.stopped = False  # no round runs any more
+        self.failure: BaseException | None = None  # why, if it was not a clean stop
         self._unapplied_bytes = 0  # of own entries that are not applied yet
         self.unlooked_bytes = 0  # of entries since the free disk space was last read
 
@@ -212,7 +272,7 @@ class Driver:
         self.wake()
 
     def change_members(self, change: AddMember | RemoveMember) -> MemberChange | Refusal:
-        """See `Changes`."""
+        """A10: begins to add or remove a member, or tells how far that is."""
         leading = self.consensus.leading
         if leading is None or not self.raft.is_leader or self.stopped:
             return self._not_leading()
@@ -285,6 +345,7 @@ class Driver:
     # --- rounds -----------------------------------------------------------------------------------
 
     def _round(self) -> None:
+        """Reads the inbox (step 1), which may show that the round has to be a whole one."""
         self._round_scheduled = False
         self.round_count += 1
         if self.stopped:
@@ -306,21 +367,26 @@ class Driver:
         if not self._is_steady or self.raft.roster.number != self._roster_number:
             return False
         # After a row of entries, a follower applies them as soon as it hears of their commit.
-        return self._whole_is_near or self._journal.dirty or not self.raft.behind
+        return self._is_whole_round_armed or self._journal.dirty or not self.raft.behind
 
     def _whole_round(self) -> None:
+        """Steps 2 to 7. Applying an entry can make this node a ready leader, or remove it, so
+        leadership is looked at before the commands are packed, and again after step 6."""
         consensus = self.consensus
         self._is_steady = True  # unless `wake` is called meanwhile
-        self._whole_is_near = self._has_raced = self._has_asked_all = False
+        self._is_whole_round_armed = self._has_sent_to_all = self._has_asked_all = False
+        # 2: time.
         self.clock.advance()
         consensus.turn()
         consensus.judge_disk(self._log_writer.stuck_secs())
         self._notice_leadership()
+        # 3 to 5: new entries go to the network, and then to the disk.
         self._pack()
         consensus.send()
         consensus.release()
         consensus.outbox.flush()  # before the disk's thread wants the interpreter
         self._log_writer.begin()
+        # 6: earlier entries are committed and applied.
         is_waiting = self._waits_for_state()
         if is_waiting:
             self._journal.forget_applied(self.raft.applied_index)
@@ -329,6 +395,7 @@ class Driver:
         consensus.applied()
         self._tell_clock()
         self._notice_leadership()
+        # 7: what that has caused, and the next round.
         self._log_writer.begin()
         consensus.release()
         consensus.outbox.flush()
@@ -352,9 +419,10 @@ class Driver:
         return lag_ms < LAG_MS_MAX
 
     def _short_round(self) -> None:
+        """Moves entries and reads on, and leaves everything else to the next whole round."""
         consensus = self.consensus
-        if not self._whole_is_near:
-            self._whole_is_near = True
+        if not self._is_whole_round_armed:
+            self._is_whole_round_armed = True
             self._arm(self._loop.time() + SHORT_ROUNDS_SECS)
         leading = consensus.leading
         if leading is None:
@@ -381,7 +449,7 @@ class Driver:
         callers share, commands gather until it is applied, unless that takes long."""
         if not self._proposals or self._lingering is not None or self._log_writer.busy:
             return False
-        return self._awaited_index not in self._proposed
+        return self._crowd_index not in self._proposed
 
     def _replicate(self, leading: Leading) -> None:
         """A small entry costs a member little more than the sync. So in a row of them, members that
@@ -389,10 +457,10 @@ class Driver:
         all, and shows which members are fastest."""
         self.clock.advance()
         self._pack()
-        if self._has_raced and self._journal.pending_size <= SMALL_SIZE:
+        if self._has_sent_to_all and self._journal.pending_size <= SMALL_SIZE:
             leading.send_to_majority()
         else:
-            self._has_raced = True
+            self._has_sent_to_all = True
             leading.send_appends()
 
     def _confirm(self, leading: Leading) -> None:
@@ -431,6 +499,7 @@ class Driver:
             self._propose(part, entry)
 
     def _propose(self, batch: list[Proposal], entry: bytes) -> None:
+        """Appends an entry to the journal. Its commands are answered when it is applied."""
         index = self._journal.last_index + 1
         self._proposed[index] = batch
         size = len(entry)
@@ -438,7 +507,7 @@ class Driver:
         self._unapplied_bytes += size
         began = self._loop.time()
         is_crowd = len(batch) >= CROWD_COUNT and size <= SMALL_SIZE
-        self._awaited_index = index if is_crowd and self._commit_secs <= QUICK_COMMIT_SECS else 0
+        self._crowd_index = index if is_crowd and self._commit_secs <= QUICK_COMMIT_SECS else 0
 
         def done(result: Applied, applied: bool) -> None:
             assert applied, "a leader's own entry was replaced"
@@ -466,6 +535,7 @@ class Driver:
             sink.deliver(tag, value)
 
     def _flushed(self) -> None:
+        """Answers wait for this round, so it runs at once, unless one is scheduled anyway."""
         if not self._round_scheduled and not self.stopped:
             self._round()
 
@@ -489,21 +559,23 @@ class Driver:
 
     def _tell_clock(self) -> None:
         machine = self.applier.machine
-        self.clock.may_go_back = machine.runs(2)
+        self.clock.may_go_back = machine.runs(WALL_GOES_BACK)
         self.clock.applied(machine.elapsed_ms)
 
     # --- leadership and failure -------------------------------------------------------------------
 
     def _notice_leadership(self) -> None:
+        """Tells the node if it has begun or ceased to lead, or if another node takes commands.
+        Terms are compared, because a node can lose and regain the lead between two looks."""
         led = self.raft.term if self.raft.is_leader else 0
-        if led != self._led:
-            if self._led:
-                self._led = 0
+        if led != self._leading_term:
+            if self._leading_term:
+                self._leading_term = 0
                 self.clock.ends()
                 self._answer_all("this node is no longer the leader; the outcome is unknown")
                 self._on_leadership(False)
             if led:
-                self._led = led
+                self._leading_term = led
                 self.clock.goes_on(self.applier.machine.elapsed_ms, self.applier.machine.wall_ms)
                 self._on_leadership(True)
                 self.wake()  # for commands that waited until this node was ready
@@ -561,8 +633,8 @@ class Driver:
     def _end_leadership(self) -> None:
         """Tells that this driver neither leads nor knows a leader any more."""
         self.consensus.end()
-        if self._led:
-            self._led = 0
+        if self._leading_term:
+            self._leading_term = 0
             self._on_leadership(False)
         if self.leader:
             self.leader = ""

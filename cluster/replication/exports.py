@@ -41,8 +41,11 @@ class Export:
 
 
 class Exports:
-    """See the module. It is made and used on one loop. `core()`: the open core, or None.
-    `on_damage(error)`: the data on disk is damaged."""
+    """The states that are open for backups.
+
+    It is made and used on one loop. `core()`: the open core, or None. `on_damage(error)`: the data
+    on disk is damaged.
+    """
 
     def __init__(
         self,

@@ -71,7 +71,7 @@ def too_early(command: Any, level: int) -> Refusal | None:
 
 
 class FeatureLevel:
-    """See the module.
+    """Proposes a higher level once all can run it, and refuses commands that come too early.
 
     `machine()`: the applied state.
     `builds()`: the versions of all members and of nodes that are being added. None for a node that

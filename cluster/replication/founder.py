@@ -18,7 +18,10 @@ log = structlog.get_logger(__name__)
 
 
 class Founder:
-    """See the module. `on_formed()` is called once, when the record is on disk."""
+    """Connects the pure `Founding` with the data folder and the other nodes.
+
+    `on_formed()` is called once, when the record is on disk.
+    """
 
     def __init__(
         self,

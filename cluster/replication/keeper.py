@@ -52,8 +52,10 @@ HAND_OVER_SECS = (2.0, 300.0)
 
 
 class Keeper:
-    """See the module. `core` is None while the folder is closed. `stopped` is set when the node
-    cannot go on, and `fatal` says why.
+    """Opens and closes the core, and decides whether the node can go on after a failure.
+
+    `core` is None while the folder is closed. `stopped` is set when the node cannot go on, and
+    `fatal` says why.
 
     `on_open(core)`: a core was built, and is about to start.
     `on_start_failed(error)`: the core failed. Returns true if `Replica.start` still waits, and

@@ -27,7 +27,10 @@ _NOT_FOUND = "waiting for members to connect to this node: its name may still ha
 
 
 class LeaderWatch:
-    """See the module. `status()`: the cluster as this node knows it."""
+    """Measures how long this node has known no leader, and logs it.
+
+    `status()`: the cluster as this node knows it.
+    """
 
     def __init__(self, status: Callable[[], ClusterStatus], now: float) -> None:
         self._status = status

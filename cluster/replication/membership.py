@@ -46,7 +46,7 @@ _OUTSIDE: dict[str, str] = {
 
 
 class Membership:
-    """See the module.
+    """The parts of a member that outlive its core, so that it stays connected meanwhile.
 
     `note()`: what this node tells the others about itself.
     `on_formed()`: the node belongs to a cluster now.

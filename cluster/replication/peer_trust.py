@@ -23,7 +23,7 @@ from cluster.replication.members.voters import Voters, founders
 
 
 class PeerTrust:
-    """See the module.
+    """Decides from the sets of members that it knows which peers are listened to.
 
     `named`: the ids in `raft.peers`.
     `founding()`: the set that founded the cluster, or will found it.

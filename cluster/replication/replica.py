@@ -26,7 +26,6 @@ from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.membership import Membership
 from cluster.replication.upkeep import Upkeep
-from cluster.replication.vitals import vitals
 from cluster.sinks import CallbackSink, Sink
 from cluster.storage.directory import DataDirectory
 from cluster.vitals import Vitals
@@ -157,8 +156,12 @@ class Replica:
         if self._group is None or not self.is_leader():
             return
         handed = asyncio.get_running_loop().create_future()
-        # The answer also comes after the caller has given up, and cancelled the future.
-        self.transfer("", CallbackSink(lambda why: handed.done() or handed.set_result(why)), None)
+
+        def answered(refusal: Refusal | None) -> None:
+            if not handed.done():  # else the caller has given up
+                handed.set_result(refusal)
+
+        self.transfer("", CallbackSink(answered), None)
         refusal = await handed
         if refusal is not None:
             log.warning(
@@ -488,7 +491,7 @@ class Replica:
 
     def vitals(self) -> Vitals:
         """The node's progress, for the probes."""
-        found = vitals(self, self._core, self._directory.recovery)
+        found = status.vitals(self, self._core, self._directory.recovery)
         removed = "" if self._membership is None else self._membership.removed
         return found._replace(obstacle=found.obstacle or removed)  # also during a grace
 

@@ -1,4 +1,5 @@
-"""What a node says about itself and its cluster: notes to the other nodes, answers to people.
+"""What a node says about itself and its cluster: notes to the other nodes, answers to people,
+and vitals for the probes.
 
 What is wrong with a member is a code (`Condition`). The words for it are made here, if the member
 did not send words of its own with the code.
@@ -15,8 +16,11 @@ from cluster.replication.links.links import Links
 from cluster.replication.links.note import Note, Outside
 from cluster.replication.members.advice import waiting_text
 from cluster.replication.membership import Membership
+from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.progress import Progress, Stage
-from cluster.replication.raft.raft import CANDIDATE
+from cluster.replication.raft.raft import CANDIDATE, Raft
+from cluster.storage.folder.recovery import Recovery
+from cluster.vitals import Vitals
 from taskq.compiled import BUILD
 from taskq.compiled.choice import COMPILED, PURE
 from taskq.condition import Condition
@@ -351,3 +355,45 @@ def _words(condition: str, own: str = "", detail: str = "") -> str:
 def _for_clients(condition: str) -> str:
     """Clients see from the member's role that it takes no part."""
     return "" if condition in frozenset(Outside) else str(condition)
+
+
+def vitals(replica: Replica, core: Core | None, recovery: Recovery) -> Vitals:
+    """The progress of this node, and whether it has work to do. The probes judge it.
+
+    A leader's proposals are work only while a majority can accept them. Members that receive a
+    state answer heartbeats and accept no entries. If the majority needs them, waiting is no stall.
+    """
+    refusal = replica.unavailable()
+    if refusal is not None or core is None:
+        return Vitals(str(recovery), "" if refusal is None else refusal.message)
+    raft, driver, leading = core.raft, core.driver, core.consensus.leading
+    target = raft.commit_index if leading is not None else core.consensus.following.told_commit
+    recovery.replayed(raft.applied_index, raft.commit_index)
+    return Vitals(
+        recovery=str(recovery),
+        leader=replica.leader,
+        leads=replica.is_leader(),
+        rounds=driver.round_count,
+        writes=driver.writes,
+        applied=raft.applied_index,
+        target=target,
+        lost_log=raft.loss != 0,
+        owed=raft.commit_index > raft.applied_index or _waits_for_majority(raft, leading),
+        moved=_moved(raft, leading),
+    )
+
+
+def _waits_for_majority(raft: Raft, leading: Leading | None) -> bool:
+    """Whether this leader's proposals wait for a majority that could accept them."""
+    if leading is None or raft.last_index == raft.commit_index:
+        return False
+    able = sum(leading.peers[one].stage is not Stage.SNAPSHOT for one in leading.voting())
+    return able + int(raft.own_disk_counts and raft.is_member) >= raft.majority
+
+
+def _moved(raft: Raft, leading: Leading | None) -> tuple[int, ...]:
+    own = (raft.term, raft.applied_index, raft.commit_index, raft.journal.flushed_index)
+    if leading is None:
+        return own
+    peers = leading.peers.values()
+    return (*own, *(peer.match for peer in peers), *(peer.next_index for peer in peers))

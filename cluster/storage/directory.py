@@ -50,6 +50,8 @@ from cluster.storage.member_stores import MemberStores, open_members
 from cluster.storage.state.incoming_state import IncomingState
 from cluster.storage.state.state_store import CheckedState, StateStore
 
+HISTORY_NAME = "history"
+
 
 class DataDirectory:
     """An open, locked data folder. As a context manager it unlocks the folder at the end.
@@ -334,6 +336,24 @@ class DataDirectory:
         self._held.release()
         self._held = held
         self._expected = self._last_synced()
+
+    def read_history(self) -> bytes:
+        """The file with the last hours of the queues; nothing if it is missing or unreadable."""
+        try:
+            return (self.path / HISTORY_NAME).read_bytes()
+        except OSError:
+            return b""
+
+    def write_history(self, content: bytes) -> None:
+        """Replaces that file, if the folder is still the one that the node opened.
+
+        Nothing depends on the file, so it is not synced. After a power cut it may be older or
+        damaged, and then the node begins anew. Raises StorageFailed and OSError.
+        """
+        self.check()
+        beside = self.path / f"{HISTORY_NAME}.new"
+        beside.write_bytes(content)
+        beside.replace(self.path / HISTORY_NAME)
 
     def free_bytes(self) -> int:
         """Bytes that this process can still write to the folder's file system."""

@@ -16,9 +16,9 @@ from cluster.config import Config, ConfigError, effective, load_config
 from cluster.config.checks import is_open
 from cluster.config.load import load_layers
 from cluster.config.model import groups, keys
+from cluster.config.numbers import format_size, parse_size
 from cluster.config.page import example_yaml
 from cluster.config.sources import parse_yaml
-from cluster.config.units import format_size, parse_size
 from docs.generate import configuration
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -424,7 +424,7 @@ BAD = [
     ("cluster/storage/log.py", "def f():\n    import cluster.server.connections.tcp"),
     ("cluster/server/connections/tcp.py", "from cluster.storage.log.log_store import LogStore"),
     ("cluster/server/connections/tcp.py", "from cluster.replication import driver"),
-    ("cluster/monitors/leases.py", "from cluster.replication.driver import Driver"),
+    ("cluster/monitors/duties.py", "from cluster.replication.driver import Driver"),
     ("cluster/gateway/upstream/broker.py", "from cluster.server.access.access import Access"),
     ("cluster/server/connections/tcp.py", "from cluster.gateway.upstream.channel import connect"),
     ("cluster/replication/driver.py", "from cluster.server import tcp"),

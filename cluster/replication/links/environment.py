@@ -49,7 +49,10 @@ def _at_once(work: Callable[[], Any]) -> asyncio.Future[Any]:
 
 @dataclass(frozen=True)
 class Environment:
-    """See the module. All times are seconds."""
+    """Everything outside the node that a simulation replaces. The defaults are the real ones.
+
+    All times are seconds.
+    """
 
     monotonic: Callable[[], float] = time.monotonic
     wall: Callable[[], float] = time.time

@@ -11,7 +11,7 @@ from cluster.replication.peers.trust import Trust
 
 @dataclass(frozen=True)
 class GroupSettings:
-    """See the module."""
+    """What replication needs of the group `raft`: who the members are, and how to reach them."""
 
     node_id: str
     # `raft.peers`: node id -> "host:port" of the Raft port, with this node.

@@ -33,7 +33,7 @@ _OF_MEMBERS = frozenset((RAFT, SNAPSHOT))
 
 
 class Links:
-    """See the module.
+    """Sends and receives on all channels, and keeps what each peer has said of itself.
 
     `handlers`: channel -> `handler(peer_id, payload)`.
     `notes`: the last note of each peer.

@@ -26,8 +26,10 @@ class Outside(StrEnum):
 
 
 class Note(NamedTuple):
-    """See the module. Fields are only ever added, at the end. A node ignores fields that it does
-    not know."""
+    """A node's address for clients, its condition, its progress and its version.
+
+    Fields are only ever added, at the end. A node ignores fields that it does not know.
+    """
 
     address: str  # for clients, HOST:PORT
     words: str  # for people: what `condition` alone does not tell, such as names of nodes

@@ -18,7 +18,7 @@ TAIL_SIZE = 64 * MIB
 SHORT_TAIL_SIZE = MIB
 
 
-class Log(Protocol):
+class CheckpointLog(Protocol):
     """What a checkpoint asks of the journal."""
 
     @property
@@ -49,7 +49,7 @@ class Checkpoints:
         self._held_index = held_index
         self._appended = 0
 
-    def due(self, now: float, log: Log, written_index: int) -> int | None:
+    def due(self, now: float, log: CheckpointLog, written_index: int) -> int | None:
         """The index below which entries may be dropped, or None. `written_index`: the last entry
         that the state on disk includes."""
         grown = log.appended_size - self._appended
@@ -58,7 +58,9 @@ class Checkpoints:
         self._at, self._appended = now, log.appended_size
         return self.start(log, written_index)
 
-    def start(self, log: Log, written_index: int, tail_size: int = TAIL_SIZE) -> int | None:
+    def start(
+        self, log: CheckpointLog, written_index: int, tail_size: int = TAIL_SIZE
+    ) -> int | None:
         """Like `due`, at any time, and with a tail of at most `tail_size` bytes."""
         tail_size = min(tail_size, self._size_max)
         # Two entries stay at or below the state's index (A12).

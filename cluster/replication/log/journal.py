@@ -30,7 +30,9 @@ MARK_COUNT = 64
 
 
 class LogJournal:
-    """See the module. It has the methods of PySyncObj's `Journal`.
+    """The entries of the log, and the changes that are not flushed yet.
+
+    It has the methods of PySyncObj's `Journal`.
 
     `synced_index`: the last entry that is known to be on disk.
     `flushed_index`: the last entry that counts as held. With durability `interval` it may be above

@@ -17,7 +17,7 @@ from cluster.storage.log.log_store import LogStore
 
 
 class LogWriter:
-    """See the module.
+    """Takes the journal's pending changes to the disk, and says when they are there.
 
     `interval_secs`: 0 for durability `fsync`, else how long an acknowledged entry may wait for the
     disk.

@@ -19,8 +19,11 @@ REFUSING_SECS = 1.0
 
 
 class Departure:
-    """See the module. `on_closing()` and `on_refusing()` are called once for each removal, the
-    first one only after a grace. Times are seconds of any clock."""
+    """Follows the grace of this node after its removal.
+
+    `on_closing()` and `on_refusing()` are called once for each removal, the first one only after a
+    grace. Times are seconds of any clock.
+    """
 
     def __init__(self) -> None:
         self.on_closing: Callable[[], None] = lambda: None

@@ -33,7 +33,7 @@ from cluster.replication.members.founding_messages import (
     decode,
     encode,
 )
-from cluster.replication.members.founding_record import FoundingRecord, Stage
+from cluster.replication.members.founding_record import FoundingRecord, FoundingStage
 
 log = structlog.get_logger(__name__)
 
@@ -137,8 +137,8 @@ class Founding:
         return [*self._prepare(), *self._form()]
 
     def _prepare(self) -> list[Step]:
-        if self.record.stage is Stage.EMPTY:
-            return self._save(Stage.PREPARED, self._mint())
+        if self.record.stage is FoundingStage.EMPTY:
+            return self._save(FoundingStage.PREPARED, self._mint())
         return []
 
     def _propose(self) -> list[Step]:
@@ -147,7 +147,7 @@ class Founding:
 
     def _propose_to(self, peer_id: str) -> list[Step]:
         """Sends the proposal. The first one goes to all nodes."""
-        if self.record.stage is Stage.EMPTY:
+        if self.record.stage is FoundingStage.EMPTY:
             return self._propose()
         return [self._send(peer_id, self._proposal())]
 
@@ -220,12 +220,12 @@ class Founding:
             )
             return []
         steps: list[Step] = []
-        if self.record != FoundingRecord(Stage.PREPARED, cluster_id):
-            steps = self._save(Stage.PREPARED, cluster_id)
+        if self.record != FoundingRecord(FoundingStage.PREPARED, cluster_id):
+            steps = self._save(FoundingStage.PREPARED, cluster_id)
         return [*steps, self._send(peer_id, Answer(cluster_id, self._disk_id))]
 
     def _answered(self, peer_id: str, answer: Answer) -> list[Step]:
-        proposed = self._node_id == self._minter and self.record.stage is Stage.PREPARED
+        proposed = self._node_id == self._minter and self.record.stage is FoundingStage.PREPARED
         if not proposed or answer.cluster_id != self.record.cluster_id:
             return []
         if peer_id not in self._others:
@@ -241,7 +241,7 @@ class Founding:
         """The record must be on this node's disk before it is sent: the other nodes may vote as
         soon as they have it."""
         disks = {**self._answers, self._node_id: self._disk_id}
-        steps = self._save(Stage.FORMED, self.record.cluster_id, disks)
+        steps = self._save(FoundingStage.FORMED, self.record.cluster_id, disks)
         return steps + [self._send(peer_id, self._news()) for peer_id in self._others]
 
     def _take_over(self, peer_id: str, formed: Formed) -> list[Step]:
@@ -253,7 +253,7 @@ class Founding:
         # which has no vote yet. A node that votes at once must have the same founding set.
         if listed and not self._same_set(peer_id, founders):
             return [self._send(peer_id, Differ(self._members))]
-        return self._save(Stage.FORMED, formed.cluster_id, formed.disks)
+        return self._save(FoundingStage.FORMED, formed.cluster_id, formed.disks)
 
     # --- parts ------------------------------------------------------------------------------------
 
@@ -283,7 +283,7 @@ class Founding:
         return Formed(self.record.cluster_id, self.record.disks)
 
     def _save(
-        self, stage: Stage, cluster_id: str, disks: Mapping[str, str] | None = None
+        self, stage: FoundingStage, cluster_id: str, disks: Mapping[str, str] | None = None
     ) -> list[Step]:
         self.record = FoundingRecord(stage, cluster_id, disks or {})
         return [Save(self.record)]

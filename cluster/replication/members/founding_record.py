@@ -20,7 +20,7 @@ ID_SIZE_MAX = 64
 MEMBER_COUNT_MAX = 100
 
 
-class Stage(StrEnum):
+class FoundingStage(StrEnum):
     """How far this node has come. It never goes back."""
 
     EMPTY = "empty"
@@ -32,13 +32,13 @@ class Stage(StrEnum):
 class FoundingRecord:
     """`disks`: node id -> disk id of every founding member; empty until the cluster is formed."""
 
-    stage: Stage = Stage.EMPTY
+    stage: FoundingStage = FoundingStage.EMPTY
     cluster_id: str = ""
     disks: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def formed(self) -> bool:
-        return self.stage is Stage.FORMED
+        return self.stage is FoundingStage.FORMED
 
 
 class OtherFolder(FolderRefused):
@@ -58,7 +58,7 @@ def record_of(identity: Identity) -> FoundingRecord:
     body = identity.founding
     try:
         disks = {str(node_id): str(disk_id) for node_id, disk_id in body["disks"].items()}
-        record = FoundingRecord(Stage(body["stage"]), str(body["cluster_id"]), disks)
+        record = FoundingRecord(FoundingStage(body["stage"]), str(body["cluster_id"]), disks)
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise OtherFolder(f"the founding record of {identity.node_id} is unreadable") from error
     if identity.cluster_id != (record.cluster_id if record.formed else ""):

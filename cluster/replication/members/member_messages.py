@@ -21,7 +21,7 @@ _NUMBER_MAX = 2**63 - 1
 
 
 class MemberMessage(NamedTuple):
-    """See the module."""
+    """What the sender knows of the members. Fields are only ever added, at the end."""
 
     address: str  # of the sender's Raft port
     entry: int  # index of the log entry that made the set `members`

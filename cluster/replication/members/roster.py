@@ -19,7 +19,7 @@ _NOBODY = Voter()
 READ_COUNT, READ_SIZE = 256, 4 * MIB
 
 
-class Log(Protocol):
+class RosterLog(Protocol):
     """What is asked of the journal."""
 
     roster: Roster | None
@@ -36,7 +36,9 @@ class Log(Protocol):
 
 
 class Roster:
-    """See the module. `base`: the set in the state, or the founding set.
+    """Says who the members are, and what a majority of them is, as the log grows or is cut.
+
+    `base`: the set in the state, or the founding set.
 
     `newest`: the set in force. `number` grows when it changes. `others` and `majority` belong to
     it, and `is_member` tells whether this node is in it.
@@ -77,7 +79,7 @@ class Roster:
         """Nodes that the newest set removed, as far as this process knows."""
         return {*self.at(self.newest.entry - 1).members} - {*self.newest.members}
 
-    def read(self, log: Log, applied_index: int) -> None:
+    def read(self, log: RosterLog, applied_index: int) -> None:
         """At the start: reads the sets in the log above the state. Afterwards the log tells every
         change. Raises like `appended`."""
         at = max(applied_index + 1, log.first_index)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cluster.replication.log.journal import STAND_IN
-from cluster.replication.members.founding_record import FoundingRecord, Stage, with_record
+from cluster.replication.members.founding_record import FoundingRecord, FoundingStage, with_record
 from cluster.replication.members.voters import Voter
 from cluster.replication.members.voters import encode_entry as encode_members
 from cluster.replication.raft.raft import REGULAR
@@ -30,7 +30,7 @@ def identity_alone(node_id: str, *, member: bool) -> Identity:
         return fresh
     disks = {node_id: fresh.disk_id}
     return with_record(
-        replace(fresh, cluster_id=""), FoundingRecord(Stage.FORMED, fresh.cluster_id, disks)
+        replace(fresh, cluster_id=""), FoundingRecord(FoundingStage.FORMED, fresh.cluster_id, disks)
     )
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cluster.replication.log.journal import STAND_IN
-from cluster.replication.members.founding_record import Stage, record_of
+from cluster.replication.members.founding_record import FoundingStage, record_of
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import decode_record, founders
 from cluster.replication.raft.raft import REGULAR
@@ -133,7 +133,7 @@ def examine(path: Path) -> Findings:
 def _members(record: bytes | None, identity: Identity, tail: _Tail) -> dict[str, str]:
     if record is not None:
         voters = decode_record(record)
-    elif identity.founding and record_of(identity).stage is Stage.FORMED:
+    elif identity.founding and record_of(identity).stage is FoundingStage.FORMED:
         voters = founders(sorted(record_of(identity).disks))
     else:
         voters = founders([identity.node_id])

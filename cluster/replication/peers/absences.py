@@ -42,8 +42,11 @@ class _Absence:
 
 
 class Absences:
-    """See the module. `clock()`: seconds. The caller limits the number of peers: it only names
-    members, and nodes that have proved their id."""
+    """Remembers since when each member is away, and what was logged about it.
+
+    `clock()`: seconds. The caller limits the number of peers: it only names members, and nodes that
+    have proved their id.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.is_member: Callable[[str], bool] = lambda _: True

@@ -62,7 +62,7 @@ class Obstacle(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Shared:
+class DialContext:
     """What all diallers of a node use.
 
     `own()`: introduces the next connection of this node.
@@ -102,7 +102,7 @@ class _NeedlessError(FrameError):
 
 
 class Dialler:
-    """See the module.
+    """Dials one peer, and dials again whenever the connection is lost.
 
     `places`: the peer's address, and a second address or an empty string. New values are used from
     the next round on.
@@ -110,7 +110,9 @@ class Dialler:
     `dialled`: the address of the present connection.
     """
 
-    def __init__(self, peer_id: str, places: tuple[str, str], exact: bool, shared: Shared) -> None:
+    def __init__(
+        self, peer_id: str, places: tuple[str, str], exact: bool, shared: DialContext
+    ) -> None:
         self.places = places
         self.exact = exact
         self.dialled = ""

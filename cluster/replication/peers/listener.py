@@ -19,7 +19,8 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from cluster.listening import listen
-from cluster.replication.peers.copies import Copies, Place
+from cluster.replication.peers.copies import Copies
+from cluster.replication.peers.copies import Verdict as Place
 from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Accepting,
@@ -67,7 +68,7 @@ class Receiver(Protocol):
 
 
 class Listener:
-    """See the module.
+    """Accepts connections of other nodes, and passes on the messages of those it admits.
 
     `own()`: introduces this node as it is now.
     `known`: the ids of all peers.

@@ -19,7 +19,7 @@ from typing import Any
 import structlog
 
 from cluster.replication.peers.absences import Way
-from cluster.replication.peers.dialler import Dialler, Obstacle, Shared
+from cluster.replication.peers.dialler import DialContext, Dialler, Obstacle
 from cluster.replication.peers.frames import PLACES
 from cluster.replication.peers.introduction import (
     FORMAT_OF_PLACES,
@@ -51,8 +51,9 @@ def _ignore(_: Any) -> None:
 
 
 class PeerNetwork:
-    """See the module. It is made and used on one loop. Every callback is called on that loop, and
-    none after `stop`.
+    """A listener and one dialler for each peer, behind one interface.
+
+    It is made and used on one loop. Every callback is called on that loop, and none after `stop`.
 
     `on_message(peer_id, message)`: a message arrived.
     `on_connected(peer_id)`: messages can be sent from now on; everything sent before may be lost.
@@ -116,7 +117,7 @@ class PeerNetwork:
             non_member_count_max=non_member_count_max,
             found=self._found,
         )
-        self._shared = Shared(
+        self._shared = DialContext(
             own=self._introduce,
             trust=trust,
             timings=timings,

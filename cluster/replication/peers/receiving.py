@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class ReceivingLink(asyncio.Protocol):
-    """See the module."""
+    """The asyncio protocol of a connection that a peer has dialled."""
 
     def __init__(self, listener: Listener, accepting: Accepting, host: str, port: int) -> None:
         self.accepting = accepting

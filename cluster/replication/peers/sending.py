@@ -22,7 +22,7 @@ from cluster.replication.peers.trust import Trust
 
 
 class SendingLink(asyncio.Protocol):
-    """See the module.
+    """The asyncio protocol of a connection that this node has dialled.
 
     `ready`: done when messages can be sent. If the connection ended before that, it has the
     FrameError or ConnectionError.

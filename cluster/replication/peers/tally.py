@@ -67,7 +67,10 @@ class _Said:
 
 
 class Tally:
-    """See the module. `counts`: failures by kind. `clock()`: seconds."""
+    """Counts failures, and keeps repeated ones from filling the log.
+
+    `counts`: failures by kind. `clock()`: seconds.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self.counts: Counter[str] = Counter()

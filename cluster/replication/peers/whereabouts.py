@@ -65,7 +65,10 @@ def guess(host: Any, port: Any) -> Guess:
 
 
 class Whereabouts:
-    """See the module. `file`: None to keep nothing."""
+    """The IP addresses at which other nodes were found or reported.
+
+    `file`: None to keep nothing.
+    """
 
     def __init__(self, file: Path | None) -> None:
         self._file = file

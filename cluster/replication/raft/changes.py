@@ -52,7 +52,7 @@ class Learner:
 
 
 class Changes:
-    """See the module.
+    """Carries out one change of the members at a time.
 
     `on_learner()`: `learner` or `graces` has changed.
     `unfit(node_id)`: why the version that a node runs cannot be a member's. Empty if it can, None

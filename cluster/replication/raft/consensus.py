@@ -54,7 +54,9 @@ _ANSWERS = (AppendAck, Reject, HeartbeatReply, Newer)
 
 
 class Consensus:
-    """See the module. `leading` is None while this node does not lead.
+    """Checks the term of each message, and passes it to the role that it is for.
+
+    `leading` is None while this node does not lead.
 
     `stamps()`: the times (elapsed, wall) of the last applied entry.
     `transmit(peer_id, bytes)`: sends a message; returns whether there was a connection.

@@ -33,7 +33,7 @@ AGAIN_MIN, AGAIN_MAX = 0.2, 0.5
 
 
 class Elections:
-    """See the module.
+    """The election timer, this node's campaigns, and its answers to other candidates.
 
     `timeout_secs`: the election time-out. A leader that was silent for that long is replaced.
     `now()`: loop time.

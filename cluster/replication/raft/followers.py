@@ -12,7 +12,9 @@ from cluster.replication.raft.raft import Raft
 
 
 class Followers:
-    """See the module. It exists only while this node leads.
+    """Keeps a `Progress` for each node that gets the log, as members come and go.
+
+    It exists only while this node leads.
 
     `peers`: node id -> its progress.
     `learners()`: nodes that are to be added, or were removed with a grace.

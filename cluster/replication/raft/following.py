@@ -26,7 +26,9 @@ class Heard(NamedTuple):
 
 
 class Following:
-    """See the module. `wall_ms()`: this machine's clock, which every answer tells the leader.
+    """Appends the leader's entries, and acknowledges them once they are on disk.
+
+    `wall_ms()`: this machine's clock, which every answer tells the leader.
 
     `verified`: up to this index the log agrees with that of the current term's leader. It is 0
     until that leader was heard. An acknowledgement says how much of this is on disk, so each one

@@ -51,7 +51,7 @@ class StateDiverged(Exception):
 
 
 class Leading:
-    """See the module.
+    """The state of a leader for one term: its peers, its heartbeats and its waiting reads.
 
     `peers`: the other members of the newest set, by id, and nodes without a vote (A10): those of
     `learners()`, which are to be added, and removed nodes until they have applied their removal.

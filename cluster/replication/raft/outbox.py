@@ -9,8 +9,9 @@ from cluster.replication.raft.messages import Message, encode
 
 
 class Outbox:
-    """See the module. Messages wait in order, but a message that depends on less data may overtake
-    others.
+    """Sends a message at once, or keeps it until the flush that it depends on.
+
+    Messages wait in order, but a message that depends on less data may overtake others.
 
     `transmit(peer_id, bytes)`: hands a message to the network, which may lose it. Returns whether
     there was a connection.

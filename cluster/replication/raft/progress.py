@@ -18,7 +18,7 @@ IN_FLIGHT_SIZE_MAX = 16 * MIB
 
 
 class Stage(enum.Enum):
-    """See the module."""
+    """How the leader sends to a peer: one probe at a time, a stream of entries, or a snapshot."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -26,7 +26,10 @@ class Stage(enum.Enum):
 
 
 class Progress:
-    """See the module. Times are those of the loop's clock, in seconds."""
+    """The leader's view of one peer, from which it decides what to send next.
+
+    Times are those of the loop's clock, in seconds.
+    """
 
     __slots__ = (
         "_asked",

@@ -22,15 +22,14 @@ from typing import Any
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated, syncobj
 from pysyncobj.node import Node
+from pysyncobj.transport import Transport
 
 from cluster.replication.links.build import OtherVersionNeeded
-from cluster.replication.log.continuation import LogConflict, holds_state
 from cluster.replication.log.journal import STAND_IN, LogJournal
 from cluster.replication.members.roster import Roster
 from cluster.replication.members.voters import MEMBERS, Voter, Voters, decode_entry, encode_entry
 from cluster.replication.raft import command_codec
 from cluster.replication.raft.majority import reached_by
-from cluster.replication.raft.transport import Courier
 from cluster.storage.log.flags import MEMBER_FLAG, NON_VOTING_FLAG, UNCERTAIN_FLAG
 from taskq.limits import FRAME_SIZE_MAX, MIB
 
@@ -64,7 +63,7 @@ def _alias(name: str) -> Any:
 
 
 class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
-    """A member of the group; see the module.
+    """Term, vote, role and log of one member, and what is committed and applied.
 
     `applied_index`: the last entry that the state on disk includes.
     `applied_terms`: the terms of the entry before that one, and of that entry.
@@ -134,7 +133,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
             dynamicMembershipChange=False,
         )
         # PySyncObj is told of no other nodes: we count the members and send the messages.
-        super().__init__(Node(node_id), [], conf, transportClass=Courier)
+        super().__init__(Node(node_id), [], conf, transportClass=_NoTransport)
         self._adopt(journal, applied_index, applied_terms)
         roster.read(journal, applied_index)
 
@@ -417,6 +416,55 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         if command[:1] not in (REGULAR, NO_OP):
             raise OtherVersionNeeded(f"entry {index} is of kind {command[:1]!r}; known: 0, 1, 4")
         return self._SyncObj__doApplyCommand(command)
+
+
+class LogConflict(Exception):
+    """The log and the state hold different entries at one index; see the message."""
+
+
+def holds_state(journal: LogJournal, index: int, term: int) -> bool:
+    """A12: whether the log continues a state at this index, whose last entry has this term.
+
+    False if the log ends before that index. That happens after a repair, or if a snapshot was
+    installed and the node stopped before the log was rebased. A log that begins right after the
+    state continues it, too; a repair may leave one. Raises LogConflict if the log holds another
+    entry at that index.
+    """
+    if index <= 1:
+        return True
+    if not len(journal) or journal.last_index < index:
+        return False
+    if index < journal.first_index:
+        return True
+    held: int = journal.entries(index, 1)[0][2]
+    if held != term:
+        text = f"entry {index} has term {held} in the log and {term} in the state"
+        raise LogConflict(f"{text}; check that both come from the same data folder")
+    return True
+
+
+class _NoTransport(Transport):  # type: ignore[misc]  # PySyncObj is not typed
+    """The transport that PySyncObj demands. Connections are in `peers`, and every method of
+    PySyncObj that would send is overridden, so a message here is a bug."""
+
+    ready = True
+
+    def tryGetReady(self) -> None:  # noqa: N802  # PySyncObj's name
+        """Nothing to bind."""
+
+    def waitReady(self) -> None:  # noqa: N802
+        """Nothing to wait for."""
+
+    def addNode(self, node: Node) -> None:  # noqa: N802
+        raise AssertionError(f"PySyncObj adds {node}")
+
+    dropNode = addNode  # noqa: N815
+
+    def send(self, node: Node, message: Any) -> bool:
+        raise AssertionError(f"PySyncObj sends {message} to {node}")
+
+    def destroy(self) -> None:
+        """Nothing to close."""
 
 
 assert FAIL_REASON.SUCCESS == 0  # the package is the one that we pinned

@@ -34,7 +34,7 @@ AGAIN_SECS = 0.05
 
 
 class Transfer:
-    """At most one at a time; see the module. `timeout_secs` for all of it."""
+    """Hands leadership to one member at a time, and gives up after `timeout_secs`."""
 
     def __init__(self, raft: Raft, outbox: Outbox, timeout_secs: float) -> None:
         self._raft = raft

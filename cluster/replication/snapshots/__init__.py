@@ -1,11 +1,11 @@
 """Sends a whole state from the leader to a node that needs entries which the log no longer has
 (A11).
 
-    messages            pure: the messages between the two
-    outgoing, sender    the leader: one transfer; all transfers, and their repetition after a
-    failure incoming, receiver  the follower: one transfer; which one it accepts, and its
-    installation exchange            both sides of one node
-    faces               the interface to the storage
+    messages   pure: the messages between the two
+    sender     the leader: its transfers, and their repetition after a failure
+    receiver   the follower: which transfer it accepts, and its installation
+    exchange   both sides of one node
+    faces      the interface to the storage
 
     leader                                    follower
     BEGIN index, terms              ---->

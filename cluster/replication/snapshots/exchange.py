@@ -12,7 +12,7 @@ log = structlog.get_logger(__name__)
 
 
 class SnapshotExchange:
-    """See the module."""
+    """Decodes each message, and gives it to the side that it is for."""
 
     def __init__(self, sender: SnapshotSender, receiver: SnapshotReceiver) -> None:
         self.sender = sender

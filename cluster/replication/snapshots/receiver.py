@@ -9,16 +9,17 @@ told that its own is not needed.
 from __future__ import annotations
 
 import asyncio
+import zlib
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Executor
+from enum import Enum, auto
 from functools import partial
 from typing import Any
 
 import structlog
 
 from cluster.replication.snapshots.faces import IncomingState
-from cluster.replication.snapshots.incoming import Incoming, Phase
 from cluster.replication.snapshots.messages import (
     FORMAT,
     Begin,
@@ -32,13 +33,16 @@ from cluster.replication.snapshots.messages import (
     Why,
     encode,
 )
+from cluster.replication.snapshots.window import Window
 from cluster.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)
 
 
 class SnapshotReceiver:
-    """See the module. It is made and used on one loop.
+    """Decides which snapshot to accept, and writes it to disk.
+
+    It is made and used on one loop.
 
     `send(peer_id, message)`: returns false if the message cannot be sent.
     `begin_state(index, terms, digest)`: begins to write a state; called in the executor.
@@ -87,7 +91,7 @@ class SnapshotReceiver:
         """This node's log must keep the entries after this index, because the next opening of the
         folder may install the state with that index. None: there is no such state."""
         current = self._current
-        taking = current is None or current.phase is Phase.TAKING
+        taking = current is None or current.phase is IncomingPhase.TAKING
         return None if taking or current is None else current.index
 
     def installed(self) -> None:
@@ -106,7 +110,7 @@ class SnapshotReceiver:
         """This node has applied at least as much as the state that `on_ready` told includes. So the
         state is deleted. The folder must not be opened until `held_index` is None."""
         current = self._handed_over()
-        current.phase = Phase.DISMISSED
+        current.phase = IncomingPhase.DISMISSED
         self._stop(current.peer_id, current.stream, Why.NOT_NEEDED)
         self._answer_deferred()
         self._go_on()
@@ -114,7 +118,7 @@ class SnapshotReceiver:
     def _handed_over(self) -> Incoming:
         current = self._current
         assert current is not None, "no snapshot is in progress"
-        assert current.phase is Phase.READY, "no snapshot is ready"
+        assert current.phase is IncomingPhase.READY, "no snapshot is ready"
         return current
 
     def new_term(self, term: int) -> None:
@@ -142,7 +146,7 @@ class SnapshotReceiver:
         called."""
         current, self._current = self._current, None
         self._deferred = None
-        if current is not None and current.phase in (Phase.TAKING, Phase.DISMISSED):
+        if current is not None and current.phase in (IncomingPhase.TAKING, IncomingPhase.DISMISSED):
             self._leave(current)
         self._go_on()
         while self._call is not None:
@@ -182,7 +186,7 @@ class SnapshotReceiver:
             return
         self._on_life()
         current = self._current
-        if current is not None and current.phase is not Phase.TAKING:
+        if current is not None and current.phase is not IncomingPhase.TAKING:
             self._deferred = peer_id, begin.stream
             return
         if current is not None:
@@ -212,7 +216,7 @@ class SnapshotReceiver:
     def _take(self, current: Incoming, message: Chunk | End, term: int) -> None:
         if current.stream.term != term:
             self._refuse(current, Why.OTHER_TERM)
-        elif current.phase is Phase.TAKING and not current.take(message):
+        elif current.phase is IncomingPhase.TAKING and not current.take(message):
             self._refuse(current, Why.OUT_OF_ORDER)
         else:
             self._on_life()
@@ -222,7 +226,7 @@ class SnapshotReceiver:
 
     def _refuse(self, current: Incoming, why: Why) -> None:
         """Drops the snapshot and tells the leader, unless the snapshot is complete."""
-        if current.phase is Phase.TAKING:
+        if current.phase is IncomingPhase.TAKING:
             log.warning(
                 "receiving a snapshot was aborted. The leader will retry if needed",
                 peer=current.peer_id,
@@ -233,7 +237,11 @@ class SnapshotReceiver:
 
     def _forget(self, peer_id: str) -> None:
         current = self._current
-        if current is None or current.peer_id != peer_id or current.phase is not Phase.TAKING:
+        if (
+            current is None
+            or current.peer_id != peer_id
+            or current.phase is not IncomingPhase.TAKING
+        ):
             return
         self._current = None
         self._leave(current)
@@ -268,12 +276,12 @@ class SnapshotReceiver:
             return
         if self._leftovers:
             self._run(self._leftovers.popleft().discard, self._discarded, self._not_discarded)
-        elif current is None or current.phase is Phase.READY:
+        elif current is None or current.phase is IncomingPhase.READY:
             return
         elif current.state is None:
             begin = partial(self._begin_state, current.index, current.terms, current.digest)
             self._run(begin, partial(self._begun, current), partial(self._not_taken, current))
-        elif current.phase is Phase.DISMISSED:
+        elif current.phase is IncomingPhase.DISMISSED:
             self._run(current.state.discard, self._undone, self._on_failure)
         elif current.waiting:
             done = partial(self._written, current)
@@ -282,7 +290,7 @@ class SnapshotReceiver:
         elif current.is_written and current.index <= self._applied():
             self._refuse(current, Why.NOT_NEEDED)
         elif current.is_written and current.is_whole:
-            current.phase = Phase.FINISHING
+            current.phase = IncomingPhase.FINISHING
             done = partial(self._finished, current)
             self._run(current.state.finish, done, partial(self._not_finished, current))
         elif current.is_written:
@@ -346,12 +354,12 @@ class SnapshotReceiver:
 
     def _finished(self, current: Incoming, _: None) -> None:
         if current is self._current:
-            current.phase = Phase.READY
+            current.phase = IncomingPhase.READY
             self._on_ready(current.index)
 
     def _not_finished(self, current: Incoming, error: BaseException) -> None:
         if isinstance(error, ValueError):  # the state is incomplete, and was not finished
-            current.phase = Phase.TAKING
+            current.phase = IncomingPhase.TAKING
             self._not_taken(current, error)
             return
         if current is self._current:
@@ -372,3 +380,76 @@ class SnapshotReceiver:
 
     def _undone(self, _: None) -> None:
         self._current = None
+
+
+class IncomingPhase(Enum):
+    """How far a received state is.
+
+    TAKING --all written and checked--> FINISHING --synced--> READY --> installed
+       |                                                        |
+       `--> dropped after any failure                           `--> DISMISSED: not needed any more
+    """
+
+    TAKING = auto()
+    FINISHING = auto()
+    READY = auto()
+    DISMISSED = auto()
+
+
+class Incoming:
+    """One state that is being received. It counts and checks; `SnapshotReceiver` acts.
+
+    `waiting`: chunks that arrived and are not written yet. `state`: None until the storage has
+    begun it.
+    """
+
+    def __init__(self, peer_id: str, begin: Begin) -> None:
+        self.peer_id = peer_id
+        self.stream = begin.stream
+        self.index = begin.index
+        self.terms = begin.terms
+        self.digest = begin.digest
+        self.phase = IncomingPhase.TAKING
+        self.state: IncomingState | None = None
+        self.waiting: deque[bytes] = deque()
+        self.end: End | None = None
+        self._window = Window()
+        self._arrived = 0
+        self._crc = 0
+
+    def take(self, message: Chunk | End) -> bool:
+        """Keeps the message for the disk. Returns false if it is out of order, or if too much
+        waits."""
+        if self.end is not None:
+            return False
+        if isinstance(message, End):
+            self.end = message
+            return message.count == self._arrived
+        if message.sequence != self._arrived or not self._window.is_open:
+            return False
+        self._arrived += 1
+        self._window.push(len(message.data))
+        self.waiting.append(message.data)
+        return True
+
+    def write(self, data: bytes) -> None:
+        """Writes the oldest waiting chunk, in the executor. Raises like `IncomingState.add`."""
+        assert self.state is not None
+        self.state.add(data)
+        self._crc = zlib.crc32(data, self._crc)
+
+    def written(self) -> int:
+        """Called after `write`. Returns the chunk's number."""
+        self.waiting.popleft()
+        self._window.pop()
+        return self._arrived - len(self.waiting) - 1
+
+    @property
+    def is_written(self) -> bool:
+        """Whether all chunks arrived and were written."""
+        return self.end is not None and not self.waiting
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the written bytes are those that the leader read."""
+        return self.end is not None and self.end.crc == self._crc

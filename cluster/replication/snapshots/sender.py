@@ -13,9 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+import zlib
 from collections.abc import Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import partial
 from typing import Any
 
@@ -23,6 +25,10 @@ import structlog
 
 from cluster.replication.snapshots.faces import StateExport
 from cluster.replication.snapshots.messages import (
+    FORMAT,
+    Begin,
+    Chunk,
+    End,
     Installed,
     Message,
     Stop,
@@ -31,7 +37,7 @@ from cluster.replication.snapshots.messages import (
     Why,
     encode,
 )
-from cluster.replication.snapshots.outgoing import Outgoing, Phase
+from cluster.replication.snapshots.window import CHUNK_SIZE, Window
 
 log = structlog.get_logger(__name__)
 
@@ -61,7 +67,9 @@ class _Need:
 
 
 class SnapshotSender:
-    """See the module. It is made and used on one loop.
+    """Runs the transfers of a leader, and repeats those that fail.
+
+    It is made and used on one loop.
 
     `send(peer_id, message)`: returns false if the message cannot be sent.
     `export()`: opens the state on disk to be read; called in the executor.
@@ -220,7 +228,7 @@ class SnapshotSender:
         self._call(self._export, partial(self._opened, transfer))
 
     def _opened(self, transfer: Outgoing, export: StateExport) -> None:
-        if transfer.phase is Phase.ENDED:
+        if transfer.phase is OutgoingPhase.ENDED:
             self._call(export.close)
             return
         begin = transfer.opened(export)
@@ -239,15 +247,15 @@ class SnapshotSender:
 
     def _read(self, transfer: Outgoing, found: tuple[bytes, float]) -> None:
         transfer.reading = False
-        if transfer.phase is Phase.ENDED:
+        if transfer.phase is OutgoingPhase.ENDED:
             return
         data, secs = found
-        transfer.resting = True
+        transfer.pausing = True
         self._loop.call_later(secs * REST, self._rested, transfer)
         self._say(transfer, transfer.next(data))
 
     def _rested(self, transfer: Outgoing) -> None:
-        transfer.resting = False
+        transfer.pausing = False
         self._go_on(transfer)
 
     def _say(self, transfer: Outgoing, message: Message) -> None:
@@ -284,8 +292,8 @@ class SnapshotSender:
 
     def _close(self, transfer: Outgoing, why: Why | None = None) -> None:
         """Closes the state, and tells the peer the reason if there is one."""
-        begun = transfer.phase is not Phase.OPENING
-        transfer.phase = Phase.ENDED
+        begun = transfer.phase is not OutgoingPhase.OPENING
+        transfer.phase = OutgoingPhase.ENDED
         del self._running[transfer.peer_id]
         if transfer.export is not None:
             self._call(transfer.export.close)
@@ -310,3 +318,81 @@ class SnapshotSender:
             self._on_failure(error)
         elif then is not None:
             then(call.result())
+
+
+class OutgoingPhase(Enum):
+    """How far a sent state is.
+
+    OPENING --Begin--> SENDING --End--> INSTALLING --Installed--> done     at any time: ENDED
+    """
+
+    OPENING = auto()
+    SENDING = auto()
+    INSTALLING = auto()
+    ENDED = auto()
+
+
+class Outgoing:
+    """One state that is being sent to one peer. It counts; `SnapshotSender` acts.
+
+    `index`: the last entry that the state includes; 0 while it is not known. The log must keep the
+    entries after it for the follower.
+    `reading`: the executor reads a chunk.
+    `pausing`: the pause before the next chunk is not over.
+    """
+
+    def __init__(self, peer_id: str, stream: Stream) -> None:
+        self.peer_id = peer_id
+        self.stream = stream
+        self.phase = OutgoingPhase.OPENING
+        self.index = 0
+        self.export: StateExport | None = None
+        self.reading = self.pausing = False
+        self.size = 0
+        self._window = Window()
+        self._count = 0
+        self._crc = 0
+
+    def opened(self, export: StateExport) -> Begin:
+        """The state can be read."""
+        self.phase = OutgoingPhase.SENDING
+        self.export = export
+        self.index = export.index
+        return Begin(self.stream, FORMAT, export.index, export.terms, export.digest)
+
+    @property
+    def may_read(self) -> bool:
+        """Whether the next chunk may be read now."""
+        held = self.reading or self.pausing
+        return self.phase is OutgoingPhase.SENDING and not held and self._window.is_open
+
+    def read(self, thread_secs: Callable[[], float]) -> tuple[bytes, float]:
+        """Reads the next chunk, in the executor. Returns its data, empty at the end, and the
+        processor time in seconds. Raises like `StateExport.read`."""
+        assert self.export is not None
+        began = thread_secs()
+        data = self.export.read(CHUNK_SIZE)
+        self._crc = zlib.crc32(data, self._crc)
+        return data, thread_secs() - began
+
+    def next(self, data: bytes) -> Chunk | End:
+        """The message for the data that `read` returned."""
+        if not data:
+            self.phase = OutgoingPhase.INSTALLING
+            return End(self.stream, self._count, self._crc)
+        self._window.push(len(data))
+        self.size += len(data)
+        self._count += 1
+        return Chunk(self.stream, self._count - 1, data)
+
+    def taken(self, sequence: int) -> bool:
+        """The follower has written that chunk. Returns false if that is impossible."""
+        if not len(self._window) or sequence != self._count - len(self._window):
+            return False
+        self._window.pop()
+        return True
+
+    def installed(self, index: int) -> bool:
+        """The follower has installed the state. Returns false if that is impossible."""
+        whole = self.phase is OutgoingPhase.INSTALLING and not len(self._window)
+        return whole and index == self.index

@@ -101,7 +101,7 @@ class _Family:
 
 
 class Overlay:
-    """A `View` over a store; see the module."""
+    """A `View` that keeps changes in memory until they are written to its store."""
 
     def __init__(self, store: Store) -> None:
         self._store = store

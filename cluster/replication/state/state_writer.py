@@ -24,7 +24,7 @@ BUILD_SECS = 0.15
 
 
 class StateWriter:
-    """See the module.
+    """Decides when the applied changes are written, and has one write under way at most.
 
     `on_written()`: the state was written. The log may have dropped entries.
     `on_failure(error)`: a write failed, and nothing is written any more.

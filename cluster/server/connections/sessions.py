@@ -38,7 +38,10 @@ log = structlog.get_logger(__name__)
 SWEEP_SECS = 1.0
 # When a session is ended at once, the peer has this time to read the reason. Seconds.
 GOODBYE_SECS = 1.0
+# Clients that were refused for one reason are logged at most once in this time. Seconds.
+QUIET_SECS = 60.0
 RETRY_AFTER_MS = 1_000
+_PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
 
 
 class Sessions:
@@ -334,9 +337,6 @@ class Sessions:
         self._was_over = over
 
 
-_PEER_CLOSED: int = getattr(select, "POLLRDHUP", 0)
-
-
 def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:
     """The sessions whose peers have closed the connection while the node was not reading from it.
 
@@ -352,10 +352,6 @@ def _departed(sessions: Iterable[ClientSession]) -> list[ClientSession]:
     for fd in unread:
         poll.register(fd, _PEER_CLOSED)
     return [unread[fd] for fd, _ in poll.poll(0)]
-
-
-# Clients that were refused for one reason are logged at most once in this time. Seconds.
-QUIET_SECS = 60.0
 
 
 class _RefusalLog:

@@ -84,9 +84,11 @@ class _Handshake:
 
 
 class TlsPort:
-    """See the module. `context()` returns the server's TLS context as it is now. `make()` returns
-    the protocol of a connection whose handshake succeeded. `dropped(kind)` is called for each one
-    that failed."""
+    """Listens, and hands each connection to its protocol once the handshake is done.
+
+    `context()` returns the server's TLS context as it is now. `make()` returns the protocol of a
+    connection whose handshake succeeded. `dropped(kind)` is called for each one that failed.
+    """
 
     def __init__(
         self,

@@ -2,6 +2,9 @@
 
 On a node that does not lead, every request that needs the leader goes through `_elsewhere`. From
 there `Forwarding` passes it to the leader, or holds it until there is one.
+
+Checks that need no setting of the node belong into `taskq/checks.py`, where the broker in memory
+finds them, too. Those of keys and of the disk are here.
 """
 
 from __future__ import annotations
@@ -73,7 +76,11 @@ for _row in MESSAGES.values():
 
 
 class Dispatcher:
-    """Routes the requests of all sessions. `handlers`: message code -> handler."""
+    """Routes the requests of all sessions, by tables from the code of a message to its handler.
+
+    `handlers` is for this node's clients, and `remote_handlers` for requests that other nodes pass
+    on.
+    """
 
     def __init__(
         self,
@@ -92,16 +99,38 @@ class Dispatcher:
         self._cursors, self._tenants = access.cursors, access.tenants
         self._after_barrier = _AfterBarrier(self)
         self._turns = Turns(waiting.loop, self._answer_now)
-        by_sort: dict[Sort, Handler] = {Sort.COMMAND: self._command, Sort.READ: self._read}
-        self.handlers: dict[int, Handler] = {
-            code: by_sort[row.sort] for code, row in MESSAGES.items() if row.sort in by_sort
-        }
         self.history = history or Series()
         self.questions = ClusterQuestions(waiting.loop, replica, self._elsewhere)
         self.backups = Backups(waiting.loop, replica, server_version)
-        cluster: dict[type, Handler] = {
-            commands.GetCluster: self.questions.status,
+        # The node replaces it with one that follows its settings.
+        self.why_not_notify: WhyNotNotify = lambda _: "webhooks are off"
+        common = self._common_handlers()
+        self.handlers = common | _by_code(self._client_handlers())
+        self.remote_handlers = common | _by_code(self._forwarded_handlers())
+        self.forwarding = make_forwarding(
+            lambda session: self.remote_handlers if session.remote else self.handlers
+        )
+        self.drop_parked = waiting.drop_one
+        waiting.queries.bind(self.answer, self._read)
+        replica.subscribe(self._applied)
+        replica.on_leadership(self._leadership)
+
+    def _common_handlers(self) -> dict[int, Handler]:
+        """A command goes to the log and a question to the state, unless it is listed here."""
+        by_sort: dict[Sort, Handler] = {Sort.COMMAND: self._command, Sort.READ: self._read}
+        usual = {code: by_sort[row.sort] for code, row in MESSAGES.items() if row.sort in by_sort}
+        special: dict[type, Handler] = {
+            commands.SubmitTask: self._submit,
+            commands.SubmitTasks: self._submit_many,
+            Enqueue: self._enqueue,
+            PutSteps: self._put_steps,
+            Wait: self._put_steps,
+            WriteOutput: self._write_output,
+            ActOnTasks: self._act,
+            StopWorker: self._stop_worker,
+            **dict.fromkeys(WITH_TIMINGS, self._schedule),
             commands.GetHistory: self._read,
+            commands.GetCluster: self.questions.status,
             commands.TransferLeadership: self.questions.transfer,
             commands.AddMember: self.questions.change_members,
             commands.RemoveMember: self.questions.change_members,
@@ -110,41 +139,27 @@ class Dispatcher:
             commands.ReadBackup: self.backups.read,
             commands.EndBackup: self.backups.end,
         }
-        with_terms = {Enqueue: self._enqueue, PutSteps: self._put_steps, Wait: self._put_steps}
-        self.handlers |= _by_code({**cluster, **with_terms, WriteOutput: self._write_output})
-        self.handlers |= _by_code({ActOnTasks: self._act, StopWorker: self._stop_worker})
-        self.handlers |= _by_code(dict.fromkeys(WITH_TIMINGS, self._schedule))
-        # The node replaces it with one that follows its settings.
-        self.why_not_notify: WhyNotNotify = lambda _: "webhooks are off"
-        special: dict[type, Handler] = {
+        return usual | _by_code(special)
+
+    def _client_handlers(self) -> dict[type, Handler]:
+        """Only the node that a worker is connected to can push to it, so these note its session."""
+        return {
             commands.Ping: self._ping,
             commands.Withdraw: _withdraw,
-            commands.SubmitTask: self._submit,
-            commands.SubmitTasks: self._submit_many,
             commands.ClaimTask: self._claim,
             commands.Heartbeat: self._heartbeat,
             commands.RegisterWorker: self._register,
             commands.DeregisterWorker: self._deregister,
         }
-        remote: dict[type, Handler] = {
-            commands.SubmitTask: self._submit,
-            commands.SubmitTasks: self._submit_many,
+
+    def _forwarded_handlers(self) -> dict[type, Handler]:
+        """All clients of another node share one session, so those that wait get only half of it."""
+        return {
             commands.ClaimTask: self._claim_remote,
             commands.Heartbeat: self._heartbeat_remote,
             commands.DeregisterWorker: self._deregister_remote,
             **dict.fromkeys(_MAY_WAIT, self._query_remote),
         }
-        # For requests that another node passes on. That node pushes to their workers
-        # (`WorkerLinks`).
-        self.remote_handlers = self.handlers | _by_code(remote)
-        self.handlers |= _by_code(special)
-        self.forwarding = make_forwarding(
-            lambda session: self.remote_handlers if session.remote else self.handlers
-        )
-        self.drop_parked = waiting.drop_one
-        waiting.queries.bind(self.answer, self._read)
-        replica.subscribe(self._applied)
-        replica.on_leadership(self._leadership)
 
     def forget(self, session: Requester) -> None:
         """The session's connection was lost."""

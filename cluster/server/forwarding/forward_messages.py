@@ -38,7 +38,7 @@ MESSAGE_SIZE = 1 << 20
 
 
 class Requests(NamedTuple):
-    """See the module."""
+    """From a follower to the leader: requests of clients, and what became of earlier ones."""
 
     stream: int
     consumed: int
@@ -47,14 +47,14 @@ class Requests(NamedTuple):
 
 
 class Answers(NamedTuple):
-    """See the module."""
+    """From the leader to a follower: answers, each with the number of its request."""
 
     stream: int
     frames: list[Frame]
 
 
 class Reset(NamedTuple):
-    """See the module."""
+    """From the leader: the stream has ended, and the outcome of its open requests is unknown."""
 
     stream: int
 

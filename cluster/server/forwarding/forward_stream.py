@@ -81,9 +81,12 @@ class Forwarded:
 
 
 class ForwardStream:
-    """See the module. `post(message)` returns false if the message was not sent. `clock` watches
-    requests that wait here. `is_over()`: this node holds so much that it should get no more
-    answers. `refusal_of(command)`: why the other node must not get it, or None."""
+    """Numbers the requests that go to one leader, and matches its answers to them.
+
+    `post(message)` returns false if the message was not sent. `clock` watches requests that wait
+    here. `is_over()`: this node holds so much that it should get no more answers.
+    `refusal_of(command)`: why the other node must not get it, or None.
+    """
 
     def __init__(
         self,

@@ -45,6 +45,8 @@ FORMER_LEADER_SECS = 0.05
 LAST_ANSWERS_SECS = 0.2
 # How often to look for requests that the leader has not answered in time. Seconds.
 REVIEW_SECS = 1.0
+# Ended requests are removed from the queue only if there are more than this.
+PRUNE_COUNT = 64
 RETRY_AFTER_MS = 100
 
 # Refusals after which the same request may be carried out elsewhere.
@@ -52,8 +54,11 @@ _NOT_HERE = (ErrorCode.NO_LEADER.value, ErrorCode.UNAVAILABLE.value)
 
 
 class Forwarding:
-    """See the module. `route(session)` returns the handlers that carry out its requests on this
-    node. `is_over()`: this node holds as much as it may."""
+    """Takes the requests that this node cannot carry out, and sees that each is answered.
+
+    `route(session)` returns the handlers that carry out its requests on this node. `is_over()`:
+    this node holds as much as it may.
+    """
 
     def __init__(
         self,
@@ -398,10 +403,6 @@ def _stopping() -> Refusal:
 def _unknown(peer_id: str) -> Refusal:
     text = f"the request was forwarded to {peer_id}, and the reply was lost"
     return Refusal(ErrorCode.UNAVAILABLE.value, text, 0, True)
-
-
-# Ended requests are removed from the queue only if there are more than this.
-PRUNE_COUNT = 64
 
 
 class HeldRequests:

@@ -46,8 +46,11 @@ _REASONS = {
 
 
 class HttpPort:
-    """See the module. `pages`: path -> the coroutine that makes the page. A query is ignored,
-    unless there is a page for the path with exactly that query."""
+    """Serves a few pages, one request for each connection.
+
+    `pages`: path -> the coroutine that makes the page. A query is ignored, unless there is a page
+    for the path with exactly that query.
+    """
 
     def __init__(self, pages: dict[str, PageMaker]) -> None:
         self.pages = pages

@@ -29,6 +29,10 @@ from taskq.quorum import headcount, is_member, relied_on, voters
 from taskq.registry import MESSAGES
 from taskq.results import ClusterStatus
 
+OK = "ok"
+# For frames that were no valid request.
+NO_MESSAGE = "none"
+
 
 class Metrics:
     """Makes /metrics. `free_size()`: free bytes on the disk of the data folder."""
@@ -55,11 +59,6 @@ class Metrics:
                 parts.append(part)
                 await asyncio.sleep(0)  # lets requests have their turn
         return 200, CONTENT_TYPE_LATEST, b"".join(parts)
-
-
-OK = "ok"
-# For frames that were no valid request.
-NO_MESSAGE = "none"
 
 
 class NodeMetrics:

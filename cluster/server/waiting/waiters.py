@@ -19,6 +19,9 @@ from taskq.errors import Refusal
 from taskq.machine.machine import Applied
 from taskq.messages.flow import Enqueue
 
+# A larger batch of outcomes is worth an entry.
+OUTCOME_COUNT_MAX = 16
+
 
 class Waiting:
     """The parked claims and queries of a node, and what concerns both."""
@@ -65,10 +68,6 @@ class Waiting:
         """Cancels all timers."""
         self._claim_clock.stop()
         self._query_clock.stop()
-
-
-# A larger batch of outcomes is worth an entry.
-OUTCOME_COUNT_MAX = 16
 
 
 class Outcomes:

@@ -1,7 +1,7 @@
 """Marks a folder while a command makes it or changes all of it. No node opens it meanwhile.
 
-    put --> steps, in any order --> remove       killed in between: `refuse_unfinished` tells what
-    to do
+    put --> steps, in any order --> remove
+                `--> killed in between: `refuse_unfinished` tells what to do
 
 The mark is written first and deleted last, and both are synced. So after a crash the folder is
 either complete, or no node opens it.

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cluster.storage.errors import DataDamaged, StorageFailed
-from cluster.storage.leveldb.wal import Reader
+from cluster.storage.leveldb.wal import WalReader
 
 _COMPARATOR, _LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE = 1, 2, 3, 4
 _COMPACT_POINTER, _DELETED_FILE, _NEW_FILE, _PREVIOUS_LOG = 5, 6, 7, 9
@@ -104,7 +104,7 @@ def read_manifest(directory: Path) -> Manifest:
     path = directory / name.decode().strip()
     data = _content(path, "the file is missing")
     manifest = Manifest(path)
-    reader = Reader(data)
+    reader = WalReader(data)
     for record in reader.records():
         try:
             _apply(manifest, record.data)
@@ -130,7 +130,7 @@ def _content(path: Path, if_missing: str) -> bytes:
 
 def _start_survives(data: bytes, bad: int) -> bool:
     """Whether a later manifest record is readable (records here carry no sequence number)."""
-    reader = Reader(data)
+    reader = WalReader(data)
     reader.bad = bad
     return reader.later_survives(None)
 

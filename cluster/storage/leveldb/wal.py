@@ -62,7 +62,7 @@ def masked_crc(data: bytes) -> int:
     return (((crc >> 15) | (crc << 17)) + 0xA282EAD8) & 0xFFFFFFFF
 
 
-class Reader:
+class WalReader:
     """Reads the records in one file's bytes. Afterwards `end` and `bad` have the result."""
 
     def __init__(self, data: bytes) -> None:
@@ -158,7 +158,7 @@ def readable_records(data: bytes) -> list[bytes]:
     It continues only there, because each block begins with a fragment of LevelDB. Within a block a
     client's payload could look like a record.
     """
-    reader = Reader(data)
+    reader = WalReader(data)
     found: list[bytes] = []
     begin: int | None = 0
     while begin is not None:
@@ -201,7 +201,7 @@ def scan(path: Path, expected_sequence: int | None = None) -> Scan:
 
 def scan_data(path: Path, data: bytes, expected_sequence: int | None = None) -> Scan:
     """Like `scan`, for a file whose content was read."""
-    reader = Reader(data)
+    reader = WalReader(data)
     count, end = 0, 0
     first: int | None = None
     following = expected_sequence

@@ -42,7 +42,10 @@ _HALF_MARK_NAME = f"{MARK_NAME}.new"
 
 
 class NewFolder:
-    """See the module. Every method raises StorageFailed."""
+    """A data folder that is marked as unfinished until `finish`.
+
+    Every method raises StorageFailed.
+    """
 
     def __init__(self, path: Path, act: str) -> None:
         """`path` must be missing or empty, else it raises NotEmpty. If an earlier command made it

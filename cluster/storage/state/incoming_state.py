@@ -22,8 +22,11 @@ from taskq.primitives.pairs import unpack_pairs
 
 
 class IncomingState:
-    """See the module. `index`, `terms` and `digest` are those of the new state. `size`: bytes of
-    the chunks so far. `open`: it accepts chunks. `finished`: it is complete."""
+    """Writes the chunks of a received state into a database of its own.
+
+    `index`, `terms` and `digest` are those of the new state. `size`: bytes of the chunks so far.
+    `open`: it accepts chunks. `finished`: it is complete.
+    """
 
     def __init__(self, directory: Path, index: int, terms: tuple[int, int], digest: int) -> None:
         """Begins the replacement of the state at `directory`. An unfinished older one is deleted.

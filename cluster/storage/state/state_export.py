@@ -16,7 +16,10 @@ from taskq.primitives.pairs import pack_pair
 
 
 class StateExport:
-    """See the module. `index`, `terms`, `digest`: of the state that is read; see `StateStore`."""
+    """One reading of the whole state, for a snapshot or a backup.
+
+    `index`, `terms`, `digest`: of the state that is read; see `StateStore`.
+    """
 
     def __init__(self, database: OrderedStore) -> None:
         """Reads the batch records, which blocks for milliseconds. Raises DataDamaged and

@@ -84,11 +84,11 @@ days_option = click.option(
 @contextmanager
 def _in_folder() -> Iterator[None]:
     require_broker("certs")
-    from cluster.certificates.folder import FolderRefused
+    from cluster.certificates.folder import NotIssued
 
     try:
         yield
-    except FolderRefused as refused:
+    except NotIssued as refused:
         raise Failure(f"{refused}.") from refused
 
 
@@ -303,8 +303,7 @@ def show_certificates(target: str, as_json: bool) -> None:
 
 
 def _found(target: str) -> list[Certificate]:
-    from cluster.certificates.certificate import read_certificates
-    from cluster.certificates.looking import certificate_at
+    from cluster.certificates.certificate import certificate_at, read_certificates
 
     if Path(target).exists():
         with _reading(Path(target)):

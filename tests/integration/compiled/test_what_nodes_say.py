@@ -12,7 +12,7 @@ import msgpack
 import pytest
 from structlog.testing import capture_logs
 
-from cluster import machine_notes
+from cluster import node as machine_notes
 from cluster.replication.links.note import Note, decode_note, encode_note
 from taskq.compiled.choice import Build
 from tests.integration.serving import whole_cluster

@@ -103,7 +103,7 @@ def test_certificates_are_those_of_the_port_for_clients(tmp_path: Path) -> None:
 
 def names_at(address: str) -> tuple[str, ...]:
     """Names in the certificate that a port shows."""
-    from cluster.certificates.looking import certificate_at
+    from cluster.certificates.certificate import certificate_at
 
     host, _, port = address.rpartition(":")
     return tuple(certificate_at(host, int(port), 5).names)

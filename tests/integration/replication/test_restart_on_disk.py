@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.replication.log.continuation import LogConflict
+from cluster.replication.raft.raft import LogConflict
 from cluster.storage.directory import DataDirectory
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore

@@ -6,7 +6,7 @@ import random
 import shutil
 from pathlib import Path
 
-from cluster.storage.leveldb.wal import HEAD_SIZE, Reader
+from cluster.storage.leveldb.wal import HEAD_SIZE, WalReader
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
@@ -53,7 +53,7 @@ def wal(directory: Path) -> Path:
 
 
 def record_offsets(path: Path) -> list[int]:
-    return [record.offset for record in Reader(path.read_bytes()).records()]
+    return [record.offset for record in WalReader(path.read_bytes()).records()]
 
 
 def flip(path: Path, offset: int, bit: int = 0) -> None:

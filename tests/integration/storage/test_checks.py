@@ -13,7 +13,7 @@ from cluster.storage.folder.identity import new_identity, write_identity
 from cluster.storage.folder.witness import SLOT_SPACING
 from cluster.storage.leveldb.batches import batch_key
 from cluster.storage.leveldb.database import Database
-from cluster.storage.leveldb.wal import Reader, frame_records
+from cluster.storage.leveldb.wal import WalReader, frame_records
 from cluster.storage.log.log_check import check_log
 from cluster.storage.log.log_records import (
     Head,
@@ -88,7 +88,7 @@ def split(root: Path, at: int) -> tuple[Path, Path]:
     """Spread the write-ahead file of root/log over two, as LevelDB does between memtables."""
     first = damage.wal(root / "log")
     second = first.with_name(f"{int(first.stem) + 1:06d}.log")
-    records = [record.data for record in Reader(first.read_bytes()).records()]
+    records = [record.data for record in WalReader(first.read_bytes()).records()]
     first.write_bytes(frame_records(records[:at]))
     second.write_bytes(frame_records(records[at:]))
     return first, second

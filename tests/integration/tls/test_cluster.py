@@ -19,8 +19,7 @@ from typing import Any, cast
 import pytest
 
 from chaos.live.node import LiveNode
-from cluster.certificates.certificate import read_certificates
-from cluster.certificates.looking import certificate_at
+from cluster.certificates.certificate import certificate_at, read_certificates
 from cluster.certificates.sharing import NOT_SHARED
 from cluster.replication.peers.network import PeerNetwork
 from cluster.replication.peers.trust import Trust, trust_secret

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cluster.monitors import queues
+from cluster.monitors import duties
 from taskq import commands
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
@@ -15,13 +15,13 @@ from taskq.machine.records.view import MemoryView
 def test_it_warns_from_four_fifths_on(
     monkeypatch: pytest.MonkeyPatch, level: int, remedy: str
 ) -> None:
-    monkeypatch.setattr(queues, "QUEUE_COUNT_MAX", 10)
+    monkeypatch.setattr(duties, "QUEUE_COUNT_MAX", 10)
     machine = Machine(MemoryView())
     machine.apply(encode_entry(0, 0, [commands.RaiseLevel(level)]))
     for number in range(8):
-        assert queues.warning(machine) == ""
+        assert duties.queue_warning(machine) == ""
         made = commands.SubmitTask(bytes([number + 1]) * 16, f"q{number}")
         machine.apply(encode_entry(0, 0, [made], level))
-    assert remedy in queues.warning(machine)
+    assert remedy in duties.queue_warning(machine)
     machine.apply(encode_entry(0, 0, [commands.CancelTask(b"\1" * 16)], level))
-    assert (queues.warning(machine) == "") is (level == 2), "an empty queue gives way"
+    assert (duties.queue_warning(machine) == "") is (level == 2), "an empty queue gives way"

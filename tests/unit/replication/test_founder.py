@@ -16,7 +16,7 @@ from cluster.replication.members.founding_messages import (
 )
 from cluster.replication.members.founding_record import (
     FoundingRecord,
-    Stage,
+    FoundingStage,
     record_of,
     with_record,
 )
@@ -47,14 +47,14 @@ def test_a_record_that_could_not_be_written_is_told_to_nobody() -> None:
         send=lambda channel, peer, message: sent.append((peer, decode(message))),
         set_cluster=lambda cluster_id: None,
     )
-    folder = Folder(FoundingRecord(Stage.PREPARED, "c1"))
+    folder = Folder(FoundingRecord(FoundingStage.PREPARED, "c1"))
     group: Any = SimpleNamespace(node_id="a", members=MEMBERS)
     founder = Founder(folder, group, links, lambda: formed.append(True))
     founder._received("b", memoryview(encode(Answer("c1", "d2"))))
     folder.full = True
     founder._received("c", memoryview(encode(Answer("c1", "d3"))))
     founder._received("b", memoryview(encode(Ask(tuple(MEMBERS)))))
-    assert record_of(folder.identity).stage is Stage.PREPARED
+    assert record_of(folder.identity).stage is FoundingStage.PREPARED
     assert not founder.founding.formed
     assert sent == [("b", Prepare("c1", tuple(MEMBERS)))]
     folder.full = False

@@ -15,7 +15,7 @@ from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
 from cluster.replication.links.note import Note
 from cluster.replication.members import member_messages
-from cluster.replication.members.founding_record import FoundingRecord, Stage, with_record
+from cluster.replication.members.founding_record import FoundingRecord, FoundingStage, with_record
 from cluster.replication.members.member_messages import MemberMessage
 from cluster.replication.membership import Membership
 from cluster.storage.folder.identity import new_identity
@@ -88,7 +88,7 @@ class Side(Membership):
 
 
 async def _side(group: Group, node_id: str, named: Sequence[str]) -> Side:
-    record = FoundingRecord(Stage.FORMED, "c", {one: f"disk {one}" for one in group.ids})
+    record = FoundingRecord(FoundingStage.FORMED, "c", {one: f"disk {one}" for one in group.ids})
     directory: Any = SimpleNamespace(
         identity=with_record(new_identity(node_id), record), begin_state=None
     )

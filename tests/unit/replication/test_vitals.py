@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cluster.replication.raft.progress import Stage
-from cluster.replication.vitals import vitals
+from cluster.replication.status import vitals
 from cluster.server.monitoring import health
 from cluster.server.monitoring.health import Readiness, StallDetector
 from cluster.storage.folder.recovery import Recovery

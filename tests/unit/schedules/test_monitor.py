@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import structlog
 
-from cluster.monitors import schedules
+from cluster.monitors import duties
 from cluster.monitors.duties import standard_duties
 from cluster.monitors.runner import Runner
 from cluster.replication.feature_level import too_early
@@ -79,8 +79,8 @@ def test_no_command_is_proposed_at_level_1() -> None:
 
 
 def test_a_node_without_zone_data_says_so_at_its_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    zone_of = schedules.zone_of
-    monkeypatch.setattr(schedules, "zone_of", lambda _: zone_of("Mars/Base"))
+    zone_of = duties.zone_of
+    monkeypatch.setattr(duties, "zone_of", lambda _: zone_of("Mars/Base"))
     with structlog.testing.capture_logs() as lines:
         standard_duties()
     assert "tzdata" in lines[0]["event"]

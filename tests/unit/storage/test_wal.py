@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from cluster.storage.leveldb.wal import (
     BLOCK_SIZE,
-    Reader,
+    WalReader,
     frame_records,
     masked_crc,
     readable_records,
@@ -28,7 +28,7 @@ def batch(sequence: int, count: int, size: int = 40) -> bytes:
 
 
 def read(data: bytes) -> list[bytes]:
-    return [record.data for record in Reader(data).records()]
+    return [record.data for record in WalReader(data).records()]
 
 
 def test_a_known_file_reads_as_leveldb_wrote_it() -> None:

@@ -39,7 +39,10 @@ class _Moment:
 
 
 class GapKeeper:
-    """See the module. Keys are those of the database. Reads raise DataDamaged and StorageFailed."""
+    """Scans a state without walking its known gaps, and finds new ones.
+
+    Keys are those of the database. Reads raise DataDamaged and StorageFailed.
+    """
 
     def __init__(self, database: OrderedStore, number: int) -> None:
         """`number`: of the last batch."""

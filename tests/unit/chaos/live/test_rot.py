@@ -10,7 +10,7 @@ import pytest
 from chaos.live.rot import CUT, FLIP, IDENTITY, PLACES, Place, damage
 from cluster.storage.folder.witness import SLOT_SIZE, SLOT_SPACING
 from cluster.storage.leveldb.database import Database
-from cluster.storage.leveldb.wal import Reader, frame_records
+from cluster.storage.leveldb.wal import WalReader, frame_records
 
 RECORDS = [bytes([number]) * 500 for number in range(20)]
 
@@ -61,7 +61,7 @@ def test_one_bit_of_one_file_of_that_kind(folder: Path, place: Place) -> None:
     assert path in folder.glob(place.pattern)
     at, bits = flipped(before[path], after[path])
     assert bits == 1
-    offsets = [record.offset for record in Reader(before[path]).records()]
+    offsets = [record.offset for record in WalReader(before[path]).records()]
     if "a length" in place.name:
         assert any(at - offset in (4, 5) for offset in offsets)
     elif "the end of a write-ahead" in place.name or "the end of the manifest" in place.name:

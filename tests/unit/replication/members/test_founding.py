@@ -19,14 +19,14 @@ from cluster.replication.members.founding_messages import (
     decode,
     encode,
 )
-from cluster.replication.members.founding_record import FoundingRecord, Stage
+from cluster.replication.members.founding_record import FoundingRecord, FoundingStage
 
 MEMBERS = {"a": "h1:1", "b": "h2:1", "c": "h3:1"}
 SET = tuple(MEMBERS)
 SAME = "raft.peers must list the same nodes on all of them"
-PREPARED = FoundingRecord(Stage.PREPARED, "c1")
+PREPARED = FoundingRecord(FoundingStage.PREPARED, "c1")
 DISKS = {"a": "disk-a", "b": "disk-b", "c": "disk-c"}
-FORMED = FoundingRecord(Stage.FORMED, "c1", DISKS)
+FORMED = FoundingRecord(FoundingStage.FORMED, "c1", DISKS)
 
 
 def node(
@@ -96,7 +96,7 @@ def test_an_answer_carries_the_disk_and_follows_the_record() -> None:
 
 def test_a_newer_prepare_replaces_the_older() -> None:
     founding = node("b", PREPARED)
-    newer = FoundingRecord(Stage.PREPARED, "c2")
+    newer = FoundingRecord(FoundingStage.PREPARED, "c2")
     assert hears(founding, "a", Prepare("c2", SET)) == [newer, ("a", Answer("c2", "disk-b"))]
 
 
@@ -129,7 +129,7 @@ def test_a_formed_node_answers_every_unformed_one() -> None:
 
 
 @pytest.mark.parametrize(
-    "record", [FoundingRecord(), PREPARED, FoundingRecord(Stage.PREPARED, "c9")]
+    "record", [FoundingRecord(), PREPARED, FoundingRecord(FoundingStage.PREPARED, "c9")]
 )
 def test_who_meets_a_formed_node_takes_its_cluster_over(record: FoundingRecord) -> None:
     for name, other in (("a", "b"), ("b", "c"), ("c", "b")):
@@ -204,12 +204,15 @@ def test_a_malformed_message_is_dropped() -> None:
 
 def test_a_node_alone_in_its_set_listens_and_then_founds() -> None:
     founding = node("a", members=("a",))
-    alone = FoundingRecord(Stage.FORMED, "c1", {"a": "disk-a"})
+    alone = FoundingRecord(FoundingStage.FORMED, "c1", {"a": "disk-a"})
     assert founding.wake(5.0) == founding.wake(4.9 + LISTEN_SECS) == []
     assert "existing one" in founding.obstacle
-    assert shown(founding.wake(5.0 + LISTEN_SECS)) == [FoundingRecord(Stage.PREPARED, "c1"), alone]
+    assert shown(founding.wake(5.0 + LISTEN_SECS)) == [
+        FoundingRecord(FoundingStage.PREPARED, "c1"),
+        alone,
+    ]
     assert founding.listed
-    again = node("a", FoundingRecord(Stage.PREPARED, "c1"), members=("a",))
+    again = node("a", FoundingRecord(FoundingStage.PREPARED, "c1"), members=("a",))
     assert again.wake(0.0) == []
     assert shown(again.wake(LISTEN_SECS)) == [alone]
 
@@ -217,7 +220,7 @@ def test_a_node_alone_in_its_set_listens_and_then_founds() -> None:
 def test_a_wiped_node_that_names_only_itself_belongs_to_the_cluster_that_grew_from_it() -> None:
     founding = node("a", members=("a",))
     assert founding.wake(0.0) == founding.connected("b") == []
-    grown = FoundingRecord(Stage.FORMED, "c0", {"a": "its disk before"})
+    grown = FoundingRecord(FoundingStage.FORMED, "c0", {"a": "its disk before"})
     assert hears(founding, "b", Formed("c0", grown.disks)) == [grown]
     assert founding.wake(LISTEN_SECS) == []
     assert not founding.listed

@@ -8,8 +8,8 @@ import pytest
 
 from cluster.replication.members.founding_record import (
     FoundingRecord,
+    FoundingStage,
     OtherFolder,
-    Stage,
     claim_folder,
     record_of,
     with_record,
@@ -19,8 +19,8 @@ from cluster.storage.folder.identity import Identity, new_identity
 DISKS = {"a": "d1", "b": "d2", "c": "d3"}
 RECORDS = [
     FoundingRecord(),
-    FoundingRecord(Stage.PREPARED, "c1"),
-    FoundingRecord(Stage.FORMED, "c1", DISKS),
+    FoundingRecord(FoundingStage.PREPARED, "c1"),
+    FoundingRecord(FoundingStage.FORMED, "c1", DISKS),
 ]
 
 

@@ -18,7 +18,7 @@ from structlog.testing import capture_logs
 
 from cluster.replication.members.founding import Founding, Save, Send, Step
 from cluster.replication.members.founding_messages import Formed, Prepare
-from cluster.replication.members.founding_record import FoundingRecord, Stage
+from cluster.replication.members.founding_record import FoundingRecord, FoundingStage
 
 SET = ("a", "b", "c")
 MEMBERS = {name: f"{name}:1" for name in SET}
@@ -150,7 +150,7 @@ class World:
 
     def votes(self, node: Node) -> bool:
         """By the disk: whatever is not saved yet is not acted upon."""
-        if node.record.stage is Stage.PREPARED and self.kind is PreparedVotes:
+        if node.record.stage is FoundingStage.PREPARED and self.kind is PreparedVotes:
             return True
         founding = self.kind(node.name, MEMBERS, node.disk_id, node.record, self.mint)
         return founding.formed and (founding.listed or node.healed)
@@ -258,7 +258,7 @@ class EmptyVotes(Founding):
     """An empty node that meets a formed one votes."""
 
     def _take_over(self, peer_id: str, formed: Formed) -> list[Step]:
-        if self.record.stage is Stage.EMPTY:
+        if self.record.stage is FoundingStage.EMPTY:
             disks = {**formed.disks, self._node_id: self._disk_id}
             formed = Formed(formed.cluster_id, disks)
         return super()._take_over(peer_id, formed)
@@ -268,7 +268,7 @@ class KeepsFirstPrepare(Founding):
     """A prepared node does not take a newer prepare."""
 
     def _prepared(self, peer_id: str, cluster_id: str, members: tuple[str, ...]) -> list[Step]:
-        if self.record.stage is Stage.PREPARED and self.record.cluster_id != cluster_id:
+        if self.record.stage is FoundingStage.PREPARED and self.record.cluster_id != cluster_id:
             return []
         return super()._prepared(peer_id, cluster_id, members)
 
@@ -277,7 +277,10 @@ class KeepsOtherId(Founding):
     """A prepared node keeps its id when it meets a formed node of another cluster."""
 
     def _take_over(self, peer_id: str, formed: Formed) -> list[Step]:
-        if self.record.stage is Stage.PREPARED and self.record.cluster_id != formed.cluster_id:
+        if (
+            self.record.stage is FoundingStage.PREPARED
+            and self.record.cluster_id != formed.cluster_id
+        ):
             return []
         return super()._take_over(peer_id, formed)
 

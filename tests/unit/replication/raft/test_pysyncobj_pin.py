@@ -66,7 +66,10 @@ READ = {
 
 
 def our_tree() -> ast.Module:
-    return ast.parse((RAFT / OURS).read_text())
+    """Without our transport, which is no `SyncObj`. Its base, `Transport`, is compared whole."""
+    tree = ast.parse((RAFT / OURS).read_text())
+    tree.body = [one for one in tree.body if getattr(one, "name", "") != "_NoTransport"]
+    return tree
 
 
 def touched(tree: ast.AST) -> set[str]:
