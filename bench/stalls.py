@@ -30,7 +30,7 @@ from taskq.errors import NotFound
 from taskq.levels import LEVEL_MAX
 from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
-from taskq.workflows.exchange import Pending
+from taskq.workflows.runs.exchange import Pending
 
 BATCH_COUNT = 1_000
 HOUR_MS = 3_600_000

@@ -105,9 +105,18 @@ from taskq.messages.maps import MapView, Pair
 from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
 from taskq.worker.worker import Worker
 from taskq.workflows.children import first, first_async, gather, gather_async
-from taskq.workflows.errors import CancelRequested, StepFailed, Suspended
-from taskq.workflows.restarting import restart
-from taskq.workflows.steps import now, patched, shield, sleep, sleep_async, step, step_async, uuid
+from taskq.workflows.runs.errors import CancelRequested, StepFailed, Suspended
+from taskq.workflows.steps import (
+    now,
+    patched,
+    restart,
+    shield,
+    sleep,
+    sleep_async,
+    step,
+    step_async,
+    uuid,
+)
 
 _restore_hook()
 

@@ -25,8 +25,8 @@ from taskq.worker.executors.executor import Run
 from taskq.worker.functions.workload import Runnable, Workload
 from taskq.worker.outcomes import report_of
 from taskq.worker.step_requests import lease_lost
-from taskq.workflows.history import Histories
-from taskq.workflows.host import Done, Host, Send
+from taskq.workflows.runs.history import Histories
+from taskq.workflows.runs.host import Done, Host, Send
 
 LEASE_MS = 2_000
 # Of each request: that the run is lost before it, or before its answer; that it comes after the end

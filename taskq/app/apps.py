@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from taskq.app.workflow import Workflow
     from taskq.client.submission import TaskSpec
     from taskq.functions.encryption import Encrypted
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.run import Run
 
 # In the order in which they were made.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()

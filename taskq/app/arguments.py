@@ -18,7 +18,7 @@ from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch, Shape, kind_of
 from taskq.typed.signature import Call, Types
 from taskq.typed.untyped import UNTYPED
-from taskq.workflows.values import Form, form_of_task
+from taskq.workflows.runs.values import Schema, schema_of_task
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
 _NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
@@ -200,9 +200,9 @@ class Arguments:
             )
 
     @cached_property
-    def form(self) -> Form:
+    def form(self) -> Schema:
         """How a workflow reads the result."""
-        form = Form(None) if self.raw else form_of_task(self.codec, self._types)
+        form = Schema(None) if self.raw else schema_of_task(self.codec, self._types)
         return form if self.encryption is None else form._replace(encryption=self.encryption)
 
     def result(self, data: bytes) -> Any:

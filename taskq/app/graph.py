@@ -33,7 +33,7 @@ from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
 from taskq.workflows.plan import RESULT_KEY, check_size, check_step, filled
-from taskq.workflows.values import Form
+from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -497,8 +497,8 @@ class _PlanArguments(Arguments):
         return payload
 
     @cached_property
-    def form(self) -> Form:
-        return Form(self.codec, _Results(self.result_of), self.encryption)
+    def form(self) -> Schema:
+        return Schema(self.codec, _Results(self.result_of), self.encryption)
 
     def result_of(self, data: Any) -> Any:
         try:

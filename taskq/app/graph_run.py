@@ -30,11 +30,11 @@ from taskq.typed.shape import Mismatch
 from taskq.typed.signature import Call, Types
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.children import error_of, start
-from taskq.workflows.history import OK
 from taskq.workflows.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
-from taskq.workflows.run import Run
-from taskq.workflows.values import Form
-from taskq.workflows.waits import Need
+from taskq.workflows.runs.history import OK
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import Schema
+from taskq.workflows.runs.waits import Waitable
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -87,7 +87,7 @@ class _State(Enum):
     FAILED = "has none and will get none, perhaps because of a part that it needs"
 
 
-class _Stage(Need):
+class _Stage(Waitable):
     """Waits until `count` of these children have ended. It also ends if fewer have."""
 
     __slots__ = ("_children", "_count")
@@ -228,7 +228,7 @@ class _Progress:
     def _data(self, part: Planned, codec: Codec | None) -> Any:
         """The result of a part, for a payload or result of this codec."""
         run = self._run
-        form = Form(None, encryption=run.codec.encryption if part.is_encrypted else None)
+        form = Schema(None, encryption=run.codec.encryption if part.is_encrypted else None)
         value = run.steps.value(run.history.steps[part.step], form)
         if value is None:
             return None

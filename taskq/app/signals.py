@@ -38,12 +38,12 @@ from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import ChildOfRun, H, named
-from taskq.workflows.conductor import conductor_of
-from taskq.workflows.history import SIGNAL, WAIT
-from taskq.workflows.run import Run
+from taskq.workflows.coroutines.conductor import conductor_of
+from taskq.workflows.runs.history import SIGNAL, WAIT
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import Schema, problem_of, schema_of_type
+from taskq.workflows.runs.waits import Choice
 from taskq.workflows.steps import step, step_async
-from taskq.workflows.values import Form, form_of_type, problem_of
-from taskq.workflows.waits import Choice
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -83,16 +83,16 @@ class Signal(Generic[Value]):
             raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
         self.name = name
         self._type = type
-        self._made: Form | None = None
+        self._made: Schema | None = None
 
     def __repr__(self) -> str:
         return f"<Signal {self.name}>"
 
     @property
-    def _form(self) -> Form:
+    def _form(self) -> Schema:
         """Made at the first use: the type may name classes that are defined later."""
         if self._made is None:
-            self._made = form_of_type(JSON, self._type)
+            self._made = schema_of_type(JSON, self._type)
         return self._made
 
     # --- waiting ----------------------------------------------------------------------------------

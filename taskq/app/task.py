@@ -38,9 +38,9 @@ from taskq.functions.rules import Rules
 from taskq.typed.codec import Codec
 from taskq.warning import warn_once
 from taskq.workflows.children import ChildOfRun, id_of, start, step_of
-from taskq.workflows.conductor import conductor_of
-from taskq.workflows.history import CHILD
-from taskq.workflows.run import Run
+from taskq.workflows.coroutines.conductor import conductor_of
+from taskq.workflows.runs.history import CHILD
+from taskq.workflows.runs.run import Run
 
 if TYPE_CHECKING:
     from taskq.app.application import App

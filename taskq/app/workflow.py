@@ -16,7 +16,7 @@ from taskq.functions.encryption import find_key
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.typed.codec import Codec, codec_of
-from taskq.workflows.values import Form, form_of_task
+from taskq.workflows.runs.values import Schema, schema_of_task
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -60,16 +60,16 @@ class Workflow(Task[P, R]):
             return False
         return inspect.unwrap(task._app._tasks.get(old, task)) is inspect.unwrap(task)
 
-    def form_of(self, spec: TaskSpec[Any]) -> Form:
+    def form_of(self, spec: TaskSpec[Any]) -> Schema:
         """How the result of a child is read."""
         source: Submission[..., Any] | None = maker_of(spec)
         if source is not None:
             return source._arguments.form
         codec, task = codec_of(sealed.clear_type(spec.headers or {})), self.find_task(spec.name)
         if codec is None or task is None or is_raw(task.function):
-            form = Form(codec)
+            form = Schema(codec)
         else:
-            form = form_of_task(codec, task.rules.types)
+            form = schema_of_task(codec, task.rules.types)
         if not sealed.is_encrypted(spec.headers or {}):
             return form
         if task is None or find_key(self.rules.encryption, sealed.key_id_of(spec.payload)):

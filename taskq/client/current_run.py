@@ -16,7 +16,7 @@ from uuid import UUID
 from taskq.client.runtime.loop_thread import blocks_a_loop
 
 if TYPE_CHECKING:
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.run import Run
 
 
 class WaitingRun(Protocol):

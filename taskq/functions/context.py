@@ -36,9 +36,9 @@ from taskq.warning import warn_once
 
 if TYPE_CHECKING:
     from taskq.functions.encryption import Key
-    from taskq.workflows.attempts import Attempts
-    from taskq.workflows.host import Host
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.attempts import Attempts
+    from taskq.workflows.runs.host import Host
+    from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
 

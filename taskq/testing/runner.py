@@ -28,7 +28,7 @@ from taskq.worker.outcomes import answered, report_of
 from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
 from taskq.worker.unread_signals import warn_of_unread
-from taskq.workflows.host import Done, Host
+from taskq.workflows.runs.host import Done, Host
 
 if TYPE_CHECKING:
     from taskq.app.application import App

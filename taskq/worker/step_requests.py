@@ -13,7 +13,7 @@ from taskq.client.network.channel import Channel
 from taskq.client.network.direct import Miss
 from taskq.errors import ErrorCode, QueueFull, Refusal, StaleToken
 from taskq.messages.steps import LoadSteps, PutSteps
-from taskq.workflows.host import Done
+from taskq.workflows.runs.host import Done
 
 
 def ask(link: WorkerLink, held: Held, command: PutSteps | LoadSteps, done: Done) -> None:

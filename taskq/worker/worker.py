@@ -61,7 +61,7 @@ from taskq.worker.output.sender import Sender
 from taskq.worker.unknown import unknown_release
 from taskq.worker.unread_signals import WarningClient
 from taskq.worker.weights import Weights
-from taskq.workflows.host import Done, Draining
+from taskq.workflows.runs.host import Done, Draining
 
 _log = logging.getLogger("taskq.worker")
 

@@ -9,28 +9,15 @@ from typing import Any
 
 from taskq.client.current_run import current_workflow
 from taskq.client.runtime.loop_thread import Bell
-from taskq.functions.context import current_step
 from taskq.functions.function import LOOK_SECS
-from taskq.workflows.errors import Suspended
-from taskq.workflows.run import Run
-from taskq.workflows.waits import Need
-
-
-def workflow_run(caller: str) -> Run:
-    """The run whose code calls `caller`. Raises RuntimeError outside of such code."""
-    run: Run | None = current_workflow.get(None)
-    if run is not None:
-        return run
-    step = current_step.get(None)
-    if step is None:
-        place = "a function with @app.workflow, and not in threads that it starts"
-        raise RuntimeError(f"{caller}() works only in {place}")
-    text = f"{caller}() cannot be called inside the step {step.name!r}; call it in the workflow"
-    raise step.run.final(RuntimeError(text))
+from taskq.workflows.coroutines.conductor import Conductor
+from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.waits import Waitable
 
 
 def blocking_run(caller: str, instead: str = "") -> Run:
-    """The same, for a `caller` that would block an event loop."""
+    """`workflow_run` for a `caller` that would block an event loop."""
     run: Run | None = current_workflow.get(None)
     if run is not None and run.thread_id == get_ident():
         return run
@@ -43,8 +30,8 @@ def blocking_run(caller: str, instead: str = "") -> Run:
 
 
 def drive(run: Run, function: Callable[[], Any]) -> Any:
-    """Calls the function of a workflow. Returns what it has returned, or raises what `outcome`
-    raises. If that is a coroutine, it returns one that goes on with the run."""
+    """Calls the function of a workflow. Returns what it has returned, or raises what
+    `Run.outcome` raises. If that is a coroutine, it returns one that goes on with the run."""
     value, error = None, None
     token, run.thread_id = current_workflow.set(run), get_ident()
     try:
@@ -55,24 +42,10 @@ def drive(run: Run, function: Callable[[], Any]) -> Any:
     finally:
         current_workflow.reset(token)
     if type(value) is CoroutineType:
-        from taskq.workflows.conductor import Conductor
-
         return Conductor(run).drive(lambda: value)
     run.conclude(error)
     send_all(run)
-    return outcome(run, value, error)
-
-
-def outcome(run: Run, value: Any, error: BaseException | None) -> Any:
-    """Returns or raises what the hooks around a concluded run get."""
-    report = run.last_command()
-    if run.failure is not None:
-        raise run.failure
-    if report is not None and not getattr(report, "cancelled", False):
-        raise Suspended
-    if error is not None:
-        raise error
-    return value
+    return run.outcome(value, error)
 
 
 def exchange(run: Run) -> None:
@@ -105,17 +78,17 @@ def _ask(run: Run, command: Any) -> Any:
     return replies[0]
 
 
-def wait(run: Run, need: Need) -> Any:
+def wait(run: Run, waitable: Waitable) -> Any:
     """What a wait returns or raises. Suspends the run if it has no result yet."""
     if run.is_halted:
         raise Suspended
-    need.begin(run)
-    while not (number := need.number(run)):
+    waitable.begin(run)
+    while not (number := waitable.number(run)):
         if run.exchange.is_behind:
             run.exchange.wants_read = True
-        elif need.is_cancelled(run):
+        elif waitable.is_cancelled(run):
             break
         else:
-            run.suspend([need])
+            run.suspend([waitable])
         exchange(run)
-    return need.end(run, number)
+    return waitable.end(run, number)

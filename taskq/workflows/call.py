@@ -10,15 +10,15 @@ from taskq.functions.context import TaskContext
 from taskq.functions.function import Ended, FunctionCall, is_raw, raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Rules
-from taskq.messages.steps import RESUMED_HEADER
 from taskq.registry import MESSAGE_OF
 from taskq.typed.reading import Reading
 from taskq.workflows.blocking import drive
-from taskq.workflows.conductor import Conductor
-from taskq.workflows.defaults import ARGUMENTS, store_defaults, stored_defaults
-from taskq.workflows.errors import Suspended
-from taskq.workflows.history import History
-from taskq.workflows.run import Run
+from taskq.workflows.coroutines.conductor import Conductor
+from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.history import History
+from taskq.workflows.runs.host import RESUMED_HEADER
+from taskq.workflows.runs.results import ARGUMENTS, store_defaults, stored_defaults
+from taskq.workflows.runs.run import Run
 
 
 class WorkflowCall(FunctionCall):

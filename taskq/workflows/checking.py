@@ -22,13 +22,13 @@ from taskq.functions.function import Ended
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import SEPARATOR, LoadSteps, PutSteps, Step, StepPage, StepsStored, Wait
 from taskq.workflows.call import WorkflowCall
-from taskq.workflows.errors import Suspended, causes
-from taskq.workflows.history import CHILD, FIRST, OK, STEP, TIMER, UNTYPED_STEP, WAIT
-from taskq.workflows.host import Done, Host
-from taskq.workflows.replay import Steps
-from taskq.workflows.run import Run
-from taskq.workflows.values import Form
-from taskq.workflows.waits import Need
+from taskq.workflows.runs.errors import Suspended, causes
+from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMER, UNTYPED_STEP, WAIT
+from taskq.workflows.runs.host import Done, Host
+from taskq.workflows.runs.replay import Steps
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import Schema
+from taskq.workflows.runs.waits import Waitable
 
 # A second replay passes so many new steps beyond the stored ones. A loop may make them for ever.
 _SPARE_STAND_INS = 20
@@ -148,11 +148,11 @@ class _CheckedSteps(Steps):
         self._history.steps[name] = old
         return old
 
-    def value(self, stored: Step, form: Form) -> Any:
-        if self.stood_in and stored.name not in self.used and self.problem_with(stored, form):
+    def value(self, stored: Step, schema: Schema) -> Any:
+        if self.stood_in and stored.name not in self.used and self.problem_with(stored, schema):
             self.misread.add(self.stood_in[-1])
             return None
-        return super().value(stored, form)
+        return super().value(stored, schema)
 
     def start(self, step: RunningStep) -> None:
         self._run.start_again()
@@ -168,14 +168,10 @@ class _CheckedRun(Run):
         # The wait at which a run without other asyncio tasks was suspended.
         self.waits_at = ""
 
-    def suspend(self, needs: Sequence[Need], *, has_locks: bool = False) -> None:
-        if self.conductor is None or self.conductor.is_alone:
-            self.waits_at = needs[0].name if needs else ""
-        super().suspend(needs, has_locks=has_locks)
-
-    def is_stored_error(self, error: BaseException) -> bool:
-        """Whether an exception follows from a failed step or child, or from a time-out."""
-        return any(id(one) in self._final and self._final[id(one)][1] for one in causes(error))
+    def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
+        if self.is_alone:
+            self.waits_at = waitables[0].name if waitables else ""
+        super().suspend(waitables, has_locks=has_locks)
 
 
 class CheckedCall(WorkflowCall):
@@ -204,7 +200,7 @@ def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool
         # A failure that has come since the last run, and that nothing has followed, is no matter
         # of the code's version.
         is_news = run is not None and not is_suspended and not run.steps.is_replaying
-        if not (is_news and run and replay.error and run.is_stored_error(replay.error)):
+        if not (is_news and run and replay.error and run.failed_steps(replay.error)):
             return Finding(Problem.DIES, ended.error.rpartition("\n")[2])
     if run is None:  # a hook has not called the function
         return None

@@ -6,18 +6,16 @@ import json
 import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from hashlib import blake2b, sha256
+from hashlib import blake2b
 from typing import Any, Literal, TypeVar, overload
 from uuid import UUID
 from zlib import crc32
 
-from taskq import sealed
 from taskq.client.calls.moment import Duration
 from taskq.client.handle import BaseHandle
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
-from taskq.functions.encryption import resealed
 from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
@@ -32,13 +30,13 @@ from taskq.messages.steps import (
 )
 from taskq.telemetry.points import sending
 from taskq.warning import warn_once
-from taskq.workflows.blocking import blocking_run, wait, workflow_run
-from taskq.workflows.conductor import conductor_of
-from taskq.workflows.defaults import result_value
-from taskq.workflows.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
-from taskq.workflows.run import Run
-from taskq.workflows.values import Form
-from taskq.workflows.waits import Children, Choice
+from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
+from taskq.workflows.runs.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
+from taskq.workflows.runs.results import result_value
+from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.values import Schema
+from taskq.workflows.runs.waits import Children, Choice
 
 # Bytes of the digest of a child: of its arguments, and with its options.
 _CALL_SIZE, _DIGEST_SIZE = 8, 12
@@ -52,10 +50,11 @@ H = TypeVar("H", bound=BaseHandle[Any])
 def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = False) -> list[bytes]:
     """Makes children under these names, which the run has taken. Returns their ids. They are
     submitted with the run's next command."""
-    if run.conductor is None or run.conductor.is_alone:  # else a branch may yet reach the patch
+    if run.is_alone:  # else a branch may yet reach the patch
         run.steps.check_way(next(iter(specs)))
+    repeatable, schema_of = run.codec.repeatable, run.definition.schema_of
     try:
-        commands = [_repeatable(run, name, spec).command() for name, spec in specs.items()]
+        commands = [repeatable(spec, name, schema_of).command() for name, spec in specs.items()]
     except (TypeError, ValueError, InvalidRequest) as error:
         raise run.final(error) from None
     if run.host.new_id is not new_task_id:
@@ -75,18 +74,6 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = Fals
             run.exchange.pending.add_child(Child(name, NewTask(*command)))
     run.exchange.has_urgent = True
     return [command.id or b"" for command in commands]
-
-
-def _repeatable(run: Run, name: str, spec: TaskSpec[Any]) -> TaskSpec[Any]:
-    """Gives an encrypted child the same payload in each run, also after a rotation: the cluster
-    redrives a dead child only if a run asks for the same bytes again."""
-    if not (spec.headers and sealed.is_encrypted(spec.headers)):
-        return spec
-    nonce = sha256(run.context._id + name.encode()).digest()[: sealed.NONCE_SIZE]
-    key = run.codec.key
-    return resealed(
-        run.definition.form_of(spec).encryption, spec, nonce, "" if key is None else key.id
-    )
 
 
 def step_of(run: Run, task: str) -> str:
@@ -151,11 +138,11 @@ def error_of(stored: Step) -> TaskError | None:
     return error
 
 
-def result_of(run: Run, stored: Step, form: Form) -> Any:
+def result_of(run: Run, stored: Step, schema: Schema) -> Any:
     """What a child that has ended returns or raises."""
     if stored.outcome != OK and (error := error_of(stored)) is not None:
         raise run.final(error, (stored.name,))
-    return None if stored.value is None else result_value(run, stored, form)
+    return None if stored.value is None else result_value(run, stored, schema)
 
 
 # --- gather ---------------------------------------------------------------------------------------
@@ -180,7 +167,7 @@ def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") 
     """
     run = blocking_run("gather")
     gathering = _Gathering(run, name, specs, errors)
-    return gathering.results(wait(run, gathering.need)) if gathering.specs else []
+    return gathering.results(wait(run, gathering.waitable)) if gathering.specs else []
 
 
 @overload
@@ -200,7 +187,7 @@ async def gather_async(
     conductor = conductor_of("gather_async")
     await conductor.give_way()
     gathering = _Gathering(conductor.run, name, specs, errors)
-    return gathering.results(await conductor.wait(gathering.need)) if gathering.specs else []
+    return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
 
 
 class _Gathering:
@@ -228,7 +215,7 @@ class _Gathering:
             self._store(name, digests)
         if missing:
             start(run, missing, is_shielded=is_shielded)
-        self.need = Children(name, name, names)
+        self.waitable = Children(name, name, names)
 
     def _missing(self, name: str, names: Sequence[str]) -> dict[str, TaskSpec[Any]]:
         run, missing = self._run, {}
@@ -262,14 +249,15 @@ class _Gathering:
                 if self._raises:
                     raise error
                 continue
-            results.append(result_of(run, step, run.definition.form_of(spec)))
+            results.append(result_of(run, step, run.definition.schema_of(spec)))
         return results
 
 
 def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
     """That of the arguments, and then of the options that may tell equal calls apart. The digest of
     an encrypted child depends on the key, so it tells nothing of the arguments."""
-    call = _function_of(spec.name).encode() + b"\0" + _repeatable(run, "", spec).payload
+    payload = run.codec.repeatable(spec, "", run.definition.schema_of).payload
+    call = _function_of(spec.name).encode() + b"\0" + payload
     options = repr((spec.queue, spec.headers, spec.lane, spec.unique)).encode()
     return blake2b(call, digest_size=_CALL_SIZE).digest() + crc32(options).to_bytes(4)
 
@@ -282,7 +270,7 @@ def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
     those that are left. Equal ones do so in order.
     """
     note = run.history.steps.get(note_of(name, "arguments"))
-    packed = b"" if note is None else run.steps.value(note, Form(None))
+    packed = b"" if note is None else run.steps.value(note, Schema(None))
     if packed == b"".join(digests) or (note is None and len(set(digests)) < 2):
         return None
     found: list[int | None] = [None] * len(digests)
@@ -315,11 +303,13 @@ def first(name: str, *handles: H, timeout: Duration | datetime | None = None) ->
 
     Raises TimeoutError and CancelRequested.
     """
-    conductor = workflow_run("first").conductor
+    conductor = conductor_for(workflow_run("first"))
     run = conductor.run if conductor and conductor.is_alone else blocking_run("first")
     by_name = named(run, handles, at_least=1)
-    need = Choice(run, name, FIRST, list(by_name), timeout)
-    _, winner = conductor.wait_alone(need) if conductor and not run.is_direct else wait(run, need)
+    waitable = Choice(run, name, FIRST, list(by_name), timeout)
+    _, winner = (
+        conductor.wait_alone(waitable) if conductor and not run.is_direct else wait(run, waitable)
+    )
     return by_name[winner]
 
 
@@ -349,13 +339,13 @@ def named(run: Run, handles: Sequence[H], at_least: int = 0) -> dict[str, H]:
 class ChildOfRun:
     """What the handle of a child knows beside its id."""
 
-    __slots__ = ("_wait_count", "form", "name", "run")
+    __slots__ = ("_wait_count", "name", "run", "schema")
 
-    def __init__(self, run: Run, name: str, form: Form) -> None:
-        self.run, self.name, self.form = run, name, form
+    def __init__(self, run: Run, name: str, schema: Schema) -> None:
+        self.run, self.name, self.schema = run, name, schema
         self._wait_count = 0
 
-    def needs(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
+    def waitables(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
         """The waits of one call of `result`: for the time-out if it has one, then for the end."""
         self._wait_count += 1
         place, names = f"{self.name}{SEPARATOR}wait {self._wait_count}", (self.name,)
@@ -373,20 +363,20 @@ class ChildOfRun:
         if stored and stored.number and timeout is None and is_plain:
             self._wait_count += 1  # as in most of a replay, there is nothing to decide
             steps.position = max(steps.position, stored.number)
-            if stored.outcome == OK and stored.value is not None and not self.form.shape.converts:
-                return steps.value(stored, self.form)
-            return result_of(run, stored, self.form)
-        race, end = self.needs(timeout)
+            if stored.outcome == OK and stored.value is not None and not self.schema.shape.converts:
+                return steps.value(stored, self.schema)
+            return result_of(run, stored, self.schema)
+        race, end = self.waitables(timeout)
         if race is not None:
             wait(run, race)
-        return result_of(run, wait(run, end)[0], self.form)
+        return result_of(run, wait(run, end)[0], self.schema)
 
     async def result_async(self, timeout: Duration | None) -> Any:
         """The same for coroutines."""
         conductor = conductor_of("result_async")
         run = conductor.run
         await conductor.check()
-        race, end = self.needs(timeout)
+        race, end = self.waitables(timeout)
         if race is not None:
             await conductor.wait(race)
-        return result_of(run, (await conductor.wait(end))[0], self.form)
+        return result_of(run, (await conductor.wait(end))[0], self.schema)

@@ -26,12 +26,12 @@ from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, Step
 from taskq.results import TaskState
 from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec
 from taskq.workflows.blocking import drive
-from taskq.workflows.conductor import Conductor
-from taskq.workflows.errors import Suspended
-from taskq.workflows.history import CHILD, OK, TIMER
-from taskq.workflows.host import Done, Host
-from taskq.workflows.run import Definition, Run
-from taskq.workflows.waits import Need
+from taskq.workflows.coroutines.conductor import Conductor, conductor_for
+from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.history import CHILD, OK, TIMER
+from taskq.workflows.runs.host import Done, Host
+from taskq.workflows.runs.run import Definition, Run
+from taskq.workflows.runs.waits import Waitable
 
 
 class DirectRun(Run):
@@ -49,10 +49,10 @@ class DirectRun(Run):
         self._last = 0
         self._serving: asyncio.Task[None] | None = None
 
-    def suspend(self, needs: Sequence[Need], *, has_locks: bool = False) -> None:
+    def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         """See `Run`."""
-        for need in needs:
-            need.arm(self)
+        for waitable in waitables:
+            waitable.arm(self)
         if self.exchange.pending:
             self.exchange.wants_flush = True
         elif self._timers:
@@ -61,7 +61,7 @@ class DirectRun(Run):
             self._add(Step(name, TIMER, 0, 0, OK, 0))
             self.exchange.wants_read = True
         else:
-            waits = f"{self.context.name} waits for {needs[0].note(self)}"
+            waits = f"{self.context.name} waits for {waitables[0].note(self)}"
             self.fail(RuntimeError(f"{waits}, which a direct call cannot get; submit it instead"))
 
     def _send(self, command: PutSteps | LoadSteps, done: Done) -> None:
@@ -69,7 +69,7 @@ class DirectRun(Run):
             steps = [step for step in self._results if step.number > command.after]
             counts = len(self._results), 0, self._last, 0, 0, 0
             done(StepPage(steps, None, *counts, TaskState.LEASED, None, 0, 0, False, 0))
-        elif self.conductor is None or not self.conductor.is_asking:  # the caller blocks
+        elif not ((conductor := conductor_for(self)) and conductor.is_asking):  # the caller blocks
             with _outside():
                 for child in command.children:
                     self._ended(child, _finished(self._call(child)))

@@ -108,15 +108,15 @@ def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, 
     check_size(len(payload))
     try:
         given = _keywords(payload, codec)
-        reader = _Reader(given["parts"], queue)
+        parser = _PlanParser(given["parts"], queue)
         for index, part in enumerate(given["parts"]):
             try:
-                reader.add(part)
+                parser.add(part)
             except (TypeError, ValueError) as error:
                 raise ValueError(f"parts[{index}].{error}") from None
             yield
-        last = {RESULT_KEY: len(reader.parts) - 1} if reader.parts else None
-        return Plan(reader.parts, reader.data(given.get("result", last), {}, "result"))
+        last = {RESULT_KEY: len(parser.parts) - 1} if parser.parts else None
+        return Plan(parser.parts, parser.data(given.get("result", last), {}, "result"))
     except RecursionError:
         raise ValueError("the plan is nested too deeply") from None
 
@@ -140,7 +140,7 @@ def _keywords(payload: bytes, codec: Codec | None) -> dict[str, Any]:
     return given
 
 
-class _Reader:
+class _PlanParser:
     """Takes the parts in order. Its methods raise TypeError or ValueError, naming the field."""
 
     def __init__(self, given: list[dict[str, Any]], queue: str) -> None:

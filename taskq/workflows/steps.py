@@ -1,44 +1,36 @@
-"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`; and `patched` and
-`shield`, which say how its steps meet a deploy and a cancel."""
+"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`; `patched` and
+`shield`, which say how its steps meet a deploy and a cancel; and `restart`.
+
+`_step` is the shortest way to see what a step does. `coroutines/stepping.py` does the same for a
+branch of a coroutine.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
-import sys
-import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import copy_context
+from contextlib import AbstractContextManager
 from datetime import datetime
 from functools import partial
-from typing import Any, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
 from taskq.client.keywords import documents, takes
 from taskq.functions.context import current_step
-from taskq.functions.hooks.around import CallOutcome, capture, is_coroutine
-from taskq.functions.hooks.django import close_connections
-from taskq.functions.interruption import (
-    Interruption,
-    SoftTimeout,
-    ThreadInterruption,
-    await_within,
-    call_within,
-)
-from taskq.messages.steps import Step, StepResult
-from taskq.workflows.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
-from taskq.workflows.blocking import blocking_run, exchange, send_all, wait, workflow_run
-from taskq.workflows.branches import Stepping, current_branch
-from taskq.workflows.conductor import Conductor, conductor_of
-from taskq.workflows.defaults import corrected_value, result_value
-from taskq.workflows.errors import step_failed
-from taskq.workflows.history import NOTE, OK, PATCHED, STEP
-from taskq.workflows.lookout import POLL_SECS_MAX
-from taskq.workflows.run import Run
-from taskq.workflows.values import UNSET, Form, form_of_result, form_of_type
-from taskq.workflows.waits import Sleep, Turn
+from taskq.functions.interruption import ThreadInterruption, call_within
+from taskq.messages.steps import Restart, Step, StepResult
+from taskq.workflows.blocking import blocking_run, exchange, send_all, wait
+from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
+from taskq.workflows.coroutines.lookout import POLL_SECS_MAX
+from taskq.workflows.coroutines.stepping import awaited_within, step_in_branch
+from taskq.workflows.runs.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
+from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.history import NOTE, PATCHED, STEP
+from taskq.workflows.runs.results import schema_of_step, step_value
+from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.values import UNSET, schema_of_type
+from taskq.workflows.runs.waits import Sleep
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -122,20 +114,21 @@ def _step(
     name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
     run = blocking_run("step")
-    stored, form = run.steps.use(name, STEP), _form(run, function, returns)
+    stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, returns)
     is_shielded = (stored is None or run.cancel.number > 0) and run.cancel.spares(name)
     if stored is None:
-        attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
+        attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
         while stored is None:
             _begin(run, attempts)
             with attempts:
                 if options.timeout:
                     call = partial(function, *args, **kwargs)
-                    attempts.value = _within(options.timeout, call, run.context._interruption)
+                    interruption = run.context._interruption or ThreadInterruption()
+                    attempts.value = call_within(options.timeout, call, interruption)
                 else:
                     attempts.value = function(*args, **kwargs)
             stored = _end(run, attempts)
-    return _result(run, stored, form)
+    return step_value(run, stored, schema)
 
 
 @_as_step
@@ -162,25 +155,23 @@ async def step_on_own_loop(
     """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
     That loop stands still while the cluster is asked."""
     run = blocking_run("step")
-    stored, form = run.steps.use(name, STEP), _form(run, function, UNSET)
+    stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, UNSET)
     is_shielded = run.cancel.spares(name)
     if stored is None:
-        attempts = Attempts(run, name, options, form, is_shielded)
+        attempts = Attempts(run, name, options, schema, is_shielded)
         while stored is None:
             _begin(run, attempts)
             with attempts:
-                attempts.value = await _awaited(function(), options.timeout)
+                attempts.value = await awaited_within(function(), options.timeout)
             stored = _end(run, attempts)
-    return _result(run, stored, form)
+    return step_value(run, stored, schema)
 
 
 def _begin(run: Run, attempts: Attempts) -> None:
+    """Returns when the next attempt may begin. Raises CancelRequested and Suspended."""
     if attempts.backoff is not None:
         wait(run, attempts.backoff)
-    run.leave_if_draining()
-    run.exchange.wants_flush = run.exchange.has_urgent
-    run.exchange.wants_read = run.exchange.is_outdated
-    run.exchange.announce()
+    run.prepare_step()
     exchange(run)
     if run.cancel.number:
         run.exchange.wants_read = run.exchange.is_behind
@@ -190,51 +181,16 @@ def _begin(run: Run, attempts: Attempts) -> None:
 
 
 def _end(run: Run, attempts: Attempts) -> Step | None:
-    exchange(run)
+    """Stores the outcome of an attempt. Returns None if another one follows."""
+    exchange(run)  # after a failure, the reply tells whether a retry is left
     attempts.store()
     exchange(run)
     stored = None if attempts.backoff else attempts.stored()
-    exchange(run)
+    exchange(run)  # a host that `replays` has halted the run
     return stored
 
 
-def _within(limit_ms: int, call: Callable[[], Any], interruption: Interruption | None) -> Any:
-    return call_within(limit_ms, call, interruption or ThreadInterruption())
-
-
 # --- in a coroutine -------------------------------------------------------------------------------
-
-
-async def step_in_branch(
-    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
-) -> Any:
-    """`step_async` with these options."""
-    conductor = conductor_of("step_async")
-    run = conductor.run
-    if run.is_halted:
-        await conductor.check()
-    stored, form = run.steps.use(name, STEP), _form(run, function, returns)
-    is_shielded = run.cancel.spares(name)
-    interruption = run.history.interruptions.get(name)
-    if stored is not None and interruption is None:
-        if run.history.interruptions:
-            conductor.interruptions.pass_time(stored)
-        if conductor.is_alone:
-            return _result(run, stored, form)
-    branch = current_branch.get()
-    branch.step, branch.called_at = name, next(conductor.undoing.clock)
-    try:
-        if stored is None and interruption is None:
-            attempts = Attempts(run, name, options, form, is_shielded, returns is not UNSET)
-            stored = await _new_step(conductor, attempts, function, args, kwargs)
-        else:
-            branch.stepping = Stepping.BEGUN
-            if stored is None or interruption is not None:
-                await conductor.interruptions.repeat(name)
-            await conductor.wait(Turn(name, stored.number))
-    finally:
-        branch.step, branch.stepping = "", Stepping.NOT_BEGUN
-    return _result(run, stored, form)
 
 
 @_as_async_step
@@ -245,141 +201,23 @@ async def step_async(
     return await step_in_branch(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
-async def _new_step(
-    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
-) -> Step:
-    name = attempts.name
-    try:
-        while True:
-            if attempts.backoff is not None:
-                current_branch.get().stepping = Stepping.RESTING
-                await conductor.wait(attempts.backoff)
-            await conductor.begin(name, is_shielded=attempts.is_shielded)
-            await _attempt(conductor, attempts, function, args, kwargs)
-            await conductor.exchange()
-            if attempts.backoff is None:
-                stored = attempts.stored()
-                await conductor.check()
-                if not conductor.is_alone:
-                    await conductor.wait(Turn(name, stored.number))
-                return stored
-    except asyncio.CancelledError:
-        if not conductor.is_stopping:
-            attempts.interrupt()
-        raise
-
-
-async def _attempt(
-    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
-) -> None:
-    limit_ms, cancelled = attempts.options.timeout, None
-    with conductor.working():
-        with attempts:
-            if is_coroutine(getattr(function, "function", function)):  # a task has one
-                value = function(*args, **kwargs)
-            else:
-                call = partial(function, *args, **kwargs)
-                call = partial(_within, limit_ms, call, None) if limit_ms else call
-                outcome, cancelled = await _in_thread(conductor, attempts, call)
-                if cancelled and (outcome.error or inspect.isawaitable(outcome.value)):
-                    raise cancelled
-                value = outcome.unwrap()
-            attempts.value = await _awaited(value, limit_ms)
-        if attempts.error is not None:
-            await conductor.answers()
-        attempts.store()
-    if cancelled:  # the work is done, and no retry of the run will repeat it
-        raise cancelled
-
-
-async def _awaited(value: Any, limit_ms: int | None) -> Any:
-    if limit_ms and inspect.isawaitable(value):
-        return await await_within(limit_ms, _awaited(value, None))
-    while inspect.iscoroutine(value) or asyncio.isfuture(value):
-        value = await value
-    return value
-
-
-async def _in_thread(
-    conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
-) -> tuple[CallOutcome, asyncio.CancelledError | None]:
-    """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
-    meanwhile. A thread cannot be stopped, so what follows a cancel waits for it a while."""
-    loop, ended, outcomes = conductor.loop, asyncio.Event(), []
-
-    def work() -> None:
-        outcomes.append(capture(call))
-        capture(close_connections)
-        with suppress(RuntimeError):  # the loop was closed
-            loop.call_soon_threadsafe(ended.set)
-
-    # Not of a pool: its size would limit how many steps run at a time.
-    threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
-    cancelled, timer = None, None
-    try:
-        while not ended.is_set():
-            try:
-                with _without_anyio() if cancelled else nullcontext():
-                    await ended.wait()
-            except asyncio.CancelledError as error:
-                if conductor.is_stopping or isinstance(error, SoftTimeout):
-                    raise
-                attempts.interrupt()
-                cancelled = error
-                timer = timer or loop.call_later(conductor.undoing.wait_secs(), ended.set)
-    finally:
-        if timer is not None:
-            timer.cancel()
-    if not outcomes:
-        conductor.undoing.overtake(attempts.name)
-    return outcomes[0] if outcomes else CallOutcome(error=cancelled), cancelled
-
-
-def _without_anyio() -> AbstractContextManager[Any]:
-    """A cancelled scope of anyio would cancel the caller again in each round of the loop."""
-    anyio = sys.modules.get("anyio")
-    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
-
-
 async def cancel_requested() -> None:
     """Inside the coroutine of a step: returns once a cancel is due that the step is not shielded
     from. It asks the cluster every second."""
     running = current_step.get(None)
     assert running is not None, "it is called inside a step"
     run = running.run
-    while running.attempts.is_shielded or not run.cancel.turn:
+    while running.attempts.is_shielded or not run.cancel.due_number:
         await asyncio.sleep(POLL_SECS_MAX)
         run.exchange.wait_in_place()
         run.exchange.wants_flush = run.exchange.wants_read = True
-        if run.conductor is None:
-            send_all(run)
+        if conductor := conductor_for(run):
+            await conductor.answers()
         else:
-            await run.conductor.answers()
+            send_all(run)
 
 
 # --- in both --------------------------------------------------------------------------------------
-
-
-def _form(run: Run, function: object, returns: Any) -> Form:
-    if not callable(function):
-        text = f"function: must be a function, not {type(function).__name__}; do not call it"
-        raise run.final(TypeError(text))
-    if returns is UNSET:
-        return form_of_result(run.codec.plain, function)
-    return form_of_type(run.codec.plain, returns)
-
-
-def _result(run: Run, stored: Step, form: Form, *, is_in_turn: bool = True) -> Any:
-    if is_in_turn:
-        run.steps.reach(stored.number)
-    if stored.outcome != OK:
-        if stored.value is not None:
-            return corrected_value(run, stored, form)
-        error = step_failed(stored.name, stored.error_type, stored.error)
-        raise run.final(error, (stored.name,))
-    if stored.kind == STEP and form.shape.converts:
-        return result_value(run, stored, form)
-    return run.steps.value(stored, form if stored.kind == STEP else Form(form.codec))
 
 
 def now(name: str) -> datetime:
@@ -397,13 +235,13 @@ def uuid(name: str) -> UUID:
 def constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
     """A step without effects. It is stored with the run's next command, before anything can
     depend on it."""
-    stored, form = run.steps.use(name, STEP), form_of_type(run.codec.plain, kind)
+    stored, schema = run.steps.use(name, STEP), schema_of_type(run.codec.plain, kind)
     if stored is not None:
-        found: R = _result(run, stored, form, is_in_turn=False)
+        found: R = step_value(run, stored, schema, is_in_order=False)
         return found
     run.cancel.check(name, is_shielded=True)  # version 0.3.0 may have stored this place
     value = make()
-    run.exchange.store(run.codec.result(name, STEP, form.write(value)))
+    run.exchange.store(run.codec.result(name, STEP, schema.write(value)))
     return value
 
 
@@ -442,3 +280,25 @@ def shield() -> AbstractContextManager[None]:
     """`with taskq.shield():` defers a [cancel](workflows.md#cancelling) until the block has ended.
     Children that begin in it are not cancelled. Coroutines use it, too."""
     return workflow_run("shield").cancel.shielded()
+
+
+def restart(*args: Any, **kwargs: Any) -> NoReturn:
+    """Ends the run, and starts the workflow anew with these arguments and without steps. It keeps
+    its id, its output, and the signals that it has not read. Children that have not ended go on.
+    If the app encrypts, the workflow uses its first key from then on, except for a child that was
+    submitted in clear.
+
+    Raises TypeError if the function does not take the arguments. If they are larger than a payload
+    may be, the task becomes a dead letter with all its steps.
+    """
+    run = workflow_run("restart")
+    if run.is_halted:
+        raise Suspended
+    run.cancel.check_restart()
+    try:
+        payload = run.definition.payload(run.codec.plain, args, kwargs)
+    except TypeError as error:
+        raise run.final(error) from None
+    context, read = run.context, run.steps.read_signals()
+    payload = run.codec.for_restart(payload, context, run.exchange.page)
+    raise run.halt(Restart(context._id, context.token, payload, read))

@@ -10,11 +10,11 @@ from unittest.mock import patch
 from chaos.sim.broken import Decorated, Patch
 from taskq.machine.steps import children, runs, signal_keys, waking
 from taskq.messages.steps import StepResult
-from taskq.workflows.conductor import Conductor
-from taskq.workflows.exchange import Exchange
-from taskq.workflows.history import History
-from taskq.workflows.run import Run
-from taskq.workflows.waits import Choice, Need
+from taskq.workflows.coroutines.conductor import Conductor
+from taskq.workflows.runs.exchange import Exchange
+from taskq.workflows.runs.history import History
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.waits import Choice, Waitable
 
 # By name: what the broken promise must say, and the patch.
 BUILDS: dict[str, tuple[str, Patch]] = {}
@@ -110,7 +110,7 @@ def _timer_first(stack: ExitStack) -> None:
 def _result_first(stack: ExitStack) -> None:
     _around(
         stack,
-        Need,
+        Waitable,
         "is_cancelled",
         lambda real, need, run: not need.number(run) and real(need, run),
     )

@@ -82,7 +82,7 @@ class Keys:
         return step
 
     def _clear_value(self, step: StepStatus, task_id: bytes) -> bytes:
-        from taskq.workflows.values import opened_signal
+        from taskq.workflows.runs.values import opened_signal
 
         data = step.value or b""
         if step.kind == StepKind.SIGNAL:

@@ -35,7 +35,7 @@ from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
 from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.hooks.around import is_coroutine
-from taskq.workflows.run import Run
+from taskq.workflows.runs.run import Run
 
 _TIMED_OUT = "Nobody answered in time."
 

@@ -49,10 +49,10 @@ from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
 from taskq.functions.context import current_task
-from taskq.workflows.attempts import OF_WORKFLOW
-from taskq.workflows.errors import CancelRequested, StepFailed
-from taskq.workflows.run import Run
-from taskq.workflows.values import problem_of
+from taskq.workflows.runs.attempts import OF_WORKFLOW
+from taskq.workflows.runs.errors import CancelRequested, StepFailed
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import problem_of
 
 # Whether the running step is a request to a model.
 is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=False)

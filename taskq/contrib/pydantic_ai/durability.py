@@ -48,7 +48,7 @@ from taskq.contrib.pydantic_ai.replay import CallReplay
 from taskq.contrib.pydantic_ai.results import ResultCodec
 from taskq.contrib.pydantic_ai.steps import Data, step, wait
 from taskq.functions.context import current_task
-from taskq.workflows.errors import CancelRequested, Suspended
+from taskq.workflows.runs.errors import CancelRequested, Suspended
 from taskq.workflows.steps import sleep, sleep_async
 
 # For the calls that get no RunContext.

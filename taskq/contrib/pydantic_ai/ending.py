@@ -15,7 +15,8 @@ from taskq.contrib.pydantic_ai.names import AgentRun
 from taskq.functions.context import current_step
 from taskq.functions.hooks.around import capture, capture_async
 from taskq.functions.interruption import ThreadInterruption, await_within, call_within
-from taskq.workflows.run import Run
+from taskq.workflows.coroutines.conductor import conductor_for
+from taskq.workflows.runs.run import Run
 from taskq.workflows.steps import cancel_requested
 
 Handler = Callable[[], Awaitable[Any]]
@@ -31,7 +32,9 @@ async def request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     is the response as far as it has come."""
     running = current_step.get()
     assert running is not None
-    is_spared = running.attempts.is_shielded or bool(run.cancel.number and not run.cancel.turn)
+    is_spared = running.attempts.is_shielded or bool(
+        run.cancel.number and not run.cancel.due_number
+    )
     request = asyncio.create_task(capture_async(handler))
     watch = asyncio.create_task(cancel_requested())
     try:
@@ -58,13 +61,13 @@ def add_response(error: Exception, response: ModelResponse) -> None:
 async def call_to_its_end(run: Run, own: AgentRun, handler: Handler, *, is_in_thread: bool) -> Any:
     """Inside a step: the result of a tool. If one call raises, the library cancels the others. But
     an undo must not overtake them, and a thread cannot be cancelled."""
-    if run.conductor is None:  # its tools run one at a time
+    if (conductor := conductor_for(run)) is None:  # its tools run one at a time
         return await handler()
     call = asyncio.create_task(capture_async(handler))
     try:
         await asyncio.wait([call])
     except asyncio.CancelledError:
-        is_stopping = run.conductor.is_stopping
+        is_stopping = conductor.is_stopping
         if is_stopping or not (is_in_thread or own.is_cancelled):
             call.cancel()
         try:

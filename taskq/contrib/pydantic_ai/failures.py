@@ -14,9 +14,9 @@ from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
 from taskq.functions.rules import Exceptions, Retry
 from taskq.typed.codec import JSON
-from taskq.workflows.attempts import StepOptions
-from taskq.workflows.errors import StepFailed, leaves
-from taskq.workflows.run import Run
+from taskq.workflows.runs.attempts import StepOptions
+from taskq.workflows.runs.errors import StepFailed, leaves
+from taskq.workflows.runs.run import Run
 
 # The hooks of capabilities answer with these.
 _ANSWERS = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)

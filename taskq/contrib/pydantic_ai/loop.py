@@ -21,7 +21,7 @@ from pydantic_ai.toolsets import DynamicToolset
 
 from taskq.functions.hooks.around import CallOutcome, capture_async
 from taskq.typed.difference import field_names
-from taskq.workflows.run import Run
+from taskq.workflows.runs.run import Run
 
 T = TypeVar("T")
 

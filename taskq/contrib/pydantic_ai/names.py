@@ -25,12 +25,12 @@ from pydantic_core import to_json
 
 from taskq.functions.context import current_task
 from taskq.messages.steps import NAME_SIZE_MAX, is_name
-from taskq.workflows.blocking import workflow_run
-from taskq.workflows.history import OK, STEP
-from taskq.workflows.run import Run
+from taskq.workflows.coroutines.branches import Until
+from taskq.workflows.coroutines.conductor import conductor_for
+from taskq.workflows.runs.history import OK, STEP
+from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.values import Schema
 from taskq.workflows.steps import constant
-from taskq.workflows.values import Form
-from taskq.workflows.waits import Rest
 
 if TYPE_CHECKING:
     from taskq.contrib.pydantic_ai.calls import Call
@@ -121,13 +121,14 @@ class AgentRuns:
             if step.kind == STEP and step.outcome and (found := _OF_RUN.match(step.name)):
                 self._steps.setdefault(found[1], {}).setdefault(found[2], []).append(step.name)
             if (step.kind, step.outcome) == (STEP, OK) and (found := _IN_TASK.fullmatch(step.name)):
-                digest = run.steps.value(step, Form(run.codec.plain))
+                digest = run.steps.value(step, Schema(run.codec.plain))
                 self._stored.setdefault(found[1], {})[step.name] = step.number, digest
                 self._last_label = max(self._last_label, int(found[2]))
 
     def new_id(self, run: Run, agent: str) -> str:
         """The id for a run that begins in the caller's asyncio task."""
-        is_main = run.conductor is None or run.conductor.is_main
+        conductor = conductor_for(run)
+        is_main = conductor is None or conductor.is_main
         label = self._numbered(agent if is_main else f"{agent}#task")
         run_id = str(uuid5(run.context.id, f"agent {run.history.generation} {label}"))
         self._labels[run_id] = label if is_main else None
@@ -156,8 +157,9 @@ class AgentRuns:
         label = next((label for label, one in stored.items() if one[1] == digest), None)
         if label is None and any(number > reached for number, _ in stored.values()):
             # A run that no other task comes for is this one, and its prompt has changed.
-            assert run.conductor is not None
-            await run.conductor.wait(Rest())
+            conductor = conductor_for(run)
+            assert conductor is not None
+            await conductor.wait(Until())
             label = next((label for label, one in stored.items() if one[0] > reached), None)
             if label is not None:
                 warn_of_change(run, label)
@@ -183,7 +185,7 @@ _by_run: WeakKeyDictionary[Run, AgentRuns] = WeakKeyDictionary()
 def agent_runs() -> tuple[Run, AgentRuns]:
     """The run of the caller's workflow, and its agents."""
     run = workflow_run("TaskqDurability")
-    if run.conductor is not None and run.conductor.loop is not asyncio.get_running_loop():
+    if (conductor := conductor_for(run)) and conductor.loop is not asyncio.get_running_loop():
         text = "A durable agent cannot run in another thread than its workflow; await agent.run()"
         raise run.final(RuntimeError(text))
     if run not in _by_run:

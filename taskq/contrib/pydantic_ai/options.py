@@ -9,7 +9,7 @@ from typing import Any
 
 from pydantic_ai import ToolDefinition, UserError
 
-from taskq.workflows.attempts import OF_WORKFLOW, StepOptions
+from taskq.workflows.runs.attempts import OF_WORKFLOW, StepOptions
 
 _KEY = "taskq"
 _WITH_CLASSES = ("retry_on", "give_up_on")

@@ -11,8 +11,8 @@ import re
 from taskq.contrib.pydantic_ai.names import AgentRun, AgentRuns, warn_of_change
 from taskq.contrib.pydantic_ai.steps import stored_data
 from taskq.functions.rules import NoRetry
-from taskq.workflows.history import OK, STEP
-from taskq.workflows.run import Run
+from taskq.workflows.runs.history import OK, STEP
+from taskq.workflows.runs.run import Run
 
 _FIRST_REQUEST = re.compile(r"(.*): model 1( \(\d+\))?")
 

@@ -27,7 +27,7 @@ from taskq.functions.rules import NoRetry
 from taskq.typed.codec import JSON
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
-from taskq.workflows.values import form_of_type
+from taskq.workflows.runs.values import schema_of_type
 
 # In the core schema of a type: a validator, a generated default, a comparison with the clock.
 _VARIES = re.compile(r"'function-(before|after|wrap|plain)'|'default_factory'|'now_op'")
@@ -118,7 +118,7 @@ def _with_past_dates(own: AgentRun, error: Exception, output: OutputContext, acc
     is_late = "date_future" in kinds or "datetime_future" in kinds
     if is_late and output.output_type and not output.has_function and "given" in accepted:
         with suppress(Mismatch):
-            shape = form_of_type(JSON, output.output_type).shape
+            shape = schema_of_type(JSON, output.output_type).shape
             return Reading(checks_time=False)(shape.read, accepted["given"])
     raise _now_rejected(own, error) from None
 

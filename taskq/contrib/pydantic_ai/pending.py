@@ -12,11 +12,11 @@ from taskq.client.features.steps import TaskSteps
 from taskq.contrib.pydantic_ai.approvals import PendingCall, call_of
 from taskq.contrib.pydantic_ai.steps import unpacked
 from taskq.errors import TaskqError
-from taskq.functions.encryption import opened
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
 from taskq.results import FINAL_STATES
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
-from taskq.workflows.history import CANCEL, OK, SIGNAL, STEP, TIMER, WAIT
+from taskq.workflows.runs.history import CANCEL, OK, SIGNAL, STEP, TIMER, WAIT
+from taskq.workflows.runs.values import opened_step
 
 _ASK = re.compile(r": ask \d+\.")
 
@@ -46,7 +46,7 @@ def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[Pe
         data, content_type = results[name].value or b"", results[name].content_type
         if sealed.key_id_of(data):
             encryption = None if handle._app is None else handle._app.encryption
-            data = opened(encryption, data, sealed.STEP, task.id.bytes, name.encode())
+            data = opened_step(encryption, data, task.id.bytes, name)
         codec = codec_of(sealed.clear_type({CONTENT_TYPE_HEADER: content_type}) or None)
         assert codec is not None, "a run writes its steps with a codec"
         return codec.decode(data)

@@ -52,7 +52,7 @@ from taskq.contrib.pydantic_ai.calls import (
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.results import returned_by
 from taskq.contrib.pydantic_ai.steps import Data, read_note, stored_data, write_note
-from taskq.workflows.errors import CancelRequested
+from taskq.workflows.runs.errors import CancelRequested
 
 _CHANGED = (
     "The call was not made, because its arguments no longer have the values that were approved. "

@@ -19,11 +19,12 @@ from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, fitted
 from taskq.limits import KIB
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
 from taskq.typed.codec import JSON
-from taskq.workflows.attempts import OF_WORKFLOW, StepOptions
-from taskq.workflows.history import NOTE, OK, STEP
-from taskq.workflows.run import Run
-from taskq.workflows.steps import step_in_branch, step_on_own_loop
-from taskq.workflows.values import UNSET, Form
+from taskq.workflows.coroutines.stepping import step_in_branch
+from taskq.workflows.runs.attempts import OF_WORKFLOW, StepOptions
+from taskq.workflows.runs.history import NOTE, OK, STEP
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import UNSET, Schema
+from taskq.workflows.steps import step_on_own_loop
 
 # Bytes of JSON. A value of this size fits a step in any codec.
 _PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
@@ -68,7 +69,7 @@ def write_note(own: AgentRun, subject: str, value: Data) -> None:
     run, name = agent_runs()[0], _note_name(own, subject)
     if name not in own.notes and name not in run.history.steps and not run.is_halted:
         own.notes.add(name)
-        packed = Form(run.codec.plain).write(_packed(run, f"{own.label}: {subject}", value, {}))
+        packed = Schema(run.codec.plain).write(_packed(run, f"{own.label}: {subject}", value, {}))
         run.exchange.store(run.codec.result(name, NOTE, packed))
 
 
@@ -83,7 +84,7 @@ def _note_name(own: AgentRun, subject: str) -> str:
 
 
 def _value(run: Run, name: str) -> Any:
-    return run.steps.value(run.history.steps[name], Form(run.codec.plain))
+    return run.steps.value(run.history.steps[name], Schema(run.codec.plain))
 
 
 def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
@@ -97,7 +98,7 @@ def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
     for start in range(_PART_SIZE, len(text), _PART_SIZE):
         part = fitted(f"{name}, part {start // _PART_SIZE} {mark}")
         parts[part] = text[start : start + _PART_SIZE]
-        run.exchange.store(run.codec.result(part, STEP, Form(run.codec.plain).write(parts[part])))
+        run.exchange.store(run.codec.result(part, STEP, Schema(run.codec.plain).write(parts[part])))
     return {"parts": list(parts), "compressed": text[:_PART_SIZE]}
 
 

@@ -24,7 +24,7 @@ from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Ru
 from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.functions.batch import as_one, outcomes_of
 from taskq.worker.functions.workload import Workload
-from taskq.workflows.host import Done
+from taskq.workflows.runs.host import Done
 
 # Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.
 HELD_MAX = LEASES_PER_WORKER_MAX // 2

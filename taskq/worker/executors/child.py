@@ -46,7 +46,7 @@ from taskq.worker.executors.signals import STOP_SIGNALS, warn_of_handlers
 from taskq.worker.functions.workload import Workload, load_workload
 from taskq.worker.logs.stream import sturdy_stream
 from taskq.worker.logs.to_parent import send_records
-from taskq.workflows.host import Done, Draining, Host
+from taskq.workflows.runs.host import Done, Draining, Host
 
 _log = logging.getLogger("taskq.worker")
 

@@ -18,7 +18,7 @@ from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.results import ClaimedTask
 from taskq.worker.output.sender import Sender
-from taskq.workflows.host import Done, Host
+from taskq.workflows.runs.host import Done, Host
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
 

@@ -34,7 +34,7 @@ from taskq.worker.executors.started_programs import Guard, kill_marked
 from taskq.worker.executors.usage import resident_size
 from taskq.worker.executors.waits import Waits
 from taskq.worker.logs.off_loop import replay
-from taskq.workflows.host import Draining
+from taskq.workflows.runs.host import Draining
 
 _log = logging.getLogger("taskq.worker")
 

@@ -33,7 +33,7 @@ from taskq.typed.signature import Types
 from taskq.worker.functions.batch import BatchCall
 from taskq.worker.functions.clean_context import CleanContext
 from taskq.workflows.call import WorkflowCall
-from taskq.workflows.host import resumed
+from taskq.workflows.runs.host import resumed
 
 
 @runtime_checkable

@@ -20,7 +20,8 @@ from taskq.functions.failure import first_line
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
 from taskq.typed.codec import codec_of
-from taskq.workflows.history import (
+from taskq.workflows.plan import OUTLINE_KIND
+from taskq.workflows.runs.history import (
     BACKOFF,
     CANCEL,
     CANCEL_POINT,
@@ -36,7 +37,6 @@ from taskq.workflows.history import (
     UNTYPED_STEP,
     WAIT,
 )
-from taskq.workflows.plan import OUTLINE_KIND
 
 COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})

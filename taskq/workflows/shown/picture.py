@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from taskq.client.features.steps import TaskSteps
 from taskq.messages.steps import VALUE_SIZE_MAX, ReadSteps, StepPage
-from taskq.workflows.history import CANCEL, CHILD, SIGNAL
 from taskq.workflows.plan import OUTLINE_KIND
+from taskq.workflows.runs.history import CANCEL, CHILD, SIGNAL
 from taskq.workflows.shown.outline import WAITING, Entry, overall_state
 
 # Stages that are drawn, and boxes in each.

@@ -11,7 +11,7 @@ import anyio
 import pytest
 
 import taskq
-from taskq.workflows import lookout, undoing
+from taskq.workflows.coroutines import lookout, undoing
 from tests.integration.workflows.conftest import error_of, state_of
 
 go, moved = taskq.Signal("go", str), taskq.Signal("moved", str)
@@ -850,7 +850,7 @@ def test_a_wait_outside_of_taskq_hears_a_cancel(app, broker, effects, quick_look
 def test_a_plain_function_that_has_waited_asks_before_its_next_step(
     app, broker, effects, monkeypatch
 ):
-    monkeypatch.setattr("taskq.workflows.exchange._FRESH_SECS", 0)
+    monkeypatch.setattr("taskq.workflows.runs.exchange._FRESH_SECS", 0)
 
     @app.workflow
     def drip():

@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 import taskq
-from taskq.workflows import lookout
+from taskq.workflows.coroutines import lookout
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 import taskq
-from taskq.workflows import awaiting, interruptions
+from taskq.workflows.coroutines import awaiting, stepping
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -209,7 +209,7 @@ def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work,
 
 def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch):
     fired = []
-    monkeypatch.setattr(interruptions, "fire", lambda *both: fired.append(awaiting.fire(*both)))
+    monkeypatch.setattr(stepping, "fire", lambda *both: fired.append(awaiting.fire(*both)))
 
     @app.workflow
     async def order():
@@ -217,7 +217,7 @@ def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch)
             await by_wait_for(taskq.step_async("first", asyncio.sleep, 600), 0.1)
         await go.wait_async()
 
-    monkeypatch.setattr(interruptions, "POLL_SECS_MIN", 60)  # a busy machine begins the step late
+    monkeypatch.setattr(stepping, "POLL_SECS_MIN", 60)  # a busy machine begins the step late
     handle = order.submit()
     broker.run(app)
     go.send(handle, "now")
@@ -227,8 +227,8 @@ def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch)
 
 @pytest.mark.parametrize("limit", [by_wait, by_anyio])
 def test_a_replay_ends_a_time_out_that_seems_not_to_have_passed(app, broker, monkeypatch, limit):
-    monkeypatch.setattr(interruptions, "POLL_SECS_MAX", 0.05)
-    monkeypatch.setattr(interruptions, "_secs_of", lambda _: 0)
+    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 0.05)
+    monkeypatch.setattr(stepping, "_secs_of", lambda _: 0)
 
     @app.workflow
     async def order():

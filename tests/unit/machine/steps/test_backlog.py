@@ -6,7 +6,7 @@ import pytest
 
 from taskq import commands
 from taskq.messages.steps import BACKLOG_LEVEL, RedriveFrom, Restart, Signal
-from taskq.workflows.history import History
+from taskq.workflows.runs.history import History
 from tests.unit.machine.steps.runs import Runs
 
 

@@ -10,12 +10,12 @@ from contextvars import Context
 from typing import TYPE_CHECKING
 
 from taskq.functions.rules import NoRetry
-from taskq.workflows.awaiting import Waits, place_of
-from taskq.workflows.cancel import OUTSIDE
-from taskq.workflows.errors import Suspended
+from taskq.workflows.coroutines.awaiting import WaitKind, place_of
+from taskq.workflows.runs.cancel import OUTSIDE
+from taskq.workflows.runs.errors import Suspended
 
 if TYPE_CHECKING:
-    from taskq.workflows.conductor import Conductor
+    from taskq.workflows.coroutines.conductor import Conductor
 
 # The time until the first look. Each further one comes after twice as long.
 POLL_SECS_MIN = 0.02
@@ -67,7 +67,7 @@ class Lookout:
         run.exchange.wants_read |= (conductor.has_waits or is_outside) and not run.is_halted
         if not (run.is_halted or conductor.is_working) and self._held_up_secs < HELD_UP_SECS:
             kinds = conductor.kinds_of_waits()
-            if busy := next((one for one in kinds if kinds[one] is Waits.OTHER), None):
+            if busy := next((one for one in kinds if kinds[one] is WaitKind.OTHER), None):
                 self._held_up_secs += secs
                 if self._held_up_secs >= HELD_UP_SECS:
                     self._report(place_of(busy.coroutine))
@@ -93,7 +93,7 @@ class Lookout:
         for branch, kind in self._conductor.kinds_of_waits().items():
             is_waiting = branch.awaited is not None and not branch.awaited.done()
             is_shielded = branch.shield or branch.is_handling()
-            if kind is not Waits.KNOWN and is_waiting and not is_shielded:
+            if kind is not WaitKind.KNOWN and is_waiting and not is_shielded:
                 with contextlib.suppress(Suspended):
                     branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))
                 self.reset()

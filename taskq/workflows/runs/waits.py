@@ -1,27 +1,43 @@
-"""The things that a run can wait for. Each ends with the result that has the lowest number."""
+"""The things that a run can wait for, and the command that suspends it until one may have ended.
+
+A driver treats each `Waitable` alike: it calls `begin`, asks `number` whether a result ends it, and
+then calls `end`. If several results could end a wait, the one with the lowest number does, so every
+run finds the same. Without a result, the driver suspends the run, which ends with `wait_for`.
+"""
 
 from __future__ import annotations
 
+import heapq
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
+from taskq.functions.failure import describe
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer
-from taskq.workflows.cancel import Shield
-from taskq.workflows.defaults import signal_value
-from taskq.workflows.exchange import WITHOUT_STEP
-from taskq.workflows.history import CHILD, LAST, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
-from taskq.workflows.run import Run
-from taskq.workflows.values import Form
+from taskq.limits import DURATION_MS_MAX, NOTE_SIZE_MAX
+from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
+from taskq.workflows.runs.cancel import Shield
+from taskq.workflows.runs.history import BACKOFF, CHILD, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
+from taskq.workflows.runs.results import signal_value
+from taskq.workflows.runs.values import Schema
 
-# So many characters of a note are compared. A long one is stored in part.
-_NOTE_HEAD_SIZE = 200
+if TYPE_CHECKING:
+    from taskq.workflows.runs.run import Run
+
+# The first pause of a run that waits for a lock.
+_LOCK_MS = 1_000
+# How long the end of a child may wait for others, for each step that a wake replays: if the last
+# wake has led to new steps, and if not. A replay takes about 0.1 ms for each.
+_MERGE_MS, _IDLE_MERGE_MS = 2, 10
+# Shorter pauses save little, and longer ones delay the error of a child too much.
+_MERGE_MS_MIN, _MERGE_MS_MAX = 50, 10_000
+# Of the failed attempts of one run, the task's history gets the last so many.
+_FAILURE_COUNT_MAX = 20
 
 
-class Need:
+class Waitable:
     """A wait of the step `name`. `place` tells it from all other waits of the run."""
 
     __slots__ = ("is_shielded", "name", "place")
@@ -42,11 +58,8 @@ class Need:
     def begin(self, run: Run) -> None:
         """The workflow's code begins to wait."""
         self.is_shielded = run.cancel.shield() >= self.shield
-        steps = run.steps
-        if steps.awaited and (note := self.note(run))[:_NOTE_HEAD_SIZE] in steps.awaited:
-            others = steps.awaited.replace(note, "").removeprefix(" and ").removesuffix(" and ")
-            is_left = note in steps.awaited and others.startswith(WITHOUT_STEP)
-            steps.awaited = others if is_left else ""
+        if run.steps.awaited:
+            run.steps.reach_wait(self.note(run))
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""
@@ -81,64 +94,16 @@ class Need:
         return _quoted(self.name)
 
 
-class Turn(Need):
-    """A branch waits until all results before this one have been handed out. With `LAST`, it waits
-    to begin a step."""
-
-    __slots__ = ("_number",)
-
-    def __init__(self, name: str, number: int, *, is_shielded: bool = True) -> None:
-        self.name = self.place = name
-        self._number, self.is_shielded = number, is_shielded
-
-    def begin(self, run: Run) -> None:
-        pass
-
-    def number(self, run: Run) -> int:
-        return self._number
-
-
-class Rest(Turn):
-    """A branch waits until a condition holds. Unless it `is_firm`, it also goes on when no other
-    branch can move."""
-
-    __slots__ = ("is_firm", "is_over")
-
-    def __init__(self, is_over: Callable[[], bool] | None = None, *, is_firm: bool = False) -> None:
-        super().__init__("", 0)
-        self.is_over, self.is_firm = is_over, is_firm
-
-    def release(self) -> None:
-        """It has its turn after all results."""
-        self._number = LAST
-
-
-class Backoff(Need):
-    """Waits for the timer before the retry of a step."""
-
-    __slots__ = ("due_wall_ms", "timer")
-
-    def __init__(self, name: str, is_shielded: bool, timer: str, due_wall_ms: int) -> None:
-        self.name, self.place = name, timer
-        self.is_shielded, self.timer, self.due_wall_ms = is_shielded, timer, due_wall_ms
-
-    def begin(self, run: Run) -> None:
-        pass
-
-    def number(self, run: Run) -> int:
-        stored = run.history.steps.get(self.timer)
-        return 0 if stored is None else stored.number
-
-    def note(self, run: Run) -> str:
-        return f"the retry of the step {_quoted(self.name)}"
-
-
-class _Timed(Need):
-    """A wait that may have a timer."""
+class _Timed(Waitable):
+    """A wait that may have a timer. That is `_unstarted` until the wait has to block."""
 
     __slots__ = ("_unstarted", "timer")
 
     _unstarted: Timer | None
+
+    def number(self, run: Run) -> int:
+        stored = run.history.steps.get(self.timer)
+        return 0 if stored is None else stored.number
 
     def arm(self, run: Run) -> None:
         if self._unstarted is not None:
@@ -159,15 +124,27 @@ class Sleep(_Timed):
             None if run.steps.use(name, TIMER) else _timer(run, name, until, "duration")
         )
 
-    def number(self, run: Run) -> int:
-        stored = run.history.steps.get(self.name)
-        return 0 if stored is None else stored.number
-
     def note(self, run: Run) -> str:
         return f"the end of the sleep {_quoted(self.name)}"
 
 
-class Children(Need):
+class Backoff(_Timed):
+    """Waits for the timer before the retry of a step."""
+
+    __slots__ = ("due_wall_ms",)
+
+    def __init__(self, name: str, is_shielded: bool, timer: str, due_wall_ms: int) -> None:
+        self.name, self.place, self._unstarted = name, timer, None
+        self.is_shielded, self.timer, self.due_wall_ms = is_shielded, timer, due_wall_ms
+
+    def begin(self, run: Run) -> None:
+        """It has the shield of its step, and is no wait of the workflow's code."""
+
+    def note(self, run: Run) -> str:
+        return f"the retry of the step {_quoted(self.name)}"
+
+
+class Children(Waitable):
     """Waits until all of these children have ended. Returns their steps."""
 
     __slots__ = ("_children",)
@@ -209,13 +186,13 @@ class Choice(_Timed):
         kind: str,
         children: Sequence[str],
         timeout: Duration | datetime | None,
-        signal: tuple[str, Form] | None = None,
+        signal: tuple[str, Schema] | None = None,
         is_checked: bool = False,
     ) -> None:
         self.name = self.place = name
         self._kind, self._children, self._signal = kind, children, signal
         if signal is not None:
-            run.steps.signal_forms[signal[0]] = signal[1]
+            run.steps.signal_schemas[signal[0]] = signal[1]
         self._stored = run.steps.use(name, kind, is_checked)
         self.is_decided = self._stored is not None
         self.shield = Shield.WORK if signal is None else Shield.ALL
@@ -274,15 +251,15 @@ class Choice(_Timed):
     def _check_signal(self, run: Run, signal: Step) -> None:
         """Halts the run if the signal cannot be read."""
         assert self._signal is not None
-        name, form = self._signal
-        run.steps.require_key(signal, form)
-        problem = run.steps.problem_with(signal, form)
+        name, schema = self._signal
+        run.steps.require_key(signal, schema)
+        problem = run.steps.problem_with(signal, schema)
         if not problem:
             return
-        if lack := run.codec.lack_of_key(signal, form):
+        if lack := run.codec.lack_of_key(signal, schema):
             # All at once: each would take all releases, and a redrive of its own.
-            others = _takeable(run, name, form)
-            invalid = [one for one in others if run.codec.lack_of_key(one, form) == lack]
+            others = _takeable(run, name, schema)
+            invalid = [one for one in others if run.codec.lack_of_key(one, schema) == lack]
             text = (
                 f"The signal {name!r} {lack}. Add the key to all workers, "
                 f"or a redrive passes over the signals that need it ({len(invalid):,})."
@@ -309,9 +286,9 @@ class Choice(_Timed):
         return " or ".join(parts)
 
 
-def _takeable(run: Run, name: str, form: Form) -> Iterator[Step]:
+def _takeable(run: Run, name: str, schema: Schema) -> Iterator[Step]:
     """The signals that a wait may take, the oldest first."""
-    return (one for one in run.steps.unread(name) if not run.steps.passes_over(one, form))
+    return (one for one in run.steps.unread(name) if not run.steps.passes_over(one, schema))
 
 
 def _ended(run: Run, name: str) -> Step | None:
@@ -335,3 +312,57 @@ def _timer(run: Run, name: str, until: Duration | datetime, argument: str) -> Ti
 
 def _quoted(name: str) -> str:
     return f'"{name}"'
+
+
+# --- suspending -----------------------------------------------------------------------------------
+
+
+def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wait:
+    """The command that waits until one of these may have ended."""
+    notes = list(dict.fromkeys(waitable.note(run) for waitable in waitables[:100]))
+    note = " and ".join(notes if len(notes) < 3 else [notes[0], f"{len(waitables) - 1} more"])
+    children, pause_ms = _children(run, [waitable.open_children(run) for waitable in waitables])
+    if has_locks:
+        pause_ms = min(pause_ms or DURATION_MS_MAX, _lock_pause_ms(run))
+    until, results = waitables[0].timer if len(waitables) == 1 else "", []
+    if backoffs := [
+        (waitable.due_wall_ms, waitable.timer) for waitable in waitables if waitable.due_wall_ms
+    ]:
+        errors = [
+            describe(one)[-ERROR_SIZE_MAX:] for one in run.steps.failures[-_FAILURE_COUNT_MAX:]
+        ]
+        until = min(backoffs)[1]
+        results = [StepResult("(backoff)", BACKOFF, error=error) for error in errors or [""]]
+    more = {"note": note[:NOTE_SIZE_MAX], "until": until, "pause_ms": pause_ms, "results": results}
+    return run.exchange.wait(children, **more)
+
+
+def _children(run: Run, counts: Sequence[int]) -> tuple[int, int]:
+    """How many children must end before a wake, and the pause after which fewer will do.
+
+    If branches wait for a child each, every end could wake the task, and every wake replays all
+    branches. So while children end in quick succession, they share their wakes.
+    """
+    counts, page = [count for count in counts if count], run.exchange.page
+    least = min(counts, default=0)
+    if len(counts) < 2 or page is None or not run.host.merges_wakes:
+        return least, 0
+    has_progress = run.exchange.has_progress
+    pause_ms = len(run.steps.used) * (_MERGE_MS if has_progress else _IDLE_MERGE_MS)
+    pause_ms = min(pause_ms, _MERGE_MS_MAX)
+    steps = run.history.steps.values()
+    ends = heapq.nlargest(
+        2, (one.ended_wall_ms for one in steps if one.kind == CHILD and one.number)
+    )
+    if pause_ms < _MERGE_MS_MIN or len(ends) < 2 or page.wall_ms - ends[1] >= pause_ms:
+        return least, 0
+    return max(least, sum(counts) // 2 if has_progress else sum(counts)), pause_ms
+
+
+def _lock_pause_ms(run: Run) -> int:
+    """Another run may hold the lock, and its release wakes nobody. So the task tries again, after
+    about as long as it has made no progress."""
+    page = run.exchange.page
+    if page is None or not page.waited_wall_ms or run.exchange.has_progress:
+        return _LOCK_MS
+    return max(_LOCK_MS, 2 * (page.wall_ms - page.waited_wall_ms))

@@ -1,14 +1,25 @@
-"""How the values of steps, signals and children become bytes, and come back."""
+"""How the values of steps, signals and children become bytes, and come back.
+
+    value --Schema.write--> bytes --StepCodec.result--> StepResult, encrypted if the task is
+    value <--Schema.read--- bytes <--StepCodec.read---- Step
+
+A `Schema` converts by type. `StepCodec` is the only part of a run that encrypts or decrypts, so all
+other parts handle clear values and opaque bytes alike.
+"""
 
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
+from hashlib import sha256
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from taskq import sealed
+from taskq.client.submission import TaskSpec
+from taskq.functions.context import TaskContext
 from taskq.functions.encryption import (
     DecryptionError,
     Encrypted,
@@ -17,16 +28,18 @@ from taskq.functions.encryption import (
     lacked_key,
     lacks,
     opened,
+    place_of_payload,
+    resealed,
 )
-from taskq.messages.steps import SEPARATOR, Step, StepResult
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Step, StepPage, StepResult
 from taskq.typed.annotations import Shapes
 from taskq.typed.codec import Codec
-from taskq.typed.difference import MASK, differences
-from taskq.typed.misfits import Anything, marked, takes, unmarked
-from taskq.typed.shape import Changed, Mismatch, Shape, is_secret, kind_of, whole
+from taskq.typed.difference import differences
+from taskq.typed.misfits import unmarked
+from taskq.typed.shape import Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
-from taskq.workflows.history import CHILD, SIGNAL
+from taskq.workflows.runs.history import CHILD, SIGNAL
 
 
 class _Unset(Enum):
@@ -36,14 +49,16 @@ class _Unset(Enum):
 
 
 UNSET: Any = _Unset.UNSET
+# A clear value of this size fits a step, also if it is encrypted.
+CLEAR_SIZE_MAX = VALUE_SIZE_MAX - sealed.OVERHEAD
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _MARKED = sealed.MARK[0]
-_FORMS_MAX = 10_000
+_SCHEMAS_MAX = 10_000
 # Each with what it was made of. That keeps the ids in the keys from going to other objects.
-_forms: dict[tuple[Any, ...], tuple[Form, Any]] = {}
+_schemas: dict[tuple[Any, ...], tuple[Schema, Any]] = {}
 
 
-class Form(NamedTuple):
+class Schema(NamedTuple):
     """A codec and a type. Without a codec, values are bytes."""
 
     codec: Codec | None
@@ -68,26 +83,6 @@ class Form(NamedTuple):
                 if found := next(differences(value, copy), None):
                     raise found.error()
         return packed
-
-    def write_misfit(self, value: Any) -> bytes | None:
-        """The bytes of a value that does not fit the type; None if it has none. They are refused
-        until the annotation is corrected, and they keep the work from being repeated."""
-        assert self.codec is not None, "only children return bytes as they are"
-        with suppress(Mismatch, TypeError, ValueError):
-            data = whole("", Anything(self.codec.key_types).write, value)
-            if self.shape.converts:
-                data = marked(self.shape, value, data, is_exact=True)
-            elif MASK in repr(data):  # no annotation would bring the secret back
-                return None
-            else:  # a plain annotation may take the data, although it does not name the value
-                data = [self.shape.title if takes(self.shape, data) else "", data]
-            if not self.codec.flaw(data, ""):
-                return self.codec.encode(data)
-        return None
-
-    def is_correction(self, title: str, data: Any) -> bool:
-        """Whether the type reads what `write_misfit` has written for a plain one."""
-        return (self.shape.converts or self.shape.title != title) and takes(self.shape, data)
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
         """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
@@ -115,34 +110,63 @@ class StepCodec(NamedTuple):
     task_id: bytes
 
     def result(self, name: str, kind: str, packed: bytes) -> StepResult:
-        """The step `name` with a value that a form has written."""
+        """The step `name` with a value that a schema has written."""
         if self.key is not None:
             packed = self.key.seal(packed, sealed.STEP, self.task_id, name.encode())
         return StepResult(name, kind, packed)
 
-    def read(self, stored: Step, form: Form, scalars: dict[int, Any]) -> Any:
-        """A new copy of a step's value. Raises DecryptionError, and what `Form.read` raises."""
+    def read(self, stored: Step, schema: Schema, scalars: dict[int, Any]) -> Any:
+        """A new copy of a step's value. Raises DecryptionError, and what `Schema.read` raises."""
         packed = stored.value
-        if self.encryption or form.encryption or (packed and packed[0] == _MARKED):
-            packed = self._opened(stored, form)
-        return form.read(packed, stored.number, scalars)
+        if self.encryption or schema.encryption or (packed and packed[0] == _MARKED):
+            packed = self._opened(stored, schema)
+        return schema.read(packed, stored.number, scalars)
 
-    def _opened(self, stored: Step, form: Form) -> bytes | None:
+    def _opened(self, stored: Step, schema: Schema) -> bytes | None:
         value, name = stored.value, stored.name
         if stored.kind == CHILD:
             place = sealed.RESULT, stored.child_id or b""
-            return None if value is None else opened(form.encryption, value, *place)
+            return None if value is None else opened(schema.encryption, value, *place)
         if stored.kind == SIGNAL:
             return opened_signal(self.encryption, value or b"", self.task_id, name)
         if self.key is None:
             return value
-        return decrypted(self.encryption, value or b"", sealed.STEP, self.task_id, name.encode())
+        return opened_step(self.encryption, value or b"", self.task_id, name)
 
-    def lack_of_key(self, stored: Step, form: Form) -> str:
+    def lack_of_key(self, stored: Step, schema: Schema) -> str:
         """If the app lacks the key of a value, the words that say so after its name; else ""."""
-        encryption = form.encryption if stored.kind == CHILD else self.encryption
+        encryption = schema.encryption if stored.kind == CHILD else self.encryption
         key_id = lacked_key(encryption, stored.value)
         return key_id and lacks(encryption, key_id)
+
+    def repeatable(
+        self, spec: TaskSpec[Any], name: str, schema_of: Callable[[TaskSpec[Any]], Schema]
+    ) -> TaskSpec[Any]:
+        """Gives the encrypted child `name` the same payload in each run, also after a rotation: the
+        cluster redrives a dead child only if a run asks for the same bytes again."""
+        if not (spec.headers and sealed.is_encrypted(spec.headers)):
+            return spec
+        nonce = sha256(self.task_id + name.encode()).digest()[: sealed.NONCE_SIZE]
+        key_id = "" if self.key is None else self.key.id
+        return resealed(schema_of(spec).encryption, spec, nonce, key_id)
+
+    def for_restart(self, payload: bytes, context: TaskContext, page: StepPage | None) -> bytes:
+        """The payload of a restart, with the app's first key. Workers go by a task's header, so a
+        task that is not encrypted stays so unless the cluster will change that header. So does a
+        child: its parent may have no key for the result."""
+        encryption, headers = self.encryption, context.headers
+        if encryption is None:
+            return payload
+        if page and page.level >= sealed.RESTART_LEVEL and (self.key or not page.parent):
+            headers = sealed.with_key(headers, encryption.first.id)
+        if not sealed.is_encrypted(headers):
+            return payload
+        return encryption.first.seal(payload, *place_of_payload(context.name, headers))
+
+
+def opened_step(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
+    """The clear value of the encrypted step `name`. Raises DecryptionError."""
+    return decrypted(encryption, data, sealed.STEP, task_id, name.encode())
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
@@ -153,11 +177,6 @@ def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, nam
     return opened(encryption, data, *place, b"")  # its sender did not know the receiver
 
 
-def is_misannotated(form: Form, mismatch: Mismatch) -> bool:
-    """Whether a value only differs from a plain annotation, which Python does not enforce."""
-    return not (form.shape.converts or form.shape is UNTYPED or isinstance(mismatch, Changed))
-
-
 def problem_of(error: Exception) -> str:
     """Why a value cannot be written or read, to follow the words "the value"."""
     if isinstance(error, Mismatch):
@@ -165,21 +184,21 @@ def problem_of(error: Exception) -> str:
     return f" is invalid: {type(error).__name__ if is_secret.get() else error}"
 
 
-def form_of_type(codec: Codec, annotation: Any) -> Form:
-    """The form for values of a type."""
+def schema_of_type(codec: Codec, annotation: Any) -> Schema:
+    """The schema for values of a type."""
     # `list[int]` is a new object each time. Unions in another order are equal, but read otherwise.
     key = codec.name, id(annotation) if isinstance(annotation, type) else repr(annotation)
-    found = _forms.get(key)
+    found = _schemas.get(key)
     if found is not None and found[1] == annotation:
         return found[0]
     shape = Shapes(codec.key_types).of(type(None) if annotation is None else annotation)
-    return _keep(key, Form(codec, shape), annotation)
+    return _keep(key, Schema(codec, shape), annotation)
 
 
-def form_of_result(codec: Codec, function: Any) -> Form:
-    """The form for what a function returns."""
+def schema_of_result(codec: Codec, function: Any) -> Schema:
+    """The schema for what a function returns."""
     if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
-        return _form_of_callable(codec, function)
+        return _schema_of_callable(codec, function)
     # Lambdas and inner functions are new in each run, but their code is not.
     code = function.__code__
     try:
@@ -187,33 +206,33 @@ def form_of_result(codec: Codec, function: Any) -> Form:
     except NameError:  # since Python 3.14, a name that only type checkers import
         annotation = None
     key = codec.name, id(code)
-    if (found := _forms.get(key)) is not None and found[1][1] == annotation:
+    if (found := _schemas.get(key)) is not None and found[1][1] == annotation:
         return found[0]
     shape = Types(function).shape(codec.key_types).result
-    return _keep(key, Form(codec, shape), (code, annotation))
+    return _keep(key, Schema(codec, shape), (code, annotation))
 
 
-def form_of_task(codec: Codec, types: Types) -> Form:
-    """The form for the result of a task. As everywhere, its plain annotations are not enforced."""
+def schema_of_task(codec: Codec, types: Types) -> Schema:
+    """The schema for the result of a task, whose plain annotations are not enforced."""
     shape = types.shape(codec.key_types).result
-    return Form(codec, shape if shape.converts else UNTYPED)
+    return Schema(codec, shape if shape.converts else UNTYPED)
 
 
-def _form_of_callable(codec: Codec, function: Any) -> Form:
+def _schema_of_callable(codec: Codec, function: Any) -> Schema:
     if isinstance(function, type):
-        return form_of_type(codec, function)
+        return schema_of_type(codec, function)
     if isinstance(function, MethodType):
-        return form_of_result(codec, function.__func__)
+        return schema_of_result(codec, function.__func__)
     if isinstance(function, functools.partial):
-        return form_of_result(codec, function.func)
+        return schema_of_result(codec, function.func)
     if hasattr(function, "__wrapped__"):
-        return form_of_result(codec, function.__wrapped__)
+        return schema_of_result(codec, function.__wrapped__)
     call = type(function).__call__
-    return form_of_result(codec, call) if type(call) is FunctionType else Form(codec)
+    return schema_of_result(codec, call) if type(call) is FunctionType else Schema(codec)
 
 
-def _keep(key: tuple[Any, ...], form: Form, named: Any) -> Form:
-    if len(_forms) >= _FORMS_MAX:
-        _forms.clear()
-    _forms[key] = form, named
-    return form
+def _keep(key: tuple[Any, ...], schema: Schema, named: Any) -> Schema:
+    if len(_schemas) >= _SCHEMAS_MAX:
+        _schemas.clear()
+    _schemas[key] = schema, named
+    return schema

@@ -12,7 +12,7 @@ from taskq.client.identifier import new_task_id
 from taskq.functions.output import Outlet
 from taskq.messages.steps import STEPS_SUFFIX, StepsStored
 from taskq.results import ClaimedTask
-from taskq.workflows.history import Histories
+from taskq.workflows.runs.history import Histories
 
 # Is called once, from any thread, with the reply to a command or with a TaskqError.
 Done = Callable[[Any], None]

@@ -1,4 +1,15 @@
-"""The steps of a task as one run passes them: the names that it uses, and the values it reads."""
+"""The steps of a task as one run passes them: the names that it uses, and the values it reads.
+
+A run begins as a *replay*: its steps answer from the history. Nothing marks where that ends, yet
+`patched`, a cancel and the kept log need to know. Three things tell, and each has its own case:
+
+- `Steps.position` is where *this* run is: the number of the latest result that its code has got.
+  While a stored step that was made after that result is still unused, the run is replaying.
+- A wait for a signal or a child stores no step until it ends, so that rule misses it.
+  `Steps.awaited` has the words with which the task was suspended, until the code is at that wait.
+- `StepPage.passed` is where an *earlier* run was when it was suspended, and keeps a replay from
+  logging the same lines again. Only runs with output store it, from feature level 4 on.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +18,14 @@ import logging
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from taskq.commands import Nack
 from taskq.functions.context import RunningStep
 from taskq.functions.encryption import DecryptionError
 from taskq.functions.rules import NoRetry
-from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
 from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, StepResult, is_name
 from taskq.typed.shape import Changed, Mismatch
-from taskq.workflows.errors import Suspended
-from taskq.workflows.history import (
+from taskq.workflows.runs.errors import Suspended
+from taskq.workflows.runs.exchange import WITHOUT_STEP
+from taskq.workflows.runs.history import (
     CHILD,
     INTERRUPTION,
     LAST,
@@ -27,14 +37,16 @@ from taskq.workflows.history import (
     mark_of,
     note_of,
 )
-from taskq.workflows.values import Form, problem_of
+from taskq.workflows.runs.values import Schema, problem_of
 
 if TYPE_CHECKING:
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
 
 _ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
+# So many characters of a note are compared. A long one is stored in part.
+_NOTE_HEAD_SIZE = 200
 _UNREADABLE = ValueError, TypeError, RecursionError, Mismatch
 
 
@@ -52,6 +64,8 @@ class Steps:
         self.position = 0
         # The note of the wait that suspended the task, if it has no step and is not reached yet.
         self.awaited = ""
+        # Whether the code has made an asyncio task in this run.
+        self.has_had_branches = False
         # The stored steps that may not be reached yet, the latest last; None until it is needed.
         self._ahead: list[Step] | None = None
         # By the names of their notes, the generated defaults that this run has stored.
@@ -71,7 +85,7 @@ class Steps:
         # By name, how many of the oldest signals are known to be taken.
         self._taken_counts: dict[str, int] = {}
         # By name, how waits of this run read signals.
-        self.signal_forms: dict[str, Form] = {}
+        self.signal_schemas: dict[str, Schema] = {}
 
     # --- names ------------------------------------------------------------------------------------
 
@@ -139,6 +153,13 @@ class Steps:
         if self.position < number < LAST:
             self.position = number
 
+    def reach_wait(self, note: str) -> None:
+        """The code begins the wait that has this note. `awaited` keeps those of other branches."""
+        if note[:_NOTE_HEAD_SIZE] in self.awaited:
+            others = self.awaited.replace(note, "").removeprefix(" and ").removesuffix(" and ")
+            is_left = note in self.awaited and others.startswith(WITHOUT_STEP)
+            self.awaited = others if is_left else ""
+
     def unreached(self) -> list[Step]:
         """The stored steps that the run has not used, in the order in which they were made."""
         steps, found = self._history.steps, {}
@@ -151,8 +172,7 @@ class Steps:
     def check_way(self, name: str) -> None:
         """Before the new step `name` has effects: halts the run if an earlier one has taken another
         way here, whose steps may do the same work under other names."""
-        for step, note in self._history.interruptions.items():
-            following = json.loads(note.value or b'""')
+        for step, following in self._history.successors.items():
             is_missed = following in self._history.steps and following not in self.used
             if is_missed and step in self.used and step not in self._interrupted:
                 text = (
@@ -171,13 +191,12 @@ class Steps:
                 if run.exchange.is_last_release:
                     raise run.fail(NoRetry(f"The workflow {text}. Deploy that patch, and redrive."))
                 _log.warning("Task %s %s is released: it %s.", context.name, context.id, text)
-                raise run.halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+                raise run.release()
 
     def _is_passed_over(self, note: Step) -> bool:
         """Whether steps behind a patch are not reached. If they are, the code has only dropped the
         call of `patched`. With branches, the latest result may be that of any other one."""
-        has_branches = self._run.conductor is not None and self._run.conductor.has_had_branches
-        return (has_branches or note.made > self.position) and self.is_replaying
+        return (self.has_had_branches or note.made > self.position) and self.is_replaying
 
     @property
     def is_replaying(self) -> bool:
@@ -211,12 +230,12 @@ class Steps:
 
     # --- values -----------------------------------------------------------------------------------
 
-    def value(self, stored: Step, form: Form) -> Any:
+    def value(self, stored: Step, schema: Schema) -> Any:
         """A copy of the value of a stored step. Halts the run if it cannot be read."""
         try:
-            return self._run.codec.read(stored, form, self._history.scalars)
+            return self._run.codec.read(stored, schema, self._history.scalars)
         except DecryptionError as error:
-            self.require_key(stored, form)
+            self.require_key(stored, schema)
             text = f"The step {stored.name!r} cannot be read. {error}"
             raise self._run.fail(NoRetry(text)) from None
         except Changed as error:
@@ -226,14 +245,14 @@ class Steps:
             problem = f"cannot be decoded: its value{problem_of(error)}"
             raise self.changed(stored.name, problem) from None
 
-    def require_key(self, stored: Step, form: Form) -> None:
+    def require_key(self, stored: Step, schema: Schema) -> None:
         """Gives the task back if this worker lacks the key of a value. Another one may have it.
         The last try goes on, and fails with an error that names the key."""
         run, context = self._run, self._run.context
-        if not run.exchange.is_last_release and (lack := run.codec.lack_of_key(stored, form)):
+        if not run.exchange.is_last_release and (lack := run.codec.lack_of_key(stored, schema)):
             text = "Task %s %s is released: its %s %r %s."
             _log.warning(text, context.name, context.id, stored.kind, stored.name, lack)
-            raise run.halt(Nack(context._id, context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+            raise run.release()
 
     # --- signals ----------------------------------------------------------------------------------
 
@@ -247,25 +266,25 @@ class Steps:
             elif index == counts[name]:
                 counts[name] += 1
 
-    def problem_with(self, signal: Step, form: Form) -> str:
+    def problem_with(self, signal: Step, schema: Schema) -> str:
         """Why the value of a signal cannot be read; "" if it can."""
         try:
-            self._run.codec.read(signal, form, self._history.scalars)
+            self._run.codec.read(signal, schema, self._history.scalars)
         except DecryptionError as error:
             return str(error).replace("The signal", "it", 1).removesuffix(".")
         except _UNREADABLE as error:
             return f"its value{problem_of(error)}"
         return ""
 
-    def passes_over(self, signal: Step, form: Form) -> bool:
+    def passes_over(self, signal: Step, schema: Schema) -> bool:
         """Whether a signal has killed the task before a redrive, and still cannot be read."""
-        return mark_of(signal) in self._history.steps and bool(self.problem_with(signal, form))
+        return mark_of(signal) in self._history.steps and bool(self.problem_with(signal, schema))
 
     def read_signals(self) -> list[int]:
         """The numbers of the signals that a restart drops."""
         history = self._history
         done = history.taken | self.taken
         if any(step.error_type == MARK_ERROR for step in history.steps.values()):
-            for name, form in self.signal_forms.items():  # without marks they would kill again
-                done.update(one.name for one in self.unread(name) if self.passes_over(one, form))
+            for name, schema in self.signal_schemas.items():  # without marks they would kill again
+                done.update(one.name for one in self.unread(name) if self.passes_over(one, schema))
         return sorted(history.signals[name].number for name in done if name in history.signals)

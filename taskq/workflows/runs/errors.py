@@ -5,12 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from taskq.errors import TaskqError
-from taskq.functions.failure import describe
-from taskq.messages.steps import ERROR_SIZE_MAX
-
-# In the stored text of an error, what stands between its message and its traceback.
-_DETAILS = "\n\nThe step raised "
-_MESSAGE_SIZE_MAX = ERROR_SIZE_MAX // 4
 
 
 class Suspended(BaseException):
@@ -52,28 +46,6 @@ class StepFailed(TaskqError):
 
     def __str__(self) -> str:
         return f"step {self.name!r} failed with {self.type}" + (self.text and f": {self.text}")
-
-
-def stored_text(error: BaseException) -> str:
-    """The message and the traceback of a step's exception, short enough to be stored whole."""
-    try:
-        message = str(error)
-    except Exception:  # noqa: BLE001 - `describe` says so
-        message = ""
-    head = message.encode("utf-8", "replace")[:_MESSAGE_SIZE_MAX] + _DETAILS.encode()
-    details, room = describe(error).encode(), ERROR_SIZE_MAX - len(head)
-    if len(details) > room:
-        details = details[: room // 2 - 8] + b"\n[...]\n" + details[-room // 2 :]
-    return (head + details).decode("utf-8", "ignore")
-
-
-def step_failed(name: str, type_name: str, stored: str) -> StepFailed:
-    """The exception for what `stored_text` has made."""
-    text, mark, details = stored.partition(_DETAILS)
-    error = StepFailed(name, type_name, text)
-    if details:
-        error.add_note(mark[1:] + details)
-    return error
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:

@@ -8,7 +8,6 @@ timer for each retry, and its timers count its attempts.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import logging
 import os
 import time
@@ -23,18 +22,16 @@ from taskq.client.keywords import keywords, option, unexpected
 from taskq.client.options import OPTIONS
 from taskq.functions.context import RunningStep, current_step
 from taskq.functions.failure import describe, first_line
-from taskq.functions.interruption import SoftTimeout
 from taskq.functions.rules import Exceptions, Retry, exceptions
 from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_delay_ms
-from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult, Timer
+from taskq.messages.steps import STEP_COUNT_MAX, Step, StepResult, Timer
 from taskq.telemetry.points import stepping
 from taskq.text.duration import duration_text
-from taskq.typed.shape import Mismatch
-from taskq.workflows.errors import stored_text
-from taskq.workflows.history import OK, STEP, UNTYPED_STEP, retry_timer
-from taskq.workflows.run import Phase, Run
-from taskq.workflows.values import Form, is_misannotated, problem_of
-from taskq.workflows.waits import Backoff
+from taskq.workflows.runs.history import OK, retry_timer
+from taskq.workflows.runs.results import failure_of, success_of
+from taskq.workflows.runs.run import Phase, Run
+from taskq.workflows.runs.values import Schema
+from taskq.workflows.runs.waits import Backoff
 
 # From this feature level on, a task that waits for the retry of a step is shown as retrying.
 _BACKOFF_LEVEL = 4
@@ -106,19 +103,27 @@ OF_WORKFLOW = StepOptions()
 
 class Attempts:
     """The attempts of a step that is not stored. As a context manager it stands around one call of
-    the step's function, and keeps its exception."""
+    the step's function, and keeps its exception. A driver uses it so:
+
+        with attempts:
+            attempts.value = function()
+        attempts.store()      # then the driver sends what is pending
+        attempts.stored()     # unless there is a `backoff` to wait for before the next attempt
+
+    `is_strict`: the caller has named the result's type, so even a plain one is enforced.
+    """
 
     def __init__(
         self,
         run: Run,
         name: str,
         options: StepOptions,
-        form: Form,
+        schema: Schema,
         is_shielded: bool,
         is_strict: bool = False,
     ) -> None:
         self._run, self.name, self.options = run, name, options
-        self._form, self._is_strict = form, is_strict
+        self._schema, self._is_strict = schema, is_strict
         self.is_shielded = is_shielded
         self._called = time.monotonic()
         self.value: Any = None
@@ -213,8 +218,7 @@ class Attempts:
             return True
         if page is None or len(run.history.steps) >= STEP_COUNT_MAX // 2:
             return False
-        has_others = run.conductor is not None and not run.conductor.is_alone
-        return self._failure_count > 0 or (has_others and page.level >= _BACKOFF_LEVEL)
+        return self._failure_count > 0 or (not run.is_alone and page.level >= _BACKOFF_LEVEL)
 
     def _retry(self, error: BaseException) -> None:
         run = self._run
@@ -263,53 +267,13 @@ class Attempts:
             if run.phase is not Phase.CONCLUDED:  # else the function has ended without this step
                 self._retry(error)
             return
-        result = self._success() if error is None else self._failure(error)
+        if error is None:
+            result = success_of(run, self.name, self.value, self._schema, is_strict=self._is_strict)
+        else:
+            result = failure_of(self.name, error)
         self._result = result._replace(duration_ms=self._duration_ms)
         run.exchange.store(self._result)
         run.exchange.wants_flush = True
-
-    def _failure(self, error: BaseException) -> StepResult:
-        return StepResult(self.name, STEP, None, _type_name(error), stored_text(error))
-
-    def _success(self) -> StepResult:
-        if inspect.iscoroutine(self.value):
-            self.value.close()
-            text = f"step {self.name!r}: a coroutine needs step_async in an async workflow"
-            raise self._run.final(TypeError(text))
-        try:
-            result = self._run.codec.result(self.name, *self._write())
-        except (Mismatch, ValueError, TypeError) as error:
-            result = self._misfit(error)
-        if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
-            text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
-            return StepResult(self.name, STEP, None, "ValueError", text)
-        return result
-
-    def _write(self) -> tuple[str, bytes]:
-        try:
-            return STEP, self._form.write(self.value)
-        except Mismatch as mismatch:
-            if self._is_strict or not is_misannotated(self._form, mismatch):
-                raise
-        return UNTYPED_STEP, Form(self._form.codec).write(self.value)  # the work is done
-
-    def _misfit(self, error: Exception) -> StepResult:
-        """A result that does not fit is stored all the same, so that its work is not repeated. If
-        no annotation converts it, the step has failed, but with a value."""
-        text = (
-            f"step {self.name!r}: its result{problem_of(error)}. Annotate what the function "
-            "returns, or pass the type as returns=..."
-        )
-        packed = self._form.write_misfit(self.value)
-        if packed is None:
-            raise self._run.final(
-                TypeError(f"{text}, or return plain data such as an id")
-            ) from None
-        result = self._run.codec.result(self.name, STEP, packed)
-        if self._form.shape.converts:
-            return result
-        text += ", and redrive: the result is stored"
-        return result._replace(error_type=TypeError.__name__, error=text)
 
     def stored(self) -> Step:
         """The step as a later run will read it."""
@@ -320,8 +284,3 @@ class Attempts:
         name, kind, value, error_type, error, *_ = self._result
         number, outcome = run.exchange.numbers[name], "failed" if error_type else OK
         return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
-
-
-def _type_name(error: BaseException) -> str:
-    """A coroutine gets a private subclass of SoftTimeout."""
-    return (SoftTimeout if isinstance(error, SoftTimeout) else type(error)).__name__[:200]

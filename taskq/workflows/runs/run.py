@@ -12,9 +12,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
+from taskq.client.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.commands import Nack
 from taskq.errors import ErrorCode
@@ -22,20 +24,17 @@ from taskq.functions.context import TaskContext, current_step
 from taskq.functions.failure import describe, first_line
 from taskq.functions.hooks.around import FindLoop
 from taskq.functions.rules import NoRetry, Rules
+from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
 from taskq.typed.codec import Codec
-from taskq.workflows.cancel import Cancel
-from taskq.workflows.errors import Suspended, causes, leaves
-from taskq.workflows.exchange import Exchange
-from taskq.workflows.history import History
-from taskq.workflows.host import Host
-from taskq.workflows.replay import Steps
-from taskq.workflows.suspension import wait_for
-from taskq.workflows.values import Form, StepCodec
-
-if TYPE_CHECKING:
-    from taskq.workflows.conductor import Conductor
-    from taskq.workflows.waits import Need
+from taskq.workflows.runs.cancel import Caller, Cancel
+from taskq.workflows.runs.errors import Suspended, causes, leaves
+from taskq.workflows.runs.exchange import Exchange
+from taskq.workflows.runs.history import History
+from taskq.workflows.runs.host import Host
+from taskq.workflows.runs.replay import Steps
+from taskq.workflows.runs.values import Schema, StepCodec
+from taskq.workflows.runs.waits import Waitable, wait_for
 
 Report = Wait | Restart | Nack
 Error = TypeVar("Error", bound=BaseException)
@@ -70,8 +69,22 @@ class Definition(Protocol):
     def has_replaced(self, new: str, old: str) -> bool:
         """Whether the app of the task `new` has no other function under the name `old`."""
 
-    def form_of(self, spec: TaskSpec[Any]) -> Form:
+    def schema_of(self, spec: TaskSpec[Any]) -> Schema:
         """How the result of a child is read."""
+
+
+class Conducting(Protocol):
+    """What a run knows of the `Conductor` that drives it, if its function is a coroutine."""
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether there is one branch."""
+
+    def caller(self) -> Caller | None:
+        """The branch whose code is running."""
+
+    def working(self) -> AbstractContextManager[None]:
+        """Keeps the run from being suspended meanwhile."""
 
 
 class Phase(Enum):
@@ -107,10 +120,11 @@ class Run:
         self.cancel = Cancel(self)
         # The thread of a plain function, or what drives the run of a coroutine.
         self.thread_id = 0
-        self.conductor: Conductor | None = None
+        self.conductor: Conducting | None = None
         # Gives the loop on which the worker runs coroutines.
         self.find_loop: FindLoop = asyncio.get_running_loop
         self.phase = Phase.GOING
+        # What ends a halted run: the command for the cluster, or else the error of the task.
         self.report: Report | None = None
         self.failure: BaseException | None = None
         # By id, errors that no retry would mend, each with the steps that hold it.
@@ -118,6 +132,11 @@ class Run:
         # By step, how many names were used when its error was first raised.
         self._raised_at: dict[str, int] = {}
         self._has_raised = False
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the workflow's code has no other branch than the caller's."""
+        return self.conductor is None or self.conductor.is_alone
 
     # --- errors -----------------------------------------------------------------------------------
 
@@ -152,25 +171,34 @@ class Run:
         """Whether the workflow's code may not go on."""
         return self.phase is not _GOING
 
-    def suspend(self, needs: Sequence[Need], *, has_locks: bool = False) -> None:
+    def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         """Halts the run until one of these waits may have ended. `has_locks`: a branch waits for a
         lock or the like."""
         self.steps.keep_interruptions()
-        for need in needs:
-            need.arm(self)
+        for waitable in waitables:
+            waitable.arm(self)
         if self.context._output is not None:  # the next run must not tell the same again
             self.exchange.passed = self.steps.position + 1
-        self.halt(wait_for(self, needs, has_locks=has_locks))
+        self.halt(wait_for(self, waitables, has_locks=has_locks))
 
     def start_again(self) -> None:
         """Halts the run; the task is ready at once."""
         self.halt(Nack(self.context._id, self.context.token))
 
-    def leave_if_draining(self) -> None:
-        """Between steps: gives the task back if the worker is shutting down. Later it might have
-        to interrupt a step."""
-        if self.exchange.is_draining and not self.is_halted:
+    def release(self) -> Suspended:
+        """Halts the run, and leaves the task to a worker that has other code or keys. The cluster
+        counts such releases; see `Exchange.is_last_release`."""
+        return self.halt(Nack(self.context._id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+
+    def prepare_step(self) -> None:
+        """Requests all that must be stored or known before a step has its effects. If the worker is
+        shutting down, the task goes back instead: later it might have to interrupt the step."""
+        exchange = self.exchange
+        if exchange.is_draining and not self.is_halted:
             self.start_again()
+        exchange.wants_flush |= exchange.has_urgent
+        exchange.wants_read |= exchange.is_outdated
+        exchange.announce()
 
     def halt(self, report: Report) -> Suspended:
         """Halts the run, which will end with this command unless it has failed."""
@@ -219,15 +247,22 @@ class Run:
         is_over = self.report is None or isinstance(self.report, Restart)
         return self.phase is Phase.CONCLUDED and is_over and self.failure is None
 
-    def last_command(self) -> Report | None:
-        """After the last request: what ends the run, unless it completes or fails."""
+    def outcome(self, value: Any, error: BaseException | None) -> Any:
+        """After the last request: returns or raises what the hooks around the run get. The function
+        has ended with this value or error."""
         if self.is_last:
             for step in self._unseen_refusals():
                 text = "Task %s %s: its child %r was refused, and will not run: %s"
                 _log.warning(text, self.context.name, self.context.id, step.name, step.error)
         elif isinstance(self.report, Wait):
             self.report = self.exchange.with_last_batch(self.report)
-        return self.report
+        if self.failure is not None:
+            raise self.failure
+        if self.report is not None and not getattr(self.report, "cancelled", False):
+            raise Suspended
+        if error is not None:
+            raise error
+        return value
 
     def _unseen_refusals(self) -> list[Step]:
         """The refused children that the function has submitted, and whose errors it has not got."""
@@ -253,3 +288,16 @@ class Run:
 
 
 _GOING = Phase.GOING  # a member of an Enum takes longer to look up
+
+
+def workflow_run(caller: str) -> Run:
+    """The run whose code calls `caller`. Raises RuntimeError outside of such code."""
+    run: Run | None = current_workflow.get(None)
+    if run is not None:
+        return run
+    step = current_step.get(None)
+    if step is None:
+        place = "a function with @app.workflow, and not in threads that it starts"
+        raise RuntimeError(f"{caller}() works only in {place}")
+    text = f"{caller}() cannot be called inside the step {step.name!r}; call it in the workflow"
+    raise step.run.final(RuntimeError(text))

@@ -22,18 +22,17 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final
 
 from taskq.messages.steps import SEPARATOR, StepResult
-from taskq.workflows.branches import current_branch
-from taskq.workflows.errors import CancelRequested, causes
-from taskq.workflows.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER, note_of
+from taskq.workflows.runs.errors import CancelRequested, causes
+from taskq.workflows.runs.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER, note_of
 
 if TYPE_CHECKING:
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.run import Run
 
 # The places that are no step.
 RESTART: Final = "(restart)"
 OUTSIDE: Final = "(outside a step)"
 
-# A lost cancel has its turn after all results, and before new steps begin.
+# A lost cancel comes after all results, and before new steps begin.
 _AGAIN: Final = LAST - 1
 _AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 # How often a run looks for children that its cancel has not stopped yet, if none of them ends.
@@ -51,6 +50,25 @@ class Shield(IntEnum):
 _NOTHING, _WORK = Shield.NOTHING, Shield.WORK
 
 
+class Caller:
+    """The code that has come to a place. This class stands for a plain function; in a coroutine,
+    each `Branch` is one."""
+
+    # What `taskq.shield()` has set, or what it has inherited from its maker.
+    shield = _NOTHING
+
+    def is_handling(self) -> bool:
+        """Whether it stands in the handler of an exception that `sys.exception()` misses."""
+        return False
+
+    def is_beside_cancel(self) -> bool:
+        """Whether a sibling has just ended with the cancel, which has not reached their maker."""
+        return False
+
+    def got_cancel(self) -> None:
+        """The cancel is being raised in it."""
+
+
 class Cancel:
     """Decides for each place of a run whether the cancel is raised there."""
 
@@ -60,8 +78,7 @@ class Cancel:
         self.number = 0
         # Whether a stored place may yet be reached by another asyncio task than the caller's.
         self.awaits_point = False
-        # That of a plain function. Each asyncio task has its own.
-        self._shield = _NOTHING
+        self._plain = Caller()
         # What the run's caller is handling, which shields nothing.
         self._outer = sys.exception()
         # The shielded steps and children.
@@ -83,31 +100,29 @@ class Cancel:
 
     # --- shields ----------------------------------------------------------------------------------
 
+    def _caller(self) -> Caller:
+        conductor = self._run.conductor
+        return (conductor and conductor.caller()) or self._plain
+
     def shield(self) -> Shield:
         """The shield of the caller."""
-        branch = None if self._run.conductor is None else current_branch.get(None)
-        shield = self._shield if branch is None else branch.shield
-        if shield:
-            return Shield(shield)
+        caller = self._caller()
+        if caller.shield:
+            return caller.shield
         error = sys.exception()
         is_handling = error is not None and error is not self._outer
-        return _WORK if is_handling or (branch and branch.is_handling()) else _NOTHING
+        return _WORK if is_handling or caller.is_handling() else _NOTHING
 
     @contextmanager
     def shielded(self) -> Iterator[None]:
         """Shields the caller, and the asyncio tasks that it makes meanwhile."""
-        branch = None if self._run.conductor is None else current_branch.get(None)
-        before = self._shield, 0 if branch is None else branch.shield
+        caller = self._caller()
+        before = caller.shield
         try:
-            if branch is None:
-                self._shield = Shield.ALL
-            else:
-                branch.shield = Shield.ALL
+            caller.shield = Shield.ALL
             yield
         finally:
-            self._shield = before[0]
-            if branch is not None:
-                branch.shield = before[1]
+            caller.shield = before
 
     def spares(self, name: str) -> bool:
         """Whether the step or child `name`, which the caller begins or replays, is shielded."""
@@ -131,7 +146,7 @@ class Cancel:
     # --- places -----------------------------------------------------------------------------------
 
     @property
-    def turn(self) -> int:
+    def due_number(self) -> int:
         """The number at which the cancel is raised next; 0 if it is not due."""
         count, points = len(self._raised), self._history.cancel_points
         if count < len(points) and self.awaits_point:
@@ -156,26 +171,25 @@ class Cancel:
     def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
         """Whether the cancel is raised at a place whose own result has this number, or with 0 has
         none yet."""
-        turn = self.turn
-        if not turn:
+        due_number = self.due_number
+        if not due_number:
             return False
         if (point := self._point()) == place:
             return True
         if is_shielded or (point is not None and self.awaits_point):
             return False
-        return not number or number > turn
+        return not number or number > due_number
 
     def check(self, name: str, *, is_shielded: bool = False) -> None:
         """Before a step or child begins: raises CancelRequested if that is due. Branches make
         children without waiting for their turn. So while the cancel is on its way from one branch
         to the code that undoes, the others get it, too: their children would not be cancelled."""
         if self.number:
-            conductor = self._run.conductor
-            is_echo = conductor is not None and conductor.undoing.is_beside_cancel
+            caller = self._caller()
+            is_echo = caller.is_beside_cancel()
             is_new_echo = is_echo and not is_shielded and self._point() is None
             if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):
-                if conductor is not None:
-                    conductor.undoing.got_cancel()
+                caller.got_cancel()
                 raise self.raised(name, name, is_echo=is_echo)
 
     def check_restart(self) -> None:
@@ -188,8 +202,8 @@ class Cancel:
         """Whether the cancel is raised where the code waits outside a step. That is never a wait
         which an earlier run has passed."""
         steps, points, count = self._run.steps, self._history.cancel_points, len(self._raised)
-        if not self.turn or self._point() is None:
-            return bool(self.turn) and not steps.is_replaying
+        if not self.due_number or self._point() is None:
+            return bool(self.due_number) and not steps.is_replaying
         is_ahead = any(one.made < points[count].number for one in steps.unreached())
         return self._point() == OUTSIDE and not is_ahead
 
@@ -256,7 +270,7 @@ class Cancel:
             return False
         if errors and self.held_count:
             return True
-        if not self.turn:
+        if not self.due_number:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None

@@ -20,7 +20,7 @@ _OF_LOCKS = frozenset({"Lock.acquire", "Semaphore.acquire"})
 _OF_GENERATORS = frozenset({"async_generator_asend", "async_generator_athrow", "anext_awaitable"})
 
 
-class Waits(Enum):
+class WaitKind(Enum):
     """What a coroutine waits for."""
 
     KNOWN = auto()  # known futures, or other tasks
@@ -28,22 +28,22 @@ class Waits(Enum):
     OTHER = auto()  # such as a timer or a socket; or it is about to run
 
 
-def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> Waits:
+def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> WaitKind:
     """What a coroutine waits for, which has yielded the future `awaited`."""
     if awaited is None or awaited.done():
-        return Waits.OTHER
+        return WaitKind.OTHER
     if _is_among(awaited, known):
-        return Waits.KNOWN
+        return WaitKind.KNOWN
     frames = _frames_of(coroutine)
     module = frames[-1].f_globals.get("__name__") if frames else None
     name = frames[-1].f_code.co_qualname if frames else ""
     if module == "asyncio.locks" and name == "Event.wait" and _is_own_event(frames, awaited):
-        return Waits.KNOWN
+        return WaitKind.KNOWN
     if module in ("asyncio.locks", "asyncio.queues") or (module == _ANYIO and name in _OF_LOCKS):
-        return Waits.LOCK
+        return WaitKind.LOCK
     is_for_tasks = module == "asyncio.tasks" and name in _FOR_TASKS
     is_for_group = module == "asyncio.taskgroups" or (module == _ANYIO and name in _OF_GROUPS)
-    return Waits.KNOWN if is_for_tasks or is_for_group else Waits.OTHER
+    return WaitKind.KNOWN if is_for_tasks or is_for_group else WaitKind.OTHER
 
 
 def _is_own_event(frames: list[FrameType], awaited: Any) -> bool:

@@ -36,7 +36,7 @@ NOTE: Final = StepKind.NOTE.value
 
 PATCHED: Final = f"{SEPARATOR}(patched)"
 
-# Later than the number of any result: the turn of a step that has not run yet.
+# Later than the number of any result: the place in the order of a step that has not run yet.
 LAST: Final = sys.maxsize
 
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
@@ -70,7 +70,7 @@ def as_in_code(step: Step) -> Step | None:
     return step if step.kind in _OF_CODE and not _MARK.search(step.name) else None
 
 
-class Point(NamedTuple):
+class CancelPoint(NamedTuple):
     """A place at which `CancelRequested` was raised."""
 
     # The number under which it is stored.
@@ -103,11 +103,13 @@ class History:
         # For each wait, the kind and name of its winner.
         self.winners: dict[str, tuple[str, str]] = {}
         # In order.
-        self.cancel_points: list[Point] = []
+        self.cancel_points: list[CancelPoint] = []
         # The notes by which `patched` has answered True.
         self.patches: dict[str, Step] = {}
-        # By the names of their steps.
+        # The notes of steps that the code has cancelled, by the names of those steps.
         self.interruptions: dict[str, Step] = {}
+        # For such a step, the new step with which the code went on, if its note names one.
+        self.successors: dict[str, str] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
@@ -153,13 +155,16 @@ class History:
         self.steps[step.name] = step
         if step.kind == CANCEL_POINT:
             after = int(found[1]) if (found := _AFTER.search(step.name)) else 0
-            point = Point(step.made, json.loads(step.value or b'""'), after)
+            point = CancelPoint(step.made, json.loads(step.value or b'""'), after)
             if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
                 self.cancel_points.append(point)
         elif step.kind == NOTE and step.value == b"true" and step.name.endswith(PATCHED):
             self.patches[step.name] = step
         elif step.kind == INTERRUPTION:
-            self.interruptions[step.name.rpartition(SEPARATOR)[0]] = step
+            interrupted = step.name.rpartition(SEPARATOR)[0]
+            self.interruptions[interrupted] = step
+            if successor := json.loads(step.value or b'""'):
+                self.successors[interrupted] = successor
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()
             self.winners[step.name] = kind, source

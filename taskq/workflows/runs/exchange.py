@@ -27,10 +27,10 @@ from taskq.messages.steps import (
     Wait,
 )
 from taskq.telemetry.points import waited
-from taskq.workflows.host import Draining
+from taskq.workflows.runs.host import Draining
 
 if TYPE_CHECKING:
-    from taskq.workflows.run import Run
+    from taskq.workflows.runs.run import Run
 
 # A command is sent once it has this many bytes: far less than an entry or a frame may have.
 _SIZE_MAX = MIB
@@ -124,7 +124,7 @@ class Exchange:
         """The run waits, and keeps its lease. A cancel becomes a result only once the task has
         begun its steps, so it does that now, if need be with none."""
         if not (self.has_begun or self.pending):
-            self.pending.append(Batch())
+            self.pending.append(StepBatch())
 
     def wait(self, children: int = 0, /, **more: Any) -> Wait:
         """The command that waits until so many more children have ended, or anything is told."""
@@ -252,7 +252,7 @@ class Exchange:
         self._run.fail(error)
 
 
-class Batch:
+class StepBatch:
     """What fits one command. The machine numbers its results first."""
 
     def __init__(self) -> None:
@@ -263,7 +263,7 @@ class Batch:
         self.count = self.size = 0
 
 
-class Pending(deque[Batch]):
+class Pending(deque[StepBatch]):
     """The batches in order, so that steps are numbered in the order in which they were made."""
 
     def add_result(self, result: StepResult) -> None:
@@ -294,11 +294,11 @@ class Pending(deque[Batch]):
         for result in results:
             self.add_result(result)
 
-    def _room(self, size: int, needs_new: bool = False) -> Batch:
+    def _room(self, size: int, needs_new: bool = False) -> StepBatch:
         size += _STEP_SIZE
         is_full = self and (self[-1].count == COMMAND_COUNT_MAX or self[-1].size + size > _SIZE_MAX)
         if needs_new or is_full or not self:
-            self.append(Batch())
+            self.append(StepBatch())
         batch = self[-1]
         batch.count += 1
         batch.size += size

@@ -1,7 +1,56 @@
 """Drives the run of a coroutine, whose asyncio tasks (its branches) may wait side by side.
 
-Results are handed out one at a time, by number, and only while no branch can move. So every run
-takes the same way. The run is suspended when each branch waits for a result or for another branch.
+The problem
+-----------
+A workflow runs again from the top at each wake, and must take the same way each time. In its first
+run, results arrive one by one over hours. In a replay, all are there at once, and asyncio would
+resume the branches in the order in which they happen to ask. Code that depends on which branch came
+first, such as `asyncio.wait(..., return_when=FIRST_COMPLETED)`, would then decide otherwise.
+
+Besides, a plain function is suspended as soon as it waits. A branch that waits cannot decide that:
+another one may still have work to do.
+
+So no branch acts on a result by itself. It registers a `Waitable` with `wait`, and sleeps on a
+future, its *waiter*. The conductor completes these futures, in the order of the numbers that the
+cluster's log has given to the results.
+
+The invariants
+--------------
+1. Results are handed out one at a time, the lowest number first. The cancel has a number, too.
+2. A result is handed out only when the branches have settled: none has moved for `QUIET_ROUNDS`
+   rounds of the loop. By then the code has asked for all that follows from the result before.
+3. Nothing is handed out while the cluster has a result that the run has not read. That one may
+   have a lower number.
+4. A new step begins only when no stored result is left to hand out: it waits with the number
+   `LAST`. So a replay has caught up before anything has a new effect.
+5. The run is suspended only when no step is running, and each branch waits for a result, another
+   branch or a lock. In any other wait it keeps its worker, and `Lookout` reads new results.
+6. One request to the cluster is under way at a time, and nothing is decided meanwhile.
+7. Once the run has halted, the steps that are running end first. Then all branches are cancelled.
+
+A branch that `is_alone` has no order to keep, and gets a stored result at once.
+
+An example
+----------
+    async def remind():
+        await taskq.sleep_async("pause", 3600)
+        await taskq.step_async("mail", mail)
+
+    await asyncio.gather(remind(), taskq.step_async("charge", charge))
+
+    first run    "pause" has no result. "charge" waits with LAST, and begins, since nothing else
+                 can be handed out. Its result is stored as number 2, and handed out. Now one branch
+                 waits for its timer, and the main one for that branch: the run is suspended.
+    an hour on   The timer fires as number 3, and wakes the task.
+    second run   "pause" asks first, and its result is there. But "charge" has the lower number, so
+                 it is handed out first, as in the first run. When the branches have settled,
+                 "pause" follows. Then "mail" waits with LAST, and begins.
+
+How it is driven
+----------------
+The conductor has no task of its own. Whatever may change its decision calls `poke`: a branch has
+run, a wait has begun, a reply has come. `_look` then runs in the next round of the loop, and does
+the one thing that is most urgent.
 """
 
 from __future__ import annotations
@@ -11,26 +60,22 @@ import contextlib
 import heapq
 import itertools
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from types import CoroutineType
 from typing import Any, cast
+from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
 from taskq.warning import warn_once
-from taskq.workflows.awaiting import (
-    Waits,
-    kind_of_wait,
-    timers_of,
-)
-from taskq.workflows.blocking import outcome, workflow_run
-from taskq.workflows.branches import Branch, Stepping, current_branch, watch
-from taskq.workflows.errors import CancelRequested, Suspended
-from taskq.workflows.history import LAST
-from taskq.workflows.interruptions import Interruptions
-from taskq.workflows.lookout import Lookout
-from taskq.workflows.run import Run
-from taskq.workflows.undoing import Undoing
-from taskq.workflows.waits import Need, Rest, Turn
+from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait, timers_of
+from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
+from taskq.workflows.coroutines.lookout import Lookout
+from taskq.workflows.coroutines.undoing import Undoing
+from taskq.workflows.runs.errors import CancelRequested, Suspended
+from taskq.workflows.runs.history import LAST
+from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.waits import Waitable
 
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
 # have settled when none has moved for so many rounds.
@@ -40,7 +85,11 @@ UNWIND_SECS = 5.0
 
 _log = logging.getLogger("taskq.worker")
 
+# Its result is a pair: the value of a wait, or the exception to raise in the branch.
 Waiter = asyncio.Future[Any]
+
+# The loops that have our task factory.
+_watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
 def conductor_of(caller: str) -> Conductor:
@@ -49,7 +98,12 @@ def conductor_of(caller: str) -> Conductor:
     if run.conductor is None:
         plain = caller.removesuffix("_async")
         raise run.final(RuntimeError(f"{caller}() needs an async workflow; call {plain}()"))
-    return run.conductor
+    return cast("Conductor", run.conductor)
+
+
+def conductor_for(run: Run) -> Conductor | None:
+    """That of a run; None for a plain function. The run itself knows only a part of its type."""
+    return cast("Conductor | None", run.conductor)
 
 
 class Conductor:
@@ -59,34 +113,54 @@ class Conductor:
     def __init__(self, run: Run) -> None:
         self.run = run
         run.conductor, run.thread_id = self, 0
-        # Those that have not ended, in the order of their making.
+        # The branches that have not ended, by their tasks, in the order of their making.
         self.branches: dict[asyncio.Future[Any], Branch] = {}
-        self._waiting: dict[Waiter, tuple[int, Need]] = {}
-        # The waiters that have a turn, as of this version of the run.
-        self._turns: list[tuple[int, int, Waiter]] = []
-        self._version = -1
-        self._order = itertools.count()
-        # Branches that wait for the cluster's answers.
-        self._exchanging: list[Waiter] = []
-        # By their condition, the waits that end as soon as that holds.
-        self._firm: dict[Callable[[], bool], list[Waiter]] = {}
-        self.undoing = Undoing(self)
-        self.interruptions = Interruptions(self)
+        # How many tasks are being created. An eager task runs before it is in `branches`.
         self._starting_count = 0
+        # How many steps or hooks are running. The run is neither suspended nor unwound meanwhile.
         self._working_count = 0
-        self._quiet_count = 0
+
+        # The waits that have not ended, the oldest first. Each has a count from `_order`, which
+        # decides between two that the same result ends.
+        self._waiting: dict[Waiter, tuple[int, Waitable]] = {}
+        self._order = itertools.count()
+        # A heap of those that have a result: its number, that count, and the waiter. An entry may
+        # be out of date, so `_next_number` checks it before it counts.
+        self._ready: list[tuple[int, int, Waiter]] = []
+        # The `Exchange.version` for which `_ready` was built. After a read it is built anew.
+        self._version = -1
+        # The waiters of each firm `Until`, by its condition: many may share one, which is then
+        # tested once.
+        self._firm: dict[Callable[[], bool], list[Waiter]] = {}
+
+        # Whether a request is under way.
+        self.is_asking = False
+        # The waiters of `answers`. They go on when the run requests nothing more.
+        self._exchanging: list[Waiter] = []
+
+        # Whether a call of `_look` is scheduled.
         self._is_looking = False
-        self.is_asking = self.has_had_branches = False
-        self._unwound = asyncio.Event()  # all branches were cancelled
+        # The rounds of the loop since the last `poke`.
+        self._quiet_count = 0
+        # Set once the run is over and all branches were cancelled.
+        self._unwound = asyncio.Event()
+
+        # The numbers of the stored interruptions that the code has yet to repeat; see
+        # `stepping.py`. Later results are held back until it has.
+        self.awaited_interruptions: set[int] = set()
+        # For each timer of the code and each branch, the seconds that its replayed steps once took.
+        self.replayed_secs: defaultdict[Any, dict[Branch, float]] = defaultdict(dict)
+
+        self.undoing = Undoing(self)
         self._lookout = Lookout(self)
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
-        """Awaits the function of a workflow. Returns or raises what `outcome` does."""
+        """Awaits the function of a workflow. Returns or raises what `Run.outcome` does."""
         run, self.loop = self.run, asyncio.get_running_loop()
         main = asyncio.current_task()
         assert main is not None, "a coroutine runs in a task"
         self._main = main
-        watch(self.loop)
+        _watch(self.loop)
         value, error = None, None
         token = current_workflow.set(run)
         try:
@@ -114,7 +188,7 @@ class Conductor:
         finally:
             self._unwind()
             run.exchange.close()
-        return outcome(run, value, error)
+        return run.outcome(value, error)
 
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         await self.exchange()
@@ -125,9 +199,9 @@ class Conductor:
 
     def branch(self, coroutine: Any, make: Callable[[Branch], asyncio.Task[Any]]) -> Any:
         """Makes a task of the run."""
-        self.has_had_branches = self.run.cancel.awaits_point = True
+        self.run.steps.has_had_branches = self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self.branches.get(self._main))
-        self._starting_count += 1  # an eager task runs before it is known
+        self._starting_count += 1
         try:
             task = make(branch)
         finally:
@@ -144,6 +218,10 @@ class Conductor:
             self.undoing.ended(task)
         self.poke()
 
+    def caller(self) -> Branch | None:
+        """The branch whose code is running."""
+        return current_branch.get(None)
+
     @property
     def is_stopping(self) -> bool:
         """Whether a CancelledError comes from taskq, and not from the workflow's own code."""
@@ -156,7 +234,7 @@ class Conductor:
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is one branch, so that results need not wait for their turn."""
+        """Whether there is one branch, so that results need not be put in order."""
         return len(self.branches) + self._starting_count < 2
 
     @property
@@ -169,23 +247,23 @@ class Conductor:
         """Whether a branch waits for a result."""
         return bool(self._waiting)
 
-    def need_of(self, branch: Branch) -> Need | None:
+    def waitable_of(self, branch: Branch) -> Waitable | None:
         """What a branch waits for in taskq."""
         found = self._waiting.get(branch.awaited)
         return None if found is None or branch.awaited.done() else found[1]
 
-    async def wait(self, need: Need) -> Any:
+    async def wait(self, waitable: Waitable) -> Any:
         """What a wait returns or raises."""
         run = self.run
-        need.begin(run)
-        if self.is_alone and not run.is_halted and (number := need.number(run)):
-            return need.end(run, number)
+        waitable.begin(run)
+        if self.is_alone and not run.is_halted and (number := waitable.number(run)):
+            return waitable.end(run, number)
         await self.check()
         waiter = self.loop.create_future()
-        self._waiting[waiter] = next(self._order), need
-        self._enter(waiter)
-        if isinstance(need, Rest) and need.is_firm and need.is_over:
-            self._firm.setdefault(need.is_over, []).append(waiter)
+        self._waiting[waiter] = next(self._order), waitable
+        self._push_if_ready(waiter)
+        if isinstance(waitable, Until) and waitable.is_firm and waitable.is_over:
+            self._firm.setdefault(waitable.is_over, []).append(waiter)
         self.poke()
         try:
             value, error = await waiter
@@ -193,21 +271,21 @@ class Conductor:
             self._waiting.pop(waiter, None)
         if error is not None:
             if isinstance(error, CancelRequested):
-                self.undoing.got_cancel()
+                current_branch.get().got_cancel()
                 await self.undoing.spare_group()
             raise error
         return value
 
-    def wait_alone(self, need: Need) -> Any:
+    def wait_alone(self, waitable: Waitable) -> Any:
         """The same without `await`, for the only branch. It reads nothing: if a result has come
         since the last read, the task wakes at once."""
         run = self.run
         if not run.is_halted:
-            need.begin(run)
-            number = need.number(run)
-            if number or (need.is_cancelled(run) and not run.exchange.is_behind):
-                return need.end(run, number)
-            run.suspend([need])
+            waitable.begin(run)
+            number = waitable.number(run)
+            if number or (waitable.is_cancelled(run) and not run.exchange.is_behind):
+                return waitable.end(run, number)
+            run.suspend([waitable])
         raise Suspended
 
     async def exchange(self) -> None:
@@ -249,32 +327,6 @@ class Conductor:
                 self._lookout.reset()
             self.poke()
 
-    # --- steps ------------------------------------------------------------------------------------
-
-    async def begin(self, name: str, *, is_shielded: bool) -> None:
-        """Returns when an attempt of a step may begin. Raises CancelRequested."""
-        run, exchange, cancel = self.run, self.run.exchange, self.run.cancel
-        branch, is_undo = current_branch.get(), is_shielded
-        if cancel.follows_lost_run:
-            is_shielded, branch.stepping = True, Stepping.BEGUN
-        is_due = False
-        while True:
-            if is_due or not self.is_alone:
-                await self.wait(Turn(name, LAST, is_shielded=is_shielded))
-                if is_undo or not is_shielded:
-                    await self.undoing.give_way(is_shielded=is_undo)
-            run.steps.keep_interruptions()
-            run.leave_if_draining()
-            exchange.wants_flush = exchange.wants_flush or exchange.has_urgent
-            exchange.wants_read = exchange.wants_read or exchange.is_outdated
-            exchange.announce()
-            await self.exchange()
-            if not is_shielded and cancel.turn:
-                cancel.forget_point()  # all stored results have been handed out
-            if not (is_due := not is_shielded and bool(cancel.turn)):
-                branch.stepping = Stepping.BEGUN
-                return
-
     async def give_way(self) -> None:
         """Returns when the caller may make children; see `undoing.py`."""
         await self.check()
@@ -296,6 +348,8 @@ class Conductor:
             self.loop.call_soon(self._look)
 
     def _look(self) -> None:
+        """Does the first that applies: sends a request, resumes those who waited for the answers,
+        unwinds a halted run, lets the branches settle, decides about their waits."""
         run = self.run
         self._is_looking = False
         if self.is_asking or self._ask():
@@ -319,15 +373,16 @@ class Conductor:
             self.poke()
 
     def _decide(self) -> None:
+        """The branches have settled, and some of them wait."""
         run = self.run
         if run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
-        elif not (self._release() or self._hand_out() or self._block()):
+        elif not (self._end_firm_waits() or self._hand_out() or self._block()):
             return
         self.poke()
 
-    def _release(self) -> bool:
-        """Ends the firm rests that are over. Returns whether any branch moves."""
+    def _end_firm_waits(self) -> bool:
+        """Ends each firm `Until` that is over. Returns whether any branch moves."""
         count = len(self._waiting)
         for is_over in [one for one in self._firm if one()]:
             for waiter in self._firm.pop(is_over):
@@ -336,25 +391,25 @@ class Conductor:
                     waiter.set_result((None, None))
         return len(self._waiting) < count
 
-    def _enter(self, waiter: Waiter) -> None:
-        order, need = self._waiting[waiter]
-        if turn := need.number(self.run):
-            heapq.heappush(self._turns, (turn, order, waiter))
+    def _push_if_ready(self, waiter: Waiter) -> None:
+        order, waitable = self._waiting[waiter]
+        if number := waitable.number(self.run):
+            heapq.heappush(self._ready, (number, order, waiter))
 
-    def _next_turn(self) -> int:
-        """The lowest number among the waits, whose waiter is then at the top of `_turns`."""
+    def _next_number(self) -> int:
+        """The lowest number among the waits, whose waiter is then at the top of `_ready`."""
         run = self.run
         if self._version != run.exchange.version:
-            self._version, self._turns = run.exchange.version, []
+            self._version, self._ready = run.exchange.version, []
             for waiter in self._waiting:
-                self._enter(waiter)
-        while self._turns:
-            turn, _, waiter = self._turns[0]
-            if not waiter.done() and self._waiting[waiter][1].number(run) == turn:
-                return turn
-            heapq.heappop(self._turns)
+                self._push_if_ready(waiter)
+        while self._ready:
+            number, _, waiter = self._ready[0]
+            if not waiter.done() and self._waiting[waiter][1].number(run) == number:
+                return number
+            heapq.heappop(self._ready)
             if not waiter.done():  # another branch has taken its signal
-                self._enter(waiter)
+                self._push_if_ready(waiter)
         return 0
 
     def _cancelled_waiter(self) -> Waiter | None:
@@ -369,19 +424,20 @@ class Conductor:
         return None
 
     def _hand_out(self) -> bool:
-        run, turn, waiter = self.run, self._next_turn(), None
+        """Ends one wait, by the next result or by the cancel. Returns whether there was one."""
+        run, number, waiter = self.run, self._next_number(), None
         self.undoing.settle()
-        if (awaited := self.interruptions.awaited) and not 0 < turn < min(awaited):
+        if (awaited := self.awaited_interruptions) and not 0 < number < min(awaited):
             return False
-        if 0 < run.cancel.turn < (turn or LAST):
+        if 0 < run.cancel.due_number < (number or LAST):
             waiter = self._cancelled_waiter()
-        if waiter is None and not turn:
+        if waiter is None and not number:
             return False
-        waiter = waiter or heapq.heappop(self._turns)[2]
-        need = self._waiting.pop(waiter)[1]
+        waiter = waiter or heapq.heappop(self._ready)[2]
+        waitable = self._waiting.pop(waiter)[1]
         self._lookout.reset()
         try:
-            waiter.set_result((need.end(run, turn), None))
+            waiter.set_result((waitable.end(run, number), None))
         except Exception as error:  # noqa: BLE001 - raised in its branch
             waiter.set_result((None, error))
         except Suspended:
@@ -389,29 +445,34 @@ class Conductor:
         return True
 
     def _block(self) -> bool:
-        """No wait can end now. Returns whether there is more to do."""
-        run, needs = self.run, [need for _, need in self._waiting.values()]
-        rests = [need for need in needs if isinstance(need, Rest) and not need.is_firm]
-        needs = [need for need in needs if not isinstance(need, Rest)]
+        """No wait can end now. Releases an `Until` if that may help; else suspends the run, or lets
+        it wait in its worker. Returns whether there is more to do."""
+        run, waitables = self.run, [waitable for _, waitable in self._waiting.values()]
+        untils = [
+            waitable
+            for waitable in waitables
+            if isinstance(waitable, Until) and not waitable.is_firm
+        ]
+        waitables = [waitable for waitable in waitables if not isinstance(waitable, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
-        is_idle = bool(kinds) and Waits.OTHER not in kinds
-        over = [one for one in rests if one.is_over and one.is_over()]
+        is_idle = bool(kinds) and WaitKind.OTHER not in kinds
+        over = [one for one in untils if one.is_over and one.is_over()]
         if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            is_undoing = bool(rests) and any(map(self.undoing.undoes, self.branches.values()))
-            over = [one for one in rests if not (one.is_over and is_undoing)][:1]
+            is_undoing = bool(untils) and any(map(self.undoing.undoes, self.branches.values()))
+            over = [one for one in untils if not (one.is_over and is_undoing)][:1]
         if over:
-            for rest in over:
-                rest.release()
+            for until in over:
+                until.release()
             run.exchange.version += 1
             return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
-        if is_idle and (Waits.LOCK not in kinds or self._lookout.has_looked):
+        if is_idle and (WaitKind.LOCK not in kinds or self._lookout.has_looked):
             if not run.cancel.forget_point():
                 self._warn_of_timers()
-                run.suspend(needs, has_locks=Waits.LOCK in kinds)
+                run.suspend(waitables, has_locks=WaitKind.LOCK in kinds)
             return True
-        for need in needs:
-            need.arm(run)
+        for waitable in waitables:
+            waitable.arm(run)
         return self._wait_in_place()
 
     def _wait_in_place(self) -> bool:
@@ -426,7 +487,7 @@ class Conductor:
         exchange.wants_flush = bool(exchange.pending)
         return exchange.wants_flush
 
-    def kinds_of_waits(self) -> dict[Branch, Waits]:
+    def kinds_of_waits(self) -> dict[Branch, WaitKind]:
         """What each branch waits for."""
         known = {*self._waiting, *self.branches}
         branches = self.branches.values()
@@ -484,3 +545,26 @@ class Conductor:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
         self.poke()
+
+
+def _watch(loop: asyncio.AbstractEventLoop) -> None:
+    """From now on, runs hear of the tasks that their code makes on this loop. asyncio cannot
+    tell which tasks a coroutine has made, so the loop gets a task factory. Other tasks stay as they
+    are."""
+    if loop in _watched:
+        return
+    _watched.add(loop)
+    make: Any = loop.get_task_factory() or _new_task
+
+    def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
+        run = current_workflow.get(None)
+        conductor = None if run is None else conductor_for(run)
+        if conductor is None or conductor.loop is not own:
+            return make(own, coroutine, **options)
+        return conductor.branch(coroutine, lambda branch: make(own, branch, **options))
+
+    loop.set_task_factory(factory)
+
+
+def _new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+    return asyncio.Task(coroutine, loop=loop, **options)

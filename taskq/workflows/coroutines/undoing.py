@@ -22,14 +22,13 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from taskq.workflows.awaiting import is_awaited, is_in_group
-from taskq.workflows.branches import Branch, Stepping, current_branch
-from taskq.workflows.cancel import Shield
-from taskq.workflows.errors import CancelRequested, causes
-from taskq.workflows.waits import Rest
+from taskq.workflows.coroutines.awaiting import is_awaited, is_in_group
+from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
+from taskq.workflows.runs.cancel import Shield
+from taskq.workflows.runs.errors import CancelRequested, causes
 
 if TYPE_CHECKING:
-    from taskq.workflows.conductor import Conductor
+    from taskq.workflows.coroutines.conductor import Conductor
 
 # How long an undo waits for a running step. That may be one which only the undo can end.
 OVERTAKE_SECS = 15.0
@@ -60,19 +59,15 @@ class Undoing:
         cancel = self._run.cancel
         if branch.step:
             return branch.step in cancel.undos
-        need = self._conductor.need_of(branch)
-        if need is None or isinstance(need, Rest):
+        waitable = self._conductor.waitable_of(branch)
+        if waitable is None or isinstance(waitable, Until):
             return False
         if branch.shield == Shield.ALL:
             is_member = is_awaited(branch.task) or is_in_group(branch.task)
             return not is_inside_shield and (is_member or branch.maker is None)  # not a listener
         return cancel.is_raised and (
-            cancel.is_undo_among([need.name]) or any(map(_is_cancel, branch.handled()))
+            cancel.is_undo_among([waitable.name]) or any(map(_is_cancel, branch.handled()))
         )
-
-    def got_cancel(self) -> None:
-        """The cancel is raised in the caller's branch. That counts as a failure of its tasks."""
-        current_branch.get().failed_at = next(self.clock)
 
     # --- the way of the cancel to the main task --------------------------------------------------
 
@@ -83,16 +78,13 @@ class Undoing:
             if not is_in_group(task := asyncio.current_task()):
                 self._has_cancel = task, is_awaited(task)
 
-    @property
-    def is_beside_cancel(self) -> bool:
-        """Whether a sibling of the caller's branch has just ended with the cancel, which has not
-        reached their maker yet."""
+    def is_beside_cancel(self, branch: Branch) -> bool:
+        """Whether a sibling of a branch has just ended with the cancel, which has not reached their
+        maker yet."""
         if self._cancel_leaves is None:
             return False
         maker, order = self._cancel_leaves
-        return any(
-            one.maker is maker and one.made_at < order for one in current_branch.get().line()
-        )
+        return any(one.maker is maker and one.made_at < order for one in branch.line())
 
     def ended(self, task: asyncio.Task[Any]) -> None:
         """The task of a branch is done. Nobody else has heard of that yet."""
@@ -111,7 +103,7 @@ class Undoing:
         if is_shielded:
             await self._await_steps(branch)
         elif _is_left_behind(branch) and not self._is_awaited(branch):
-            await self._conductor.wait(Rest(lambda: not _is_left_behind(branch)))
+            await self._conductor.wait(Until(lambda: not _is_left_behind(branch)))
 
     def _is_awaited(self, branch: Branch) -> bool:
         """Whether a branch is in a step that an undo waits for: one that was called before the
@@ -136,7 +128,7 @@ class Undoing:
             if any(one.maker in handlers and one.has_failed_sibling for one in branch.line())
         ]
         # A time-out around the undo keeps half of its time.
-        loop, timers = self._conductor.loop, self._conductor.interruptions.timers()
+        loop, timers = self._conductor.loop, undo.timers()
         secs = min([self.wait_secs(), *((one.when() - loop.time()) / 2 for one in timers)])
         limit = run.host.clock() + secs
 
@@ -148,7 +140,7 @@ class Undoing:
         if not is_over():
             timer = loop.call_later(secs, self._conductor.poke, context=Context())
             try:
-                await self._conductor.wait(Rest(is_over, is_firm=True))
+                await self._conductor.wait(Until(is_over, is_firm=True))
             finally:
                 timer.cancel()
 
@@ -197,7 +189,7 @@ class Undoing:
         maker.leaving_count += 1
         cancel.held_count += is_cancel
         try:
-            await self._conductor.wait(Rest(is_over, is_firm=True))
+            await self._conductor.wait(Until(is_over, is_firm=True))
         except asyncio.CancelledError:
             if self._conductor.is_stopping:  # for the workflow's code, the branch has ended
                 raise
@@ -221,7 +213,7 @@ class Undoing:
             return all(members.isdisjoint(one.line()) for one in undoers)
 
         if members and not is_over():
-            await conductor.wait(Rest(is_over, is_firm=True))
+            await conductor.wait(Until(is_over, is_firm=True))
 
 
 def _is_cancel(error: BaseException) -> bool:

@@ -1,27 +1,28 @@
-"""The asyncio tasks of a workflow's run.
+"""A branch: one asyncio task of a workflow's run. And the two waits that only branches have.
 
-asyncio cannot tell which tasks a coroutine has made. So the loop gets a task factory, which wraps
-the coroutines of tasks that are made in the code of a workflow. Other tasks stay as they are.
+The function of the workflow runs in the *main* branch. Each task that a branch creates is a further
+one, and that branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees each time
+that the task runs, what it awaits next, and how it ends.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Generator, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet
 
-from taskq.client.current_run import current_workflow
-from taskq.workflows.awaiting import chain_of, handled_by, is_awaited
+from taskq.workflows.coroutines.awaiting import chain_of, handled_by, is_awaited, timers_of
+from taskq.workflows.runs.cancel import Caller, Shield
+from taskq.workflows.runs.history import LAST
+from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.waits import Waitable
 
 if TYPE_CHECKING:
-    from taskq.workflows.conductor import Conductor
+    from taskq.workflows.coroutines.conductor import Conductor
 
 current_branch: ContextVar[Branch] = ContextVar("taskq_current_branch")
-
-_watched: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
 class Stepping(Enum):
@@ -29,16 +30,18 @@ class Stepping(Enum):
 
     NOT_BEGUN = auto()
     BEGUN = auto()
-    RESTING = auto()  # it waits for a retry
+    BACKING_OFF = auto()  # it waits for a retry
 
 
-class Branch(Coroutine[Any, Any, Any]):
+class Branch(Caller, Coroutine[Any, Any, Any]):
     """A coroutine that tells its conductor whenever it has run, and knows what it awaits."""
 
     def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
         self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
-        self.shield: int = 0 if maker is None else conductor.run.cancel.shield()
+        self.shield = Shield.NOTHING if maker is None else conductor.run.cancel.shield()
+        # The future that it has yielded to its task; None while it runs.
         self.awaited: Any = None
+        # None for the main branch.
         self.task: asyncio.Task[Any] | None = None
         self.has_begun = self._has_failed = False
         # The step that it has called, if any, and when.
@@ -101,6 +104,19 @@ class Branch(Coroutine[Any, Any, Any]):
             ]
         return [one for one in map(handled_by, self._handlers) if one is not None]
 
+    def is_beside_cancel(self) -> bool:
+        """See `Caller`."""
+        return self._conductor.undoing.is_beside_cancel(self)
+
+    def got_cancel(self) -> None:
+        """See `Caller`. It counts as a failure of the branch's tasks."""
+        self.failed_at = next(self._conductor.undoing.clock)
+
+    def timers(self) -> list[Any]:
+        """The loop's timers that it or one of its makers has set, the next first."""
+        line: set[Branch | None] = set(self.line())
+        return timers_of(self._conductor.loop, lambda one: one.get(current_branch) in line)
+
     @property
     def has_failed_sibling(self) -> bool:
         """Whether it is a member of a `gather` or the like, and a task of its maker has failed
@@ -129,21 +145,36 @@ class Branch(Coroutine[Any, Any, Any]):
         return getattr(self.coroutine, name)
 
 
-def watch(loop: asyncio.AbstractEventLoop) -> None:
-    """From now on, runs hear of the tasks that their code makes on this loop."""
-    if loop in _watched:
-        return
-    _watched.add(loop)
-    make: Any = loop.get_task_factory() or _new_task
+class InOrder(Waitable):
+    """A branch waits until all results before this number have been handed out. With `LAST`, it
+    waits to begin a step."""
 
-    def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
-        run = current_workflow.get(None)
-        if run is None or run.conductor is None or run.conductor.loop is not own:
-            return make(own, coroutine, **options)
-        return run.conductor.branch(coroutine, lambda branch: make(own, branch, **options))
+    __slots__ = ("_number",)
 
-    loop.set_task_factory(factory)
+    def __init__(self, name: str, number: int, *, is_shielded: bool = True) -> None:
+        self.name = self.place = name
+        self._number, self.is_shielded = number, is_shielded
+
+    def begin(self, run: Run) -> None:
+        """It has the shield of its step, and is no wait of the workflow's code."""
+
+    def number(self, run: Run) -> int:
+        return self._number
 
 
-def _new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
-    return asyncio.Task(coroutine, loop=loop, **options)
+class Until(InOrder):
+    """A branch waits for other branches, until the condition `is_over` holds.
+
+    If it `is_firm`, it goes on as soon as that holds, and not before. Otherwise it goes on after
+    all results, and does so also without the condition once no other branch can move.
+    """
+
+    __slots__ = ("is_firm", "is_over")
+
+    def __init__(self, is_over: Callable[[], bool] | None = None, *, is_firm: bool = False) -> None:
+        super().__init__("", 0)
+        self.is_over, self.is_firm = is_over, is_firm
+
+    def release(self) -> None:
+        """It goes on after all results."""
+        self._number = LAST

@@ -1,0 +1,239 @@
+"""A step in a branch of a coroutine: its attempts, and its replay.
+
+A step waits for the conductor twice: before each attempt, until all stored results are handed out,
+and after the last one, until its own result is the next in order. In between its function runs side
+by side with those of other branches.
+
+The workflow's own code may *interrupt* a step by cancelling it, as `asyncio.wait_for` does. The
+step may have ended later, and its fallback may have run. So a replay neither runs it nor gives its
+result: it waits until the code cancels it once more.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import copy_context
+from functools import partial
+from typing import Any, NoReturn
+
+from taskq.functions.hooks.around import CallOutcome, capture, is_coroutine
+from taskq.functions.hooks.django import close_connections
+from taskq.functions.interruption import SoftTimeout, ThreadInterruption, await_within, call_within
+from taskq.messages.steps import Step
+from taskq.workflows.coroutines.awaiting import fire
+from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branch
+from taskq.workflows.coroutines.conductor import Conductor, conductor_of
+from taskq.workflows.coroutines.lookout import POLL_SECS_MAX, POLL_SECS_MIN
+from taskq.workflows.runs.attempts import Attempts, StepOptions
+from taskq.workflows.runs.history import LAST, STEP
+from taskq.workflows.runs.results import schema_of_step, step_value
+from taskq.workflows.runs.values import UNSET
+
+Function = Callable[..., Any]
+
+
+async def step_in_branch(
+    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
+) -> Any:
+    """`step_async` with these options."""
+    conductor = conductor_of("step_async")
+    run = conductor.run
+    if run.is_halted:
+        await conductor.check()
+    stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, returns)
+    is_shielded = run.cancel.spares(name)
+    interruption = run.history.interruptions.get(name)
+    if stored is not None and interruption is None:
+        if run.history.interruptions:
+            _pass_time(conductor, stored)
+        if conductor.is_alone:
+            return step_value(run, stored, schema)
+    branch = current_branch.get()
+    branch.step, branch.called_at = name, next(conductor.undoing.clock)
+    try:
+        if stored is None and interruption is None:
+            attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
+            stored = await _new_step(conductor, attempts, function, args, kwargs)
+        else:
+            branch.stepping = Stepping.BEGUN
+            if stored is None or interruption is not None:
+                await _repeat_interruption(conductor, name)
+            await conductor.wait(InOrder(name, stored.number))
+    finally:
+        branch.step, branch.stepping = "", Stepping.NOT_BEGUN
+    return step_value(run, stored, schema)
+
+
+async def _new_step(
+    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
+) -> Step:
+    name = attempts.name
+    try:
+        while True:
+            if attempts.backoff is not None:
+                current_branch.get().stepping = Stepping.BACKING_OFF
+                await conductor.wait(attempts.backoff)
+            await _begin(conductor, name, is_shielded=attempts.is_shielded)
+            await _attempt(conductor, attempts, function, args, kwargs)
+            await conductor.exchange()
+            if attempts.backoff is None:
+                stored = attempts.stored()
+                await conductor.check()
+                if not conductor.is_alone:
+                    await conductor.wait(InOrder(name, stored.number))
+                return stored
+    except asyncio.CancelledError:
+        if not conductor.is_stopping:
+            attempts.interrupt()
+        raise
+
+
+async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
+    """Returns when an attempt of a step may begin. Raises CancelRequested."""
+    run, cancel = conductor.run, conductor.run.cancel
+    branch, is_undo = current_branch.get(), is_shielded
+    if cancel.follows_lost_run:
+        is_shielded, branch.stepping = True, Stepping.BEGUN
+    is_due = False
+    while True:
+        if is_due or not conductor.is_alone:
+            await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))  # raises the cancel
+            if is_undo or not is_shielded:
+                await conductor.undoing.give_way(is_shielded=is_undo)
+        run.steps.keep_interruptions()
+        run.prepare_step()
+        await conductor.exchange()
+        if not is_shielded and cancel.due_number:
+            cancel.forget_point()  # all stored results have been handed out
+        if not (is_due := not is_shielded and bool(cancel.due_number)):
+            branch.stepping = Stepping.BEGUN
+            return
+
+
+async def _attempt(
+    conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
+) -> None:
+    limit_ms, cancelled = attempts.options.timeout, None
+    with conductor.working():
+        with attempts:
+            if is_coroutine(getattr(function, "function", function)):  # a task has one
+                value = function(*args, **kwargs)
+            else:
+                call = partial(function, *args, **kwargs)
+                call = partial(_within, limit_ms, call) if limit_ms else call
+                outcome, cancelled = await _in_thread(conductor, attempts, call)
+                if cancelled and (outcome.error or inspect.isawaitable(outcome.value)):
+                    raise cancelled
+                value = outcome.unwrap()
+            attempts.value = await awaited_within(value, limit_ms)
+        if attempts.error is not None:
+            await conductor.answers()
+        attempts.store()
+    if cancelled:  # the work is done, and no retry of the run will repeat it
+        raise cancelled
+
+
+def _within(limit_ms: int, call: Callable[[], Any]) -> Any:
+    return call_within(limit_ms, call, ThreadInterruption())  # made in the thread that it stops
+
+
+async def awaited_within(value: Any, limit_ms: int | None) -> Any:
+    """The result of what a step's function has returned, which may have to be awaited."""
+    if limit_ms and inspect.isawaitable(value):
+        return await await_within(limit_ms, awaited_within(value, None))
+    while inspect.iscoroutine(value) or asyncio.isfuture(value):
+        value = await value
+    return value
+
+
+async def _in_thread(
+    conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
+) -> tuple[CallOutcome, asyncio.CancelledError | None]:
+    """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
+    meanwhile. A thread cannot be stopped, so what follows a cancel waits for it a while."""
+    loop, ended, outcomes = conductor.loop, asyncio.Event(), []
+
+    def work() -> None:
+        outcomes.append(capture(call))
+        capture(close_connections)
+        with suppress(RuntimeError):  # the loop was closed
+            loop.call_soon_threadsafe(ended.set)
+
+    # Not of a pool: its size would limit how many steps run at a time.
+    threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
+    cancelled, timer = None, None
+    try:
+        while not ended.is_set():
+            try:
+                with _without_anyio() if cancelled else nullcontext():
+                    await ended.wait()
+            except asyncio.CancelledError as error:
+                if conductor.is_stopping or isinstance(error, SoftTimeout):
+                    raise
+                attempts.interrupt()
+                cancelled = error
+                timer = timer or loop.call_later(conductor.undoing.wait_secs(), ended.set)
+    finally:
+        if timer is not None:
+            timer.cancel()
+    if not outcomes:
+        conductor.undoing.overtake(attempts.name)
+    return outcomes[0] if outcomes else CallOutcome(error=cancelled), cancelled
+
+
+def _without_anyio() -> AbstractContextManager[Any]:
+    """A cancelled scope of anyio would cancel the caller again in each round of the loop."""
+    anyio = sys.modules.get("anyio")
+    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+
+
+# --- replaying an interruption --------------------------------------------------------------------
+
+
+async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
+    """An earlier run has cancelled a step, and gone on without it. So does this one: at the same
+    point, or by the same time-out, whose timer need not wait for its time."""
+    interruption = conductor.run.history.interruptions[name]
+    await conductor.wait(InOrder(name, interruption.made))
+    # A time-out has ended the step if it had at most as much time left as the step then took.
+    # Of nested ones, it was the one that comes closest.
+    loop, branch, secs = conductor.loop, current_branch.get(), _secs_of(interruption)
+    left = {one: one.when() - loop.time() - _spent(conductor, one) for one in branch.timers()}
+    if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
+        fire(loop, max(due, key=left.__getitem__))
+    _pass_time(conductor, interruption)
+    conductor.awaited_interruptions.add(interruption.made)
+    try:
+        with conductor.working():
+            await asyncio.sleep(secs + POLL_SECS_MAX)
+            for timer in branch.timers()[:1]:  # it had passed more of its time than is known
+                fire(loop, timer)
+                await asyncio.sleep(POLL_SECS_MAX)
+                if any(one.when() == timer.when() for one in branch.timers()):  # anyio's is back
+                    await asyncio.sleep(timer.when() - loop.time() + POLL_SECS_MAX)
+    finally:
+        conductor.awaited_interruptions.remove(interruption.made)
+    error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
+    raise conductor.run.final(error, (interruption.name,))
+
+
+def _pass_time(conductor: Conductor, step: Step) -> None:
+    """The caller replays a step, which has used some of the time of its time-outs."""
+    branch = current_branch.get()
+    for timer in branch.timers():
+        spent = conductor.replayed_secs[timer]
+        spent[branch] = spent.get(branch, 0) + _secs_of(step)
+
+
+def _spent(conductor: Conductor, timer: Any) -> float:
+    """At least so much of a timer's time had passed: branches may have run side by side."""
+    return max(conductor.replayed_secs[timer].values(), default=0)
+
+
+def _secs_of(step: Step) -> float:
+    return (step.ended_wall_ms - step.made_wall_ms) / 1000
