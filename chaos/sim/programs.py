@@ -28,7 +28,7 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.functions.function import Ended
 from taskq.results import TaskState, TaskView
 from taskq.worker import worker as worker_module
-from taskq.worker.executors.executor import CANCELLED, Run, Runs
+from taskq.worker.executors.executor import CANCELLED, Runs, TaskRun
 from taskq.worker.worker import Worker
 
 QUEUE = QUEUES[0]
@@ -72,7 +72,7 @@ class Hands:
         self._runs = runs
         self._loop = asyncio.get_running_loop()
 
-    def run(self, run: Run) -> None:
+    def run(self, run: TaskRun) -> None:
         task = run.task
         self._errands[task.task_id].starts.append(self._world.now)
         ended = Ended(True, b"done") if task.name != FAILING else Ended(False, None, "no", False)

@@ -21,8 +21,8 @@ from taskq.functions.context import TaskContext, enter
 from taskq.functions.function import Ended
 from taskq.messages.steps import PutSteps, StepPage, StepsStored
 from taskq.results import Claimed, ClaimedTask, OutcomeReply
-from taskq.worker.executors.executor import Run
-from taskq.worker.functions.workload import Runnable, Workload
+from taskq.worker.executors.executor import TaskRun
+from taskq.worker.executors.workload import Runnable, Workload
 from taskq.worker.outcomes import report_of
 from taskq.worker.step_requests import lease_lost
 from taskq.workflows.runs.history import Histories
@@ -87,7 +87,7 @@ class Worker:
             clock=float,
         )
         host.histories = self._histories
-        return Run(task, 0.0, None).context(None, None, host)
+        return TaskRun(task, 0.0, None).context(None, None, host)
 
     async def _on_loop(self, found: Runnable, task: ClaimedTask, run: RunLog) -> Ended:
         loop, clean = asyncio.get_running_loop(), self._workload.clean

@@ -16,7 +16,7 @@ from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, Codec
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch, Shape, kind_of
-from taskq.typed.signature import Call, Types
+from taskq.typed.signature import CallArguments, Types
 from taskq.typed.untyped import UNTYPED
 from taskq.workflows.runs.values import Schema, schema_of_task
 
@@ -80,7 +80,7 @@ class Arguments:
         except TypeError:  # `data` has refused all else
             raise HasPlaceholders(self._title, body) from None
 
-    def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
         """The arguments as plain data. Raises TypeError."""
         call = self._types.shape(self.codec.key_types)
 
@@ -99,7 +99,7 @@ class Arguments:
             return call.each(write, args, kwargs)
         return Reading(checks_time=False)(call.each, write, args, kwargs)  # alike in every run
 
-    def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
         """A call that `pack` has taken, with the defaults of the arguments that it leaves out."""
         given, args, kwargs = self.by_name(args, kwargs), list(args), dict(kwargs)
         for place, (name, parameter) in enumerate(self.parameters.items()):
@@ -114,7 +114,7 @@ class Arguments:
                     args.append(parameter.default)
         return args, kwargs
 
-    def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
         """The values that the function gets for this plain data; the data itself if it does not
         fit."""
         try:

@@ -27,10 +27,10 @@ from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of
 from taskq.typed.misfits import is_marked, unmarked
 from taskq.typed.scalars import Base64
 from taskq.typed.shape import Mismatch
-from taskq.typed.signature import Call, Types
+from taskq.typed.signature import CallArguments, Types
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.children import error_of, start
-from taskq.workflows.plan import OUTLINE_KIND, OUTLINE_STEP, Plan, Planned, filled, reading
+from taskq.workflows.plan import OUTLINE_KIND, OUTLINE_STEP, GraphPlan, Planned, filled, reading
 from taskq.workflows.runs.history import OK
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import Schema
@@ -70,13 +70,13 @@ def run_graph(payload: bytes) -> bytes:
 
 
 @lru_cache(maxsize=8)
-def _read(payload: bytes, codec: Codec | None, queue: str) -> Plan:
+def _read(payload: bytes, codec: Codec | None, queue: str) -> GraphPlan:
     parts = reading(payload, codec, queue)
     try:
         while True:
             next(parts)
     except StopIteration as stop:
-        plan: Plan = stop.value
+        plan: GraphPlan = stop.value
         return plan
 
 
@@ -111,7 +111,7 @@ class _Stage(Waitable):
 class _Progress:
     """What one run knows of the parts."""
 
-    def __init__(self, run: Run, plan: Plan) -> None:
+    def __init__(self, run: Run, plan: GraphPlan) -> None:
         self._run, self._plan = run, plan
         self._started: set[str] = set()
         self._ready: dict[str, TaskSpec] = {}
@@ -281,7 +281,7 @@ class _Progress:
             raise PayloadError(f"The graph cannot end: {error}") from None
 
 
-def _call_in(body: Any) -> Call:
+def _call_in(body: Any) -> CallArguments:
     """The arguments in a payload. That of a raw task is its only argument."""
     if isinstance(body, dict):
         return body.get("args", []), body.get("kwargs", {})

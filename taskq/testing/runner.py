@@ -20,14 +20,12 @@ from taskq.functions.function import Ended
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX
 from taskq.messages.steps import Wait
 from taskq.results import ClaimedTask, TaskState
-from taskq.worker.executors.executor import Run
+from taskq.worker.executors.batch_call import as_one, outcomes_of
+from taskq.worker.executors.executor import TaskRun
 from taskq.worker.executors.shared_loop import SharedLoop
-from taskq.worker.functions.batch import as_one, outcomes_of
-from taskq.worker.functions.workload import Runnable, Workload
-from taskq.worker.outcomes import answered, report_of
-from taskq.worker.output.sender import Sender
-from taskq.worker.unknown import unknown_release
-from taskq.worker.unread_signals import warn_of_unread
+from taskq.worker.executors.workload import Runnable, Workload
+from taskq.worker.outcomes import answered, report_of, unknown_release, warn_of_unread
+from taskq.worker.output.sender import OutputSender
 from taskq.workflows.runs.host import Done, Host
 
 if TYPE_CHECKING:
@@ -48,7 +46,7 @@ class Runner:
         self._running: dict[int, bytes] = {}
         # Waits for several children or a pause. Time stands still, so they are sent last.
         self._merged: list[tuple[ClaimedTask, Wait]] = []
-        self._output = Sender(loop_thread().loop, self._client.core.send, self._running.get)
+        self._output = OutputSender(loop_thread().loop, self._client.core.send, self._running.get)
         self._host = Host(self._send, now=now, outlet=self._output)
         self._workload = Workload(app, repr(app))
         self._workload.start(self._shared.loop)
@@ -103,7 +101,7 @@ class Runner:
         found = self._workload.find(task.name)
         assert found is not None, "an accepted task has a function"
         one = as_one([task]) if found.rules.batch else task
-        context = Run(one, 0.0, None).context(self._extend(task), None, self._host)
+        context = TaskRun(one, 0.0, None).context(self._extend(task), None, self._host)
         # No other task runs while this one waits.
         context.set_stuck(True, [task.queue, *self._workload.queues])
         self._running[task.token] = task.task_id

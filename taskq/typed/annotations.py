@@ -12,11 +12,11 @@ from enum import Enum
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, get_args, get_origin
 
-from taskq.typed.containers import Either, Many, Nullable, Row, Table
+from taskq.typed.containers import CollectionShape, DictShape, Nullable, TupleShape, UnionShape
 from taskq.typed.declarations import declared_annotations
 from taskq.typed.models import model_shape
 from taskq.typed.records import Dataclass, KeyedDict, NamedRow, RecordShape
-from taskq.typed.scalars import Base64, Choice, Derived, Plain, Scalar, enumeration, textual
+from taskq.typed.scalars import Base64, Derived, LiteralShape, Plain, Scalar, enumeration, textual
 from taskq.typed.shape import Shape
 from taskq.typed.untyped import UNTYPED, Unresolved, Untyped
 
@@ -74,7 +74,7 @@ class Shapes:
         if arguments and getattr(kind, "__name__", "") == "Mapped":  # a column of SQLAlchemy
             return Nullable(self.of(arguments[0], variables))  # None until the row is flushed
         if kind is typing.Literal:
-            return Choice(arguments, UNTYPED.write)
+            return LiteralShape(arguments, UNTYPED.write)
         if kind in (typing.Union, UnionType):
             return self._union(arguments, variables)
         members = [self.of(one, variables) for one in arguments if one is not ...]
@@ -90,7 +90,7 @@ class Shapes:
         # The results of a batch may be exceptions, which do not travel as values.
         values = [one for one in alternatives if one is not NoneType and not _is_exception(one)]
         members = [self.of(one, variables) for one in values] or [UNTYPED]
-        shape = members[0] if len(members) == 1 else Either(members)
+        shape = members[0] if len(members) == 1 else UnionShape(members)
         return Nullable(shape) if NoneType in alternatives else shape
 
     def _scalar(self, kind: type) -> Shape | None:
@@ -109,10 +109,10 @@ class Shapes:
         first, second, *_ = *members, UNTYPED, UNTYPED
         # `tuple[int]` is often written for `tuple[int, ...]`.
         if kind is tuple and len(members) > 1:
-            return Row(members)
+            return TupleShape(members)
         if kind in _COLLECTIONS:
-            return Many(_COLLECTIONS[kind], first)
-        return Table(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
+            return CollectionShape(_COLLECTIONS[kind], first)
+        return DictShape(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
 
     def _alias(self, alias: Any, members: list[Shape]) -> Shape:
         key = (alias, *members)

@@ -17,7 +17,7 @@ from taskq.typed.untyped import Untyped
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
 
 
-class Many(ClassShape):
+class CollectionShape(ClassShape):
     """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
 
     def __init__(self, kind: type, member: Shape) -> None:
@@ -56,7 +56,7 @@ def _hashable(member: Any) -> Any:
     return tuple(map(_hashable, member)) if isinstance(member, list) else member
 
 
-class Row(Shape):
+class TupleShape(Shape):
     """A tuple with a shape for each place. It travels as a list."""
 
     title = "tuple"
@@ -82,7 +82,7 @@ class Row(Shape):
         return enumerate(self._members)
 
 
-class Table(Shape):
+class DictShape(Shape):
     """A dict. A key whose data is not of one of the codec's `key_types` travels as JSON text."""
 
     title = "dict"
@@ -167,7 +167,7 @@ class Nullable(Shape):
         return None if data is None else self._shape.read(data)
 
 
-class Either(Shape):
+class UnionShape(Shape):
     """A union. The data does not say which member it is of, so the first that fits reads it.
 
     A value that another member would convert is refused. It may arrive as its plain data: with
@@ -185,7 +185,7 @@ class Either(Shape):
 
     def member(self) -> Shape | None:
         found = [inner for member in self._members if (inner := member.member())]
-        return Either(found) if len(found) > 1 else next(iter(found), None)
+        return UnionShape(found) if len(found) > 1 else next(iter(found), None)
 
     def write(self, value: Any) -> Any:
         owners = [member for member in self._members if member.owns(value)]

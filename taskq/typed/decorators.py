@@ -18,21 +18,29 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from inspect import Parameter, Signature
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any, NamedTuple, TypeVar, get_origin
 
 from taskq.typed.annotations import evaluate
 from taskq.typed.declarations import declared_signature
 from taskq.typed.shape import Shape
-from taskq.typed.wrapper_source import as_direct_call, is_assigned, returns_only, tree_of
 
 Function = Callable[..., Any]
 
 _POSITIONAL = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 _VARIABLE = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+
+_FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
+
+# `runner(function, ...)` and `adapter(function)(...)` stand for `function(...)`.
+_RUNNERS = {"to_thread", "run_in_threadpool"}
+_ADAPTERS = {"sync_to_async", "async_to_sync"}
+# `waiter(coroutine, ...)` gives the result of the coroutine.
+_WAITERS = {"asyncio.run", "asyncio.wait_for", "asyncio.shield"}
 
 
 class _Supplied:
@@ -61,7 +69,7 @@ def callee_of(function: Function, above: tuple[int, ...] = ()) -> Callee:
     try:
         return below._replace(signature=wrapper.signature(inner, below.signature))
     except ValueError:
-        if wrapped_by(function) is None:
+        if _wrapped_by(function) is None:
             return Callee(wrapper.own_signature())
         return Callee(wrapper.claimed(inner, below.signature), below.doubt or wrapper.title)
 
@@ -75,7 +83,7 @@ def layers(
     while found is not None and id(found) not in seen:
         seen.add(id(found))
         yield found
-        found = (below or wrapped_by)(found)
+        found = (below or _wrapped_by)(found)
 
 
 def innermost(function: Function) -> Function:
@@ -83,7 +91,7 @@ def innermost(function: Function) -> Function:
     return list(layers(function, _called_by))[-1]
 
 
-def wrapped_by(function: Function) -> Function | None:
+def _wrapped_by(function: Function) -> Function | None:
     """The function directly below a decorator's wrapper; None if `function` is no wrapper."""
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or not inspect.isfunction(function):
@@ -93,7 +101,7 @@ def wrapped_by(function: Function) -> Function | None:
 
 
 def _called_by(function: Function) -> Function | None:
-    """Like `wrapped_by`, but also for an object, or a closure with fixed parameters, that passes
+    """Like `_wrapped_by`, but also for an object, or a closure with fixed parameters, that passes
     its arguments to a function it holds. Such a one keeps its own name."""
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or (inspect.isfunction(function) and not function.__closure__):
@@ -135,7 +143,7 @@ class _Wrapper:
         self._function = function
         body = function if type(function) is FunctionType else type(function).__call__
         code = getattr(body, "__code__", None)
-        self._tree = tree_of(code, code.co_filename) if code else None
+        self._tree = _tree_of(code, code.co_filename) if code else None
         self._names = getattr(body, "__globals__", {})
         self._has_wraps = hasattr(function, "__wrapped__")
         # What the expressions in its source stand for.
@@ -165,12 +173,12 @@ class _Wrapper:
         return [call for call in calls if call is not None]
 
     def _as_call_of(self, inner: Function, node: ast.AST) -> ast.Call | None:
-        call = as_direct_call(node) if isinstance(node, ast.Call) else None
+        call = _as_direct_call(node) if isinstance(node, ast.Call) else None
         return call if call and self.known.get(ast.unparse(call.func)) is inner else None
 
     def returns_result_of(self, inner: Function) -> bool:
         """Whether it returns what `inner` has returned, as it is."""
-        return self._tree is not None and returns_only(
+        return self._tree is not None and _returns_only(
             self._tree, lambda node: self._as_call_of(inner, node) is not None
         )
 
@@ -239,7 +247,7 @@ class _Wrapper:
         for name, value in self._given(calls, below).items():
             filled = left.pop(name, None)
             if filled and isinstance(value, ast.Name) and value.id in own:
-                targets[value.id] = filled, not is_assigned(value.id, self._nodes())
+                targets[value.id] = filled, not _is_assigned(value.id, self._nodes())
         for name, (target, is_same) in targets.items():
             other = target.annotation if target else Parameter.empty
             annotation = self._choose(own[name].annotation, other, is_same)
@@ -258,7 +266,7 @@ class _Wrapper:
         """The parameters that each of the calls fills in, with their expressions."""
         places = [name for name, one in below.parameters.items() if one.kind in _POSITIONAL]
         forms = {tuple(isinstance(one, ast.Starred) for one in call.args) for call in calls}
-        if len(forms) != 1 or is_assigned(self._args, self._nodes()):
+        if len(forms) != 1 or _is_assigned(self._args, self._nodes()):
             raise ValueError("no call, or calls that differ")
         call = calls[0]
         spread = [ast.unparse(one) for one in call.args if isinstance(one, ast.Starred)]
@@ -284,8 +292,8 @@ class _Wrapper:
                     found += [getattr(one, "value", None) for one in node.args[:1]]
                     found += [one.arg for one in node.keywords]
             elif "update" in methods and isinstance(node, ast.Subscript):
-                is_assigned = isinstance(node.ctx, ast.Store)
-                if is_assigned and ast.unparse(node.value) == self._kwargs:
+                is_stored = isinstance(node.ctx, ast.Store)
+                if is_stored and ast.unparse(node.value) == self._kwargs:
                     found.append(getattr(node.slice, "value", None))
         return {one for one in found if isinstance(one, str)}
 
@@ -309,3 +317,105 @@ class _Wrapper:
                 yield one
             elif by_name and one.kind not in (one.POSITIONAL_ONLY, one.VAR_POSITIONAL):
                 yield one.replace(kind=max(one.kind, one.KEYWORD_ONLY))
+
+
+# --- questions about a syntax tree ----------------------------------------------------------------
+
+
+@functools.lru_cache(maxsize=256)
+def _tree_of(code: CodeType, file: str) -> _FunctionNode | None:
+    """`file` is part of the key: equal code objects may come from different files."""
+    try:
+        source = inspect.getsource(code)
+        # Not dedented: a string in it may have lines that begin at the margin.
+        tree = ast.parse(f"if 1:\n{source}" if source[0].isspace() else source, file)
+    except (OSError, SyntaxError):
+        return None
+    if code.co_name == "<lambda>":
+        return _only_lambda(tree)
+    found = next((node for node in ast.walk(tree) if isinstance(node, _FunctionNode)), None)
+    return found if found is not None and found.name == code.co_name else None
+
+
+def _only_lambda(tree: ast.AST) -> _FunctionNode | None:
+    """The lambda in these lines as a definition; None if there are several."""
+    found = [node for node in ast.walk(tree) if isinstance(node, ast.Lambda)]
+    if len(found) != 1:
+        return None
+    made = ast.parse("def wrapper(): pass").body[0]
+    assert isinstance(made, ast.FunctionDef)
+    made.args, made.body = found[0].args, [ast.Return(found[0].body)]
+    return made
+
+
+def _as_direct_call(call: ast.Call) -> ast.Call:
+    """`function(x)` for `asyncio.to_thread(function, x)` and the like."""
+    if call.args and _last_name(call.func) in _RUNNERS:
+        return ast.Call(call.args[0], call.args[1:], call.keywords)
+    made = call.func
+    if isinstance(made, ast.Call) and made.args and _last_name(made.func) in _ADAPTERS:
+        return ast.Call(made.args[0], call.args, call.keywords)
+    return call
+
+
+def _last_name(node: ast.expr) -> str:
+    return ast.unparse(node).rpartition(".")[2]
+
+
+def _is_assigned(name: str | None, nodes: Iterable[ast.AST]) -> bool:
+    """Whether one of the nodes gives this variable a value."""
+    names = (node for node in nodes if isinstance(node, ast.Name))
+    return any(node.id == name and isinstance(node.ctx, ast.Store) for node in names)
+
+
+def _returns_only(function: _FunctionNode, is_call: Callable[[ast.AST], bool]) -> bool:
+    """Whether a function returns the result of such a call, and besides that only None."""
+    nodes = list(_scope(function))
+
+    def is_result(value: ast.expr) -> bool:
+        if isinstance(value, ast.Await):
+            return is_result(value.value)
+        if isinstance(value, ast.Name):
+            assigned = [
+                node.value
+                for node in nodes
+                if isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign)
+                if _is_assigned(value.id, ast.walk(node))
+            ]
+            return _all_results(assigned, lambda one: not _is_name(one) and is_result(one))
+        if not isinstance(value, ast.Call) or is_call(value):
+            return is_call(value)
+        if value.args and ast.unparse(value.func) in _WAITERS:
+            return not _is_name(value.args[0]) and is_result(value.args[0])
+        inner = (node for node in nodes if isinstance(node, _FunctionNode))
+        called = ast.unparse(value.func)
+        return any(one.name == called and _returns_only(one, is_call) for one in inner)
+
+    return _all_results([node.value for node in nodes if isinstance(node, ast.Return)], is_result)
+
+
+def uses_value_of_yield(function: object) -> bool:
+    """Whether a generator function has a statement such as `result = yield`."""
+    code = getattr(function, "__code__", None)
+    tree = _tree_of(code, code.co_filename) if isinstance(code, CodeType) else None
+    assignments = ast.Assign | ast.AnnAssign | ast.NamedExpr
+    return tree is not None and any(
+        isinstance(node, assignments) and isinstance(node.value, ast.Yield) for node in _scope(tree)
+    )
+
+
+def _is_name(value: ast.expr) -> bool:
+    return isinstance(value.value if isinstance(value, ast.Await) else value, ast.Name)
+
+
+def _all_results(values: list[ast.expr | None], is_result: Callable[[ast.expr], bool]) -> bool:
+    given = [one for one in values if one is not None and ast.unparse(one) != "None"]
+    return bool(given) and all(map(is_result, given))
+
+
+def _scope(parent: ast.AST) -> Iterator[ast.AST]:
+    """The nodes of a function, without the bodies of the functions in it."""
+    for node in ast.iter_child_nodes(parent):
+        yield node
+        if not isinstance(node, _FunctionNode | ast.Lambda):
+            yield from _scope(node)

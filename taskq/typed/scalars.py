@@ -120,7 +120,7 @@ class Base64(Scalar):
         return super().write(value)
 
 
-class Choice(Shape):
+class LiteralShape(Shape):
     """A `Literal`. `show` gives the data of each of its values."""
 
     def __init__(self, values: Sequence[Any], show: Callable[[Any], Any]) -> None:

@@ -23,7 +23,7 @@ from taskq.typed.shape import Changed, Mismatch, Shape, log, whole
 from taskq.typed.untyped import UNTYPED, Unresolved
 from taskq.warning import warn_once
 
-Call = tuple[list[Any], dict[str, Any]]
+CallArguments = tuple[list[Any], dict[str, Any]]
 # (place, shape, value) to the converted value.
 Convert = Callable[[str, Shape, Any], Any]
 _PLAIN_ONLY = Unresolved("")
@@ -125,7 +125,9 @@ class CallShape:
         self._reads = strict or any(shape.converts for _, shape in parameters)
         self.result = result
 
-    def each(self, convert: Convert, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def each(
+        self, convert: Convert, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> CallArguments:
         """A call with each of its arguments converted."""
         pairs = zip(self._positional, args, strict=False)
         positional = [convert(name, shape, value) for (name, shape), value in pairs]
@@ -164,7 +166,7 @@ class CallShape:
         """Whether a positional parameter behind this one has an annotation that converts."""
         return any(shape.converts for _, shape in self._positional[index + 1 :])
 
-    def read(self, args: list[Any], kwargs: dict[str, Any]) -> Call:
+    def read(self, args: list[Any], kwargs: dict[str, Any]) -> CallArguments:
         """The arguments that the function gets. Raises Mismatch."""
         return self.each(self._read, args, kwargs) if self._reads else (args, kwargs)
 

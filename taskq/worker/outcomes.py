@@ -1,28 +1,38 @@
-"""Turns the end of a run into a report, and logs and counts what the cluster answers to it."""
+"""Turns the end of a run into a report, and logs and counts what the cluster answers to it.
+
+The worker and the test broker's runner share this module, so both log the same.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import logging
-import uuid
 from collections import Counter
+from functools import partial
+from typing import Any
+from uuid import UUID
 
+from taskq import sealed
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Report
-from taskq.client.leases.link import Unstarted
-from taskq.commands import Nack, TaskResult
+from taskq.client.leases.link import SessionClient, Unstarted
+from taskq.commands import Nack, TaskResult, TaskResults
 from taskq.errors import ErrorCode, NotFound, PermissionDenied, StaleToken, TaskqError
+from taskq.functions.encryption import Encrypted, lacked_key, lacks
 from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
-from taskq.limits import LIMITS_HEADER
+from taskq.limits import LIMITS_HEADER, UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_RELEASES_MAX
 from taskq.messages.flow import PauseRun, RetryAfter
-from taskq.messages.steps import Restart, Wait
+from taskq.messages.steps import LoadSteps, PutSteps, Restart, Wait
 from taskq.registry import MESSAGES
-from taskq.results import ClaimedTask, TaskState
+from taskq.results import ClaimedTask, OutcomeReply, TaskState
 from taskq.telemetry import points as telemetry
 from taskq.terms import limit_names
 
 _log = logging.getLogger("taskq.worker")
 
+# The delay after the first release of an unknown task, which doubles with each further one.
+UNKNOWN_DELAY_MS = UNKNOWN_DELAY_MS_DEFAULT
 _RESTART_TOO_LARGE = (
     "The arguments of taskq.restart() are too large: {}. The workflow keeps its steps, signals and "
     "output. Pass less, such as an id in place of the data, or raise broker.payload_size_max; then "
@@ -54,6 +64,26 @@ def _postponed(task: ClaimedTask, ended: Ended, delay_ms: int) -> Nack | PauseRu
         text = "Task %s pauses %r, which is not one of its limits. Check the name."
         _log.warning(text, title, ended.limit)
     return PauseRun(task.task_id, task.token, ended.limit, delay_ms)
+
+
+def unknown_release(task: ClaimedTask, names: list[str], keys: Encrypted | None = None) -> Nack:
+    """Warns of a task that is not among `names`, or whose key is not among `keys`, and returns its
+    release.
+
+    While a new version is rolled out, its tasks meet workers of the old one. The cluster lets each
+    such release wait longer than the one before, so that a newer worker gets the task. One that
+    nobody knows ends as a dead letter (`taskq/machine/rules/release.py`).
+    """
+    name = task.name.removesuffix(sealed.NAME_SUFFIX)
+    known = ", ".join(names[:20]) + (", ..." if len(names) > 20 else "")
+    problem = f"is a {name!r}, which this worker does not know (it knows {known})"
+    if key_id := lacked_key(keys, task.payload):
+        problem = lacks(keys, key_id)
+    _log.warning(
+        "Task %s %s. It is released; after %d such releases it becomes a dead letter.",
+        *(UUID(bytes=task.task_id), problem, UNKNOWN_RELEASES_MAX),
+    )
+    return Nack(task.task_id, task.token, UNKNOWN_DELAY_MS, True)
 
 
 def answered(
@@ -119,4 +149,45 @@ def _refused(counts: Counter[str], title: str, report: Report, error: TaskqError
 
 
 def _title(task: ClaimedTask) -> str:
-    return f"{task.name} {uuid.UUID(bytes=task.task_id)}".lstrip()
+    return f"{task.name} {UUID(bytes=task.task_id)}".lstrip()
+
+
+# --- unread signals -------------------------------------------------------------------------------
+
+
+class WarningClient:
+    """A `SessionClient` that warns of the unread signals in the replies of another one.
+
+    Only the reply to an outcome can tell of them: a signal may arrive after the run's last read. A
+    `WorkerLink` passes on nothing but states, so this stands between it and its client.
+    """
+
+    def __init__(self, client: SessionClient) -> None:
+        self._client = client
+        self.worker, self.close = client.worker, client.close
+
+    def send(self, command: Any) -> asyncio.Future[Any]:
+        """See `SessionClient`."""
+        future = self._client.send(command)
+        if type(command) not in (PutSteps, LoadSteps):  # most requests of workflows
+            future.add_done_callback(partial(_look_at_reply, command))
+        return future
+
+
+def _look_at_reply(command: Any, future: asyncio.Future[Any]) -> None:
+    if future.cancelled() or future.exception() is not None:
+        return
+    reply = future.result()
+    if type(reply) is OutcomeReply:
+        warn_of_unread(command.task_id, reply.unread_signals)
+    elif type(command) is TaskResults:
+        for outcome, (is_accepted, fields) in zip(command.outcomes, reply.answers, strict=False):
+            if is_accepted and len(fields) > 1 and fields[1]:  # older nodes send only the state
+                warn_of_unread(outcome.task_id, fields[1])
+
+
+def warn_of_unread(task_id: bytes, count: int) -> None:
+    """Logs that a task has ended with so many unread signals, if there are any."""
+    if count:
+        text = "Task %s has ended with %d unread signal(s). Its steps show them."
+        _log.warning(text, UUID(bytes=task_id), count)

@@ -22,7 +22,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -47,19 +47,17 @@ from taskq.worker import step_requests
 from taskq.worker.declaration import declare
 from taskq.worker.executors import signals
 from taskq.worker.executors.batches import Batches
-from taskq.worker.executors.choice import make_executor
-from taskq.worker.executors.executor import Run
+from taskq.worker.executors.executor import EXECUTORS, Executor, TaskRun
+from taskq.worker.executors.in_process import InProcess
 from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.executors.usage import Usage
-from taskq.worker.functions.workload import Work
+from taskq.worker.executors.workload import Work
 from taskq.worker.logs.lines import configure
-from taskq.worker.logs.off_loop import OffLoop, replay
+from taskq.worker.logs.records import OffLoop, replay
 from taskq.worker.metering import Metering
-from taskq.worker.outcomes import answered, report_of
-from taskq.worker.output.sender import Sender
-from taskq.worker.unknown import unknown_release
-from taskq.worker.unread_signals import WarningClient
+from taskq.worker.outcomes import WarningClient, answered, report_of, unknown_release
+from taskq.worker.output.sender import OutputSender
 from taskq.worker.weights import Weights
 from taskq.workflows.runs.host import Done, Draining
 
@@ -143,8 +141,8 @@ class Worker:
             raise WorkerError("queues is empty; name at least one queue.")
         self.name = (name or f"{socket.gethostname()}-{os.getpid()}")[:WORKER_NAME_SIZE_MAX]
         self.counts: Counter[str] = Counter()
-        self._url = url or work.load.url
-        self._workload = work.load
+        self.url = url or work.load.url
+        self.workload = work.load
         self._concurrency = concurrency
         self._weights: Weights | None = None
         if isinstance(queues, Mapping) and queues:
@@ -157,7 +155,7 @@ class Worker:
         self._off_loop: OffLoop | None = None
         self._pace = pace = Pace(concurrency, prefetch)
         self._metering = Metering(pace, expected=bool(work.load.metered_queues & set(self.queues)))
-        self._executor = make_executor(
+        self._executor = _make_executor(
             work, executor, concurrency, pace, cancel_grace, renewal, self._replay
         )
         self._has_pool = isinstance(self._executor, ProcessPool)
@@ -174,7 +172,7 @@ class Worker:
         self._unstarted: type[Nack | Unstarted] = Nack
         self._ending = asyncio.Event()
         self._error: TaskqError | None = None  # why it ends, unless it was asked to
-        self._was_told_to_stop = False  # by `stop`
+        self._has_stop_request = False  # `stop` was called
         self._is_hurried = False  # it does not wait for running tasks
         self._is_killing = False  # runs that end from now on were cut short
 
@@ -210,10 +208,10 @@ class Worker:
 
         To be called on the worker's loop.
         """
-        if self._was_told_to_stop or self._error is not None:
+        if self._has_stop_request or self._error is not None:
             self._hurry()
         else:
-            self._was_told_to_stop = True
+            self._has_stop_request = True
             _log.info("Stopping: waiting for running tasks. Signal again to release them now.")
             self._ending.set()
 
@@ -238,7 +236,7 @@ class Worker:
     async def serve(self) -> None:
         """Works until `stop`. See `run`."""
         self._link = self._given_link or self._connect()
-        self.output = Sender(asyncio.get_running_loop(), self._request, self._task_of)
+        self.output = OutputSender(asyncio.get_running_loop(), self._request, self._task_of)
         reaching = asyncio.create_task(self._reach())
         try:
             if await self._start():
@@ -265,7 +263,7 @@ class Worker:
         return True
 
     def _connect(self) -> WorkerLink:
-        self._client = client = AsyncClient(self._url, name=self.name)
+        self._client = client = AsyncClient(self.url, name=self.name)
         link = SessionLink(
             WarningClient(client),
             self.name,
@@ -319,7 +317,7 @@ class Worker:
         await self._keeper.registered.wait()
         queues = ", ".join(self.queues)
         _log.info("Worker %s: %s, %d at a time.", self.name, queues, self._concurrency)
-        if names := self._workload.names:
+        if names := self.workload.names:
             _log.info("Tasks: %s.", ", ".join(names))
         if self._schedules is not None:
             command = self._schedules._replace(worker_id=self._worker_id)
@@ -336,7 +334,8 @@ class Worker:
         return self._keeper.held.unfinished_count() + asked <= self._concurrency
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
-        now = self._now()
+        assert self._loop is not None
+        now = self._loop.time()
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
         metering = self._metering
         metering.claimed(tasks)
@@ -344,8 +343,8 @@ class Worker:
             self._may_probe, self._unstarted = False, Unstarted
             self._keeper.spawn(self._probe())
         for claimed in tasks:
-            if (task := self._workload.accept(claimed, cluster_id)) is None:
-                known = self._workload.names, self._workload.encryption
+            if (task := self.workload.accept(claimed, cluster_id)) is None:
+                known = self.workload.names, self.workload.encryption
                 self._keeper.report(unknown_release(claimed, *known))
                 continue
             if task is not claimed:
@@ -360,7 +359,7 @@ class Worker:
             if limit_ms is not None:
                 deadline_wall = time.time() + limit_ms / 1000
                 self._set_limit(task.token, limit_ms / 1000)
-            self._executor.run(Run(task, now, deadline_wall, metering.deadline(task)))
+            self._executor.run(TaskRun(task, now, deadline_wall, metering.deadline(task)))
 
     def _may_keep(self, task: ClaimedTask) -> bool:
         """Whether a claimed task may stay in a worker that expects lanes or limits."""
@@ -384,7 +383,7 @@ class Worker:
 
     def _batch_of(self, name: str) -> int:
         """The size of a task's batches; 0 if it runs alone."""
-        found = self._workload.find(name) if isinstance(self._executor, Batches) else None
+        found = self.workload.find(name) if isinstance(self._executor, Batches) else None
         return found.rules.batch if found else 0
 
     def _set_limit(self, token: int, limit_secs: float) -> None:
@@ -418,7 +417,7 @@ class Worker:
             _log.warning(
                 "The lease of task %s was lost; stopping its run.", UUID(bytes=task.task_id)
             )
-        elif self._workload.is_workflow(task.name):
+        elif self.workload.is_workflow(task.name):
             self._keeper.spawn(self._stop_if_forced(task))
             return
         self._executor.stop(task.token)
@@ -470,8 +469,8 @@ class Worker:
 
     def _tell_hooks(self, task: ClaimedTask, error: Exception) -> None:
         """For a failure that its run cannot see: its process died, or its result was refused."""
-        arguments = Run(task, 0.0, None).context(None), error
-        hooks = self._workload.hooks
+        arguments = TaskRun(task, 0.0, None).context(None), error
+        hooks = self.workload.hooks
         threading.Thread(
             target=hooks.failed, args=arguments, name="taskq-hook", daemon=True
         ).start()
@@ -553,6 +552,30 @@ class Worker:
         close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
 
-    def _now(self) -> float:
-        assert self._loop is not None
-        return self._loop.time()
+
+def _make_executor(
+    work: Work,
+    executor: str,
+    concurrency: int,
+    pace: Pace,
+    cancel_grace_secs: float,
+    renewal: Renewal,
+    log: Callable[[Mapping[str, Any]], None],
+) -> Executor:
+    """The executor of this name for a work. `log` gets the log records of other processes.
+
+    Raises WorkerError if they do not fit.
+    """
+    if executor not in EXECUTORS:
+        raise WorkerError(f"executor must be one of {', '.join(EXECUTORS)}, not {executor!r}.")
+    renewed = renewal != Renewal()
+    if executor in ("thread", "coroutine"):
+        if renewed:
+            raise WorkerError(
+                "max_tasks_per_child and max_memory_per_child are for processes; this worker runs "
+                f"tasks in its own (executor={executor!r})."
+            )
+    elif executor == "process" or renewed or not work.load.all_async:
+        target = work.target()
+        return ProcessPool(target, concurrency, pace, cancel_grace_secs, renewal, log)
+    return InProcess(work.load, concurrency, pace, cancel_grace_secs)

@@ -1,4 +1,8 @@
-"""Drives the run of a plain function, in that function's thread."""
+"""Drives the run of a plain function, in that function's thread.
+
+A plain function has one thing to do at a time. So each request blocks until its reply is there, and
+a wait without a result suspends the run at once: `Suspended` unwinds the function.
+"""
 
 from __future__ import annotations
 

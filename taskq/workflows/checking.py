@@ -25,7 +25,7 @@ from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
 from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
-from taskq.workflows.runs.replay import Steps
+from taskq.workflows.runs.replay import RunSteps
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Waitable
@@ -107,7 +107,7 @@ class Replay(Host):
         self.started.update(one.name for one in command.timers)
 
 
-class _CheckedSteps(Steps):
+class _CheckedSteps(RunSteps):
     """Notes the names that are new, and runs no step."""
 
     def __init__(self, run: Run, stand_ins: Sequence[Step]) -> None:

@@ -42,7 +42,7 @@ class DirectRun(Run):
     def __init__(self, definition: Definition, name: str, codec: Codec) -> None:
         context = TaskContext(new_task_id(), 0, "", name, 1, {})
         super().__init__(context, definition, codec, Host(self._send), None)
-        self.exchange.retries_left = context.retries_left = 0
+        context.retries_left = 0
         self._results: list[Step] = []
         self._timers: dict[str, int] = {}  # when each is due
         self._wall_ms = wall_ms(datetime.now(UTC), "now")

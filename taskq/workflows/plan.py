@@ -62,7 +62,7 @@ class Planned(NamedTuple):
     is_encrypted: bool
 
 
-class Plan(NamedTuple):
+class GraphPlan(NamedTuple):
     """The parts of a graph, and its result as data with placeholders."""
 
     parts: list[Planned]
@@ -102,7 +102,7 @@ def check_size(size: int, part_count: int = 0) -> None:
         raise ValueError(f"the plan has {part_count:,} parts, and may have {PART_COUNT_MAX:,}")
 
 
-def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, None, Plan]:
+def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, None, GraphPlan]:
     """Reads a plan, and yields after each part. `queue` is that of the graph. Raises ValueError
     that names what is wrong."""
     check_size(len(payload))
@@ -116,7 +116,7 @@ def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, 
                 raise ValueError(f"parts[{index}].{error}") from None
             yield
         last = {RESULT_KEY: len(parser.parts) - 1} if parser.parts else None
-        return Plan(parser.parts, parser.data(given.get("result", last), {}, "result"))
+        return GraphPlan(parser.parts, parser.data(given.get("result", last), {}, "result"))
     except RecursionError:
         raise ValueError("the plan is nested too deeply") from None
 

@@ -115,6 +115,7 @@ def _step(
 ) -> Any:
     run = blocking_run("step")
     stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, returns)
+    # The shield of a replayed step matters only to a cancel.
     is_shielded = (stored is None or run.cancel.number > 0) and run.cancel.spares(name)
     if stored is None:
         attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
@@ -153,7 +154,8 @@ async def step_on_own_loop(
     name: str, function: Callable[[], Awaitable[Any]], options: StepOptions = OF_WORKFLOW
 ) -> Any:
     """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
-    That loop stands still while the cluster is asked."""
+    That loop stands still while the cluster is asked. It differs from `_step` in the call, which is
+    awaited, and in that it also notes the shield of a step that it replays."""
     run = blocking_run("step")
     stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, UNSET)
     is_shielded = run.cancel.spares(name)

@@ -37,7 +37,7 @@ from taskq.functions.target import WorkerError
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, ReadSteps, StepKind, StepPage
 from taskq.results import Cause, TaskState, WaitCode
-from taskq.worker.functions.workload import Workload
+from taskq.worker.executors.workload import Workload
 from taskq.workflows.checking import Finding, Problem, check
 
 # In the order in which a workflow passes them, so that one which wakes meanwhile is found.

@@ -26,7 +26,7 @@ from taskq.messages.steps import RESUMED_HEADER
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import CancelReply, TaskState
 from taskq.worker.executors.shared_loop import SharedLoop
-from taskq.worker.functions.workload import Runnable, Workload
+from taskq.worker.executors.workload import Runnable, Workload
 from taskq.workflows.checking import CheckedCall, Replay
 
 # A replay is given up if its code comes to no further step for so long.

@@ -12,9 +12,14 @@ except ImportError as error:
         f"{__name__} needs Pydantic AI 2.82 or newer: pip install 'taskq-cluster[pydantic-ai]'"
     ) from error
 
-from taskq.contrib.pydantic_ai.approvals import Approvals, Decision, PendingCall
+from taskq.contrib.pydantic_ai.approvals import (
+    Approvals,
+    Decision,
+    PendingCall,
+    pending_calls,
+    pending_calls_async,
+)
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
-from taskq.contrib.pydantic_ai.pending import pending_calls, pending_calls_async
 
 __all__ = [
     "Approvals",

@@ -1,9 +1,15 @@
-"""Tool calls that wait for a person or another system. Each is answered by a signal of its own."""
+"""Tool calls that wait for a person or another system. Each is answered by a signal of its own.
+
+In the workflow, `Approvals` stores a step `ask` for each such call, and waits for its signal. In
+any other program, `pending_calls` reads those steps.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import inspect
+import re
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -25,19 +31,29 @@ from pydantic_ai import (
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.tools import AgentDepsT
 
+from taskq import sealed
+from taskq.app.handle import AsyncHandle, Handle, on_client_loop
 from taskq.app.signals import Signal
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
+from taskq.client.features.steps import TaskSteps
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
 from taskq.contrib.pydantic_ai.loop import is_shared, on_shared_loop
 from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
 from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
-from taskq.contrib.pydantic_ai.steps import Data, step, wait
+from taskq.contrib.pydantic_ai.steps import Data, step, unpacked, wait
+from taskq.errors import TaskqError
 from taskq.functions.hooks.around import is_coroutine
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
+from taskq.results import FINAL_STATES
+from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
+from taskq.workflows.runs.history import CANCEL, OK, SIGNAL, STEP, TIMER, WAIT
 from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.values import opened_step
 
 _TIMED_OUT = "Nobody answered in time."
+_ASK = re.compile(r": ask \d+\.")
 
 
 # A misspelt "args" must not approve the call as it is.
@@ -78,7 +94,7 @@ class PendingCall:
         return Signal(self.signal_name, bool | Decision if self.kind == "approval" else Any)
 
 
-def call_of(task_id: UUID, asked: Data) -> PendingCall:
+def _call_of(task_id: UUID, asked: Data) -> PendingCall:
     """The call that a step has stored."""
     until = asked["until"] and datetime.fromisoformat(asked["until"])
     known = {key: asked[key] for key in ("kind", "tool", "args", "metadata")}
@@ -123,7 +139,7 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
         for part in (*requests.approvals, *requests.calls):
             place = f"{place_of(ctx, part.tool_call_id)} {part.tool_name}"
             asking = partial(self._ask, run.host.now, requests, part)
-            call = call_of(run.context.id, await step(names.name(f"ask {place}"), asking))
+            call = _call_of(run.context.id, await step(names.name(f"ask {place}"), asking))
             calls[part.tool_call_id] = call
             note_shown(durability.name, ctx, part.tool_call_id, call.args)
             if self.notify is not None:
@@ -175,3 +191,51 @@ async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall)
         results.approvals[call_id] = ToolDenied(decision.reason) if decision.reason else False
     if decision.by:
         results.answered_by[call_id] = decision.by
+
+
+# --- outside the workflow -------------------------------------------------------------------------
+
+
+def pending_calls(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
+    """The tool calls of a workflow that wait for a signal, the oldest first.
+
+    Raises NotFound, DecryptionError, and TaskqError if the task has `hide_args`.
+    """
+    return _pending(handle, handle._client.steps.read(handle.id, value_size=VALUE_SIZE_MAX))
+
+
+async def pending_calls_async(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
+    """`pending_calls` for asyncio code."""
+    reading = handle._client.core.steps.read(handle.id, value_size=VALUE_SIZE_MAX)
+    return _pending(handle, await on_client_loop(handle._client, reading))
+
+
+def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[PendingCall]:
+    if task.hidden:
+        raise TaskqError(f"task {task.id} has hide_args, so only `notify` is told of its calls")
+    if task.state in FINAL_STATES:
+        return []
+    results = {one.name: one for one in task.steps if one.kind == STEP and one.outcome == OK}
+
+    def value(name: str) -> Any:
+        data, content_type = results[name].value or b"", results[name].content_type
+        if sealed.key_id_of(data):
+            encryption = None if handle._app is None else handle._app.encryption
+            data = opened_step(encryption, data, task.id.bytes, name)
+        codec = codec_of(sealed.clear_type({CONTENT_TYPE_HEADER: content_type}) or None)
+        assert codec is not None, "a run writes its steps with a codec"
+        return codec.decode(data)
+
+    answers: Counter[str] = Counter()
+    for one in task.steps:
+        signal, _, rest = one.name.partition(SEPARATOR)
+        if one.kind in (SIGNAL, WAIT, TIMER) and one.outcome == OK:
+            answers[signal] += 1
+        elif rest.startswith("invalid "):  # a signal that the wait passes over
+            answers[signal] -= 1
+    cancel = next((one.made for one in task.steps if one.kind == CANCEL), 0)
+    asked = [value(name) for name in results if _ASK.search(name) and results[name].made > cancel]
+    calls = [unpacked(one, value) for one in asked if isinstance(one, dict)]
+    return [
+        _call_of(task.id, one) for one in calls if "signal" in one and not answers[one["signal"]]
+    ]

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import copy
-from collections.abc import Callable, Sequence
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Executor, Future
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import partial
@@ -11,6 +14,7 @@ from typing import Any, Literal
 
 from pydantic import ValidationError
 from pydantic_ai import (
+    Agent,
     ModelMessage,
     ModelResponse,
     RetryFeedbackPart,
@@ -37,26 +41,30 @@ from pydantic_ai.durable_exec import (
 
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.calls import refusals_in, stored_call
-from taskq.contrib.pydantic_ai.ending import (
-    add_response,
-    call_in_time,
-    call_to_its_end,
-    request_until_cancel,
-)
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
 from taskq.contrib.pydantic_ai.loop import is_data, is_opened_here, is_shared, on_shared_loop
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
-from taskq.functions.context import current_task
+from taskq.functions.context import current_step, current_task
+from taskq.functions.hooks.around import capture, capture_async
+from taskq.functions.interruption import ThreadInterruption, await_within, call_within
+from taskq.workflows.coroutines.conductor import conductor_for
 from taskq.workflows.runs.attempts import OF_WORKFLOW
 from taskq.workflows.runs.errors import CancelRequested, StepFailed
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import problem_of
+from taskq.workflows.steps import cancel_requested
 
 # Whether the running step is a request to a model.
 is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=False)
 
+Handler = Callable[[], Awaitable[Any]]
+
+# How soon a request notices a cancel that another asyncio task of its workflow has got.
+_LOOK_SECS = 0.1
+# The attribute of an exception from which the library takes the beginning of a response.
+_STREAMED = "_pydantic_ai_streamed_before_failing"
 _NOT_MADE = "The call was not made."
 
 
@@ -105,8 +113,8 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
                 result, is_stopped = await self._step(run, own, params, ctx)
             except CancelRequested as cancel:
                 own.is_cancelled = True
-                if stopped is not None:
-                    add_response(cancel, stopped)
+                if stopped is not None and stopped.parts:  # for the run's messages and usage
+                    setattr(cancel, _STREAMED, stopped)
                 raise
             if stopped is not None:
                 ctx.usage.incr(stopped.usage)
@@ -171,17 +179,17 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         is_in_thread = is_tool and not getattr(tool, "is_async", True)
         handler = partial(operation.handler, params)
         if limit_ms:
-            handler = partial(call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
+            handler = partial(_call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
         stays = is_in_thread or is_opened_here(tool) or not is_data(ctx.deps)
         if (operation.config_role == "model" or not stays) and is_shared(run, ctx.agent):
             handler = partial(on_shared_loop, run, handler)
         if is_tool:
-            handler = partial(call_to_its_end, run, own, handler, is_in_thread=is_in_thread)
+            handler = partial(_call_to_its_end, run, own, handler, is_in_thread=is_in_thread)
         token = is_in_request.set(self._is_request)
         try:
             with durable_unit_scope():
                 if self._is_request:
-                    result, is_stopped = await request_until_cancel(run, handler)
+                    result, is_stopped = await _request_until_cancel(run, handler)
                 else:
                     result = await handler()
         finally:
@@ -260,3 +268,91 @@ def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> s
             return f"event {place_of(ctx, call_id)} {event.event_kind}"
         case _:
             return f"{JournalOperationNamer('').operation_name(operation).lstrip('_')} {place}"
+
+
+# --- ending early: a cancel stops a request but lets a tool end, and a tool may time out ----------
+
+
+async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
+    """Inside a step: the result of a request, and whether a cancel has stopped it. Then the result
+    is the response as far as it has come."""
+    running = current_step.get()
+    assert running is not None
+    is_spared = running.attempts.is_shielded or bool(
+        run.cancel.number and not run.cancel.due_number
+    )
+    request = asyncio.create_task(capture_async(handler))
+    watch = asyncio.create_task(cancel_requested())
+    try:
+        while not (request.done() or watch.done() or (run.cancel.number and not is_spared)):
+            await asyncio.wait([request, watch], timeout=_LOOK_SECS, return_when="FIRST_COMPLETED")
+    finally:
+        watch.cancel()
+        is_stopped = request.cancel()
+        await asyncio.wait([request, watch])
+    if not is_stopped:
+        return request.result().unwrap(), False
+    result = None if request.cancelled() else request.result().value
+    if result is None:
+        return ModelResponse([], state="interrupted"), True
+    return result, getattr(result, "state", None) == "interrupted"
+
+
+async def _call_to_its_end(run: Run, own: AgentRun, handler: Handler, *, is_in_thread: bool) -> Any:
+    """Inside a step: the result of a tool. If one call raises, the library cancels the others. But
+    an undo must not overtake them, and a thread cannot be cancelled."""
+    if (conductor := conductor_for(run)) is None:  # its tools run one at a time
+        return await handler()
+    call = asyncio.create_task(capture_async(handler))
+    try:
+        await asyncio.wait([call])
+    except asyncio.CancelledError:
+        is_stopping = conductor.is_stopping
+        if is_stopping or not (is_in_thread or own.is_cancelled):
+            call.cancel()
+        try:
+            await asyncio.wait([call])
+        finally:
+            call.cancel()
+        if is_stopping or not own.is_cancelled:
+            raise
+    return call.result().unwrap()
+
+
+async def _call_in_time(limit_ms: int, handler: Handler, *, is_in_thread: bool) -> Any:
+    """Raises SoftTimeout in a tool that takes longer, and waits for its end."""
+    threads = _Threads(limit_ms)
+
+    async def call() -> Any:
+        with Agent.using_thread_executor(threads):
+            return await handler()
+
+    try:
+        return await (call() if is_in_thread else await_within(limit_ms, call()))
+    except Exception:
+        await asyncio.gather(*map(asyncio.wrap_future, threads.calls), return_exceptions=True)
+        raise
+
+
+class _Threads(Executor):
+    """What the library calls a plain tool with: a thread of its own, with a soft time limit."""
+
+    def __init__(self, limit_ms: int) -> None:
+        self._limit_ms = limit_ms
+        self.calls: list[Future[Any]] = []
+
+    def submit(self, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_running_or_notify_cancel()
+        self.calls.append(future)
+
+        def work() -> None:
+            call = partial(function, *args, **kwargs)
+            value, error = capture(call_within, self._limit_ms, call, ThreadInterruption())
+            if error is None:
+                future.set_result(value)
+            else:
+                future.set_exception(error)
+
+        threading.Thread(target=work, name="taskq-step", daemon=True).start()
+        return future

@@ -16,21 +16,20 @@ from pydantic_ai import (
     ApprovalRequired,
     CallDeferred,
     ModelMessage,
-    ModelResponse,
     RetryFeedbackPart,
     RunContext,
     ToolReturnPart,
 )
 from pydantic_ai.durable_exec import JSON_CODEC
 
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
+from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, last_response, place_of
 from taskq.contrib.pydantic_ai.steps import Data, read_note, stored_data
 
 # In "refused", the key of a response that was rejected as a whole. Other keys are ids of calls.
 RESPONSE = ""
 
 
-class Call:
+class StoredCall:
     """The call at a place, such as "2.1", as it was when this run of the workflow began."""
 
     def __init__(self, own: AgentRun, place: str, call_id: str) -> None:
@@ -74,14 +73,14 @@ class Call:
         return self.deferral is not None and not ctx.tool_call_approved
 
 
-def call_at(own: AgentRun, place: str, call_id: str) -> Call:
+def call_at(own: AgentRun, place: str, call_id: str) -> StoredCall:
     """Reads the call once."""
     if (place, call_id) not in own.calls:
-        own.calls[place, call_id] = Call(own, place, call_id)
+        own.calls[place, call_id] = StoredCall(own, place, call_id)
     return own.calls[place, call_id]
 
 
-def stored_call(own: AgentRun, ctx: RunContext[Any], call_id: str | None) -> Call | None:
+def stored_call(own: AgentRun, ctx: RunContext[Any], call_id: str | None) -> StoredCall | None:
     """A call of the latest response; None for others, such as those that a tool makes."""
     response = last_response(ctx.messages)
     if response is None or all(one.tool_call_id != call_id for one in response.tool_calls):
@@ -90,7 +89,7 @@ def stored_call(own: AgentRun, ctx: RunContext[Any], call_id: str | None) -> Cal
     return call_at(own, place_of(ctx, call_id), call_id)
 
 
-def calls_of_turn(own: AgentRun, ctx: RunContext[Any]) -> list[tuple[str, Call]]:
+def calls_of_turn(own: AgentRun, ctx: RunContext[Any]) -> list[tuple[str, StoredCall]]:
     """With the names of their tools, the calls in the stored response of this turn."""
     found: list[tuple[str, str]] = []
     if ctx.run_step == 0 and (response := last_response(ctx.messages)):  # it is an earlier run's
@@ -104,11 +103,6 @@ def calls_of_turn(own: AgentRun, ctx: RunContext[Any]) -> list[tuple[str, Call]]
         (tool, call_at(own, f"{ctx.run_step}.{number}", call_id))
         for number, (tool, call_id) in enumerate(found, 1)
     ]
-
-
-def last_response(messages: list[ModelMessage]) -> ModelResponse | None:
-    """The latest response among the messages."""
-    return next((one for one in reversed(messages) if isinstance(one, ModelResponse)), None)
 
 
 def refusals_in(own: AgentRun, request: ModelMessage) -> Data:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, nullcontext
 from contextvars import ContextVar
@@ -41,18 +42,27 @@ from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
 from taskq.contrib.pydantic_ai.failures import would_repeat
 from taskq.contrib.pydantic_ai.loop import closing_there
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, signal_name
-from taskq.contrib.pydantic_ai.order import check_order
+from taskq.contrib.pydantic_ai.names import (
+    AgentRun,
+    AgentRuns,
+    agent_runs,
+    signal_name,
+    warn_of_change,
+)
 from taskq.contrib.pydantic_ai.outputs import OutputReplay
 from taskq.contrib.pydantic_ai.replay import CallReplay
-from taskq.contrib.pydantic_ai.results import ResultCodec
-from taskq.contrib.pydantic_ai.steps import Data, step, wait
+from taskq.contrib.pydantic_ai.steps import Data, ResultCodec, step, stored_data, wait
 from taskq.functions.context import current_task
+from taskq.functions.rules import NoRetry
 from taskq.workflows.runs.errors import CancelRequested, Suspended
+from taskq.workflows.runs.history import OK, STEP
+from taskq.workflows.runs.run import Run
 from taskq.workflows.steps import sleep, sleep_async
 
 # For the calls that get no RunContext.
 _current: ContextVar[AgentRun] = ContextVar("taskq_agent_run")
+
+_FIRST_REQUEST = re.compile(r"(.*): model 1( \(\d+\))?")
 
 
 def _not_storable(error: Exception) -> UserError:
@@ -135,7 +145,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     async def for_run(self, ctx: RunContext[AgentDepsT]) -> Self:
         if self.in_durable_context:
             run, runs = agent_runs()
-            check_order(run, runs, await runs.begin(run, self.name, ctx))
+            _check_order(run, runs, await runs.begin(run, self.name, ctx))
         return self
 
     async def wrap_run(
@@ -180,7 +190,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         return _SignalWaiter()
 
     def _returns_cancelled_stream_output(self) -> bool:
-        return True  # see `request_until_cancel`
+        return True  # see `_request_until_cancel` in backend.py
 
     # --- text -------------------------------------------------------------------------------------
 
@@ -244,3 +254,44 @@ class _SignalWaiter(ExternalEventWaiter):
             return await wait(Signal(asked["signal"]), timeout) if answer is None else answer
         except TimeoutError:
             raise ExternalEventError(f"No signal arrived within {timeout}.") from None
+
+
+# --- runs that a deploy has moved -----------------------------------------------------------------
+
+
+def _check_order(run: Run, runs: AgentRuns, own: AgentRun) -> None:
+    """Before the first step of `own`. Kills the task if that run had another place before.
+
+    The first request of a run that is known only by its place stores a digest of its prompt.
+    Another prompt may be a new wording, so that is only logged. A prompt that is stored for another
+    place shows that runs were added, removed or moved.
+    """
+    if own.digest is None:
+        return
+    if runs.prompts is None:
+        runs.prompts = _stored_prompts(run)
+    prompts = runs.prompts
+    if prompts.get(own.label) == own.digest:
+        del prompts[own.label]
+        return
+    # A run that has failed has no digest, and a later one may have repeated its prompt.
+    others = prompts if own.label in prompts else sorted(runs.displaced)
+    if before := next((label for label in others if prompts[label] == own.digest), None):
+        text = (
+            f"The run {own.label!r} of an agent has the prompt that is stored for {before!r}: runs "
+            "were added, removed or moved, and would get each other's answers. Restore the old "
+            "order, give each added run a name by agent.run(..., run_id=...), and redrive the task."
+        )
+        raise run.fail(NoRetry(text))
+    if own.label in prompts:
+        runs.displaced.add(own.label)
+        warn_of_change(run, own.label)
+
+
+def _stored_prompts(run: Run) -> dict[str, str]:
+    prompts = {}
+    for name, stored in run.history.steps.items():
+        found = (stored.kind, stored.outcome) == (STEP, OK) and _FIRST_REQUEST.fullmatch(name)
+        if found and (digest := stored_data(run, name).get("prompt")):
+            prompts[found[1]] = digest
+    return prompts

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import uuid5
 from weakref import WeakKeyDictionary
 
-from pydantic_ai import ModelResponse, RunContext, UserPromptPart
+from pydantic_ai import ModelMessage, ModelResponse, RunContext, UserPromptPart
 from pydantic_core import to_json
 
 from taskq.functions.context import current_task
@@ -33,7 +33,7 @@ from taskq.workflows.runs.values import Schema
 from taskq.workflows.steps import constant
 
 if TYPE_CHECKING:
-    from taskq.contrib.pydantic_ai.calls import Call
+    from taskq.contrib.pydantic_ai.calls import StoredCall
 
 _LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
 _IN_TASK = re.compile(r"(.*)#task(\d+)")
@@ -62,7 +62,7 @@ class AgentRun:
         # Whether it has waited for an external event.
         self.has_tokens = "token" in self._stored
         # What `calls.py` has read: calls by place and id, and refusals by turn.
-        self.calls: dict[tuple[str, str], Call] = {}
+        self.calls: dict[tuple[str, str], StoredCall] = {}
         self.refusals: dict[int, dict[str, Any] | None] = {}
         # By turn and tool, the kinds of deferred tools that are listed as functions.
         self.kinds: dict[tuple[int, str], str] = {}
@@ -209,11 +209,16 @@ def _digest_of(agent: str, ctx: RunContext[Any]) -> str:
     return hashlib.sha256(data).hexdigest()[:16]
 
 
+def last_response(messages: list[ModelMessage]) -> ModelResponse | None:
+    """The latest response among the messages."""
+    return next((one for one in reversed(messages) if isinstance(one, ModelResponse)), None)
+
+
 def place_of(ctx: RunContext[Any], call_id: str | None) -> str:
     """Where in a run something happens: "2" in its second turn, "2.1" in a tool call of that."""
     if call_id is None:
         return str(ctx.run_step)
-    last = next((one for one in reversed(ctx.messages) if isinstance(one, ModelResponse)), None)
+    last = last_response(ctx.messages)
     ids = [] if last is None else [call.tool_call_id for call in last.tool_calls]
     return f"{ctx.run_step}.{ids.index(call_id) + 1 if call_id in ids else call_id}"
 

@@ -38,7 +38,7 @@ _NOW_REJECTED = (
 
 
 class OutputReplay(Companion):
-    """See the module."""
+    """Hooks around each answer of the model that accept or reject it as an earlier run has."""
 
     async def wrap_output_validate(
         self,

@@ -42,16 +42,9 @@ from pydantic_core import SchemaValidator, core_schema
 from taskq.client.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored_arguments
 from taskq.contrib.pydantic_ai.backend import replay_step
-from taskq.contrib.pydantic_ai.calls import (
-    Call,
-    calls_of_turn,
-    deferring,
-    last_response,
-    stored_call,
-)
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
-from taskq.contrib.pydantic_ai.results import returned_by
-from taskq.contrib.pydantic_ai.steps import Data, read_note, stored_data, write_note
+from taskq.contrib.pydantic_ai.calls import StoredCall, calls_of_turn, deferring, stored_call
+from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, last_response, place_of
+from taskq.contrib.pydantic_ai.steps import Data, read_note, returned_by, stored_data, write_note
 from taskq.workflows.runs.errors import CancelRequested
 
 _CHANGED = (
@@ -84,7 +77,8 @@ class Companion(AbstractCapability[Any]):
 
 
 class CallReplay(Companion):
-    """See the module."""
+    """Hooks around each tool call that give it the outcome which an earlier run has stored,
+    whatever validators and other hooks would decide now."""
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
         return None if current_workflow.get(None) is None else _Tools(toolset, self.agent)
@@ -196,7 +190,7 @@ class CallReplay(Companion):
         return results
 
 
-def _find(agent: str, ctx: RunContext[Any]) -> tuple[AgentRun | None, Call | None]:
+def _find(agent: str, ctx: RunContext[Any]) -> tuple[AgentRun | None, StoredCall | None]:
     if current_workflow.get(None) is None:
         return None, None
     own = agent_runs()[1].of(agent, ctx)
@@ -214,7 +208,7 @@ def note_shown(agent: str, ctx: RunContext[Any], call_id: str, args: Data) -> No
 
 def _note_deferral(
     own: AgentRun,
-    stored: Call,
+    stored: StoredCall,
     ctx: RunContext[Any],
     requests: DeferredToolRequests,
     part: ToolCallPart,
@@ -265,7 +259,7 @@ def _approved(
 
 async def _finish(
     own: AgentRun,
-    stored: Call,
+    stored: StoredCall,
     ctx: RunContext[Any],
     handler: WrapToolExecuteHandler,
     args: dict[str, Any],
@@ -289,7 +283,7 @@ async def _finish(
     raise SkipToolExecution(await _replay(own, stored, ctx))  # so that the call is counted
 
 
-async def _replay(own: AgentRun, stored: Call, ctx: RunContext[Any]) -> Any:
+async def _replay(own: AgentRun, stored: StoredCall, ctx: RunContext[Any]) -> Any:
     assert stored.last is not None
     await _catch_up(own, ctx, stored.attempts[:-1])
     return returned_by((await replay_step(own, stored.last, ctx))["result"])

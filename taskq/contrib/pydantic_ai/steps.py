@@ -10,12 +10,23 @@ import base64
 import json
 import zlib
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from datetime import datetime, timedelta
-from functools import partial
+from functools import cache, partial
 from typing import Any
+
+from pydantic import ConfigDict, TypeAdapter
+from pydantic_ai import ModelRetry, ToolFailed, ToolReturn
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    CallToolResult,
+    DurabilityCodec,
+    DynamicToolsResult,
+)
 
 from taskq.app.signals import Signal
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, fitted
+from taskq.contrib.pydantic_ai.options import storable
 from taskq.limits import KIB
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
 from taskq.typed.codec import JSON
@@ -116,3 +127,48 @@ async def wait(signal: Signal[Any], until: timedelta | datetime | None) -> Any:
     if agent_runs()[0].conductor is None:
         return signal.wait(timeout=until)
     return await signal.wait_async(timeout=until)
+
+
+# --- the results of operations --------------------------------------------------------------------
+
+
+class ResultCodec(DurabilityCodec):
+    """The library's JSON. What a tool returns is written as the library writes it for models, so
+    the model is told the same as outside a workflow."""
+
+    def dump(self, tp: Any, value: Any) -> Any:
+        if tp is DynamicToolsResult:
+            tools = {
+                name: replace(one, tool_def=storable(one.tool_def))
+                for name, one in value.tools.items()
+            }
+            value = replace(value, tools=tools)
+        if tp is not CallToolResult or not hasattr(value, "result"):
+            return JSON_CODEC.dump(tp, value)
+        data = _for_models().dump_python(value, mode="json", by_alias=True)
+        if isinstance(value.result, ToolReturn):  # its metadata is for the program
+            data["result"]["metadata"] = JSON_CODEC.dump(Any, value.result.metadata)
+        return data
+
+    def load(self, tp: Any, payload: Any) -> Any:
+        return JSON_CODEC.load(tp, payload)
+
+
+@cache
+def _for_models() -> TypeAdapter[Any]:
+    return TypeAdapter(CallToolResult, config=ConfigDict(ser_json_bytes="base64"))
+
+
+def returned_by(stored: Any) -> Any:
+    """Returns or raises what a tool has, given the result of its step."""
+    outcome = JSON_CODEC.load(CallToolResult, stored)
+    if outcome.kind == "tool_return_with_raw_content":
+        return outcome.result.return_value
+    if hasattr(outcome, "result"):
+        return outcome.result
+    text = getattr(outcome, "message", None) or str(stored.get("errors"))
+    raise (
+        ModelRetry(text)
+        if outcome.kind in ("model_retry", "validation_error")
+        else ToolFailed(text)
+    )

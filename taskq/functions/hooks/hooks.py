@@ -33,8 +33,7 @@ from taskq.functions.hooks.around import (
 )
 from taskq.functions.hooks.carry import Carry
 from taskq.functions.target import WorkerError
-from taskq.typed.decorators import callee_of, layers
-from taskq.typed.wrapper_source import uses_value_of_yield
+from taskq.typed.decorators import callee_of, layers, uses_value_of_yield
 
 _log = logging.getLogger("taskq.worker")
 

@@ -20,10 +20,10 @@ from typing import Any
 
 from taskq.functions.function import Ended
 from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
-from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Run, Runs
+from taskq.worker.executors.batch_call import as_one, outcomes_of
+from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Runs, TaskRun
 from taskq.worker.executors.pace import NAMES_MAX, Pace
-from taskq.worker.functions.batch import as_one, outcomes_of
-from taskq.worker.functions.workload import Workload
+from taskq.worker.executors.workload import Workload
 from taskq.workflows.runs.host import Done
 
 # Tasks in all batches of a worker: the other leases are for outcomes that wait for their answers.
@@ -39,13 +39,13 @@ class _Batch:
     # Starts it before it is full.
     timer: asyncio.TimerHandle
     # By token. The first token is that of the run.
-    runs: dict[int, Run] = field(default_factory=dict)
+    runs: dict[int, TaskRun] = field(default_factory=dict)
     size: int = 0
     # Tokens of tasks that were to stop after the batch had started.
     unwanted: set[int] = field(default_factory=set)
 
     @property
-    def first(self) -> Run:
+    def first(self) -> TaskRun:
         return next(iter(self.runs.values()))
 
 
@@ -63,7 +63,7 @@ class Batches:
         # The names of the runs that the executor has, by token.
         self._passed: dict[int, str] = {}
         # Names whose runs were given back, until one has ended. The lowest number goes first.
-        self._turns: dict[str, int] = {}
+        self._ranks: dict[str, int] = {}
         self._numbers = itertools.count()
         self._gathering: dict[str, _Batch] = {}
         self._by_token: dict[int, _Batch] = {}
@@ -81,7 +81,7 @@ class Batches:
         self.queues = runs.queues
         await self._executor.start(self)
 
-    def run(self, run: Run) -> None:
+    def run(self, run: TaskRun) -> None:
         """See `Executor`."""
         name = run.task.name
         found = self._workload.find(name)
@@ -114,24 +114,24 @@ class Batches:
         if runs := list(batch.runs.values()):
             deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
             now = asyncio.get_running_loop().time()
-            self._pass(Run(as_one([run.task for run in runs]), now, deadline))
+            self._pass(TaskRun(as_one([run.task for run in runs]), now, deadline))
 
-    def _pass(self, run: Run) -> None:
+    def _pass(self, run: TaskRun) -> None:
         self._passed[run.task.token] = run.task.name
         self._executor.run(run)
 
-    def _start_those_before(self, run: Run) -> None:
+    def _start_those_before(self, run: TaskRun) -> None:
         """Starts the batches that go before this run, if there are too few slots for all."""
         if not self._gathering:
             return
         before = [one for one in self._gathering.values() if one.runs and self._is_first(one, run)]
         if len(self._passed) + len(before) >= self._concurrency:
-            for batch in sorted(before, key=lambda one: self._turn(one.name)):
+            for batch in sorted(before, key=lambda one: self._rank(one.name)):
                 self._start(self._gathering.pop(batch.name))
 
-    def _is_first(self, batch: _Batch, run: Run) -> bool:
+    def _is_first(self, batch: _Batch, run: TaskRun) -> bool:
         """Whether a batch that gathers has more right to a slot than this run."""
-        own, other = self._turn(batch.name), self._turn(run.task.name)
+        own, other = self._rank(batch.name), self._rank(run.task.name)
         if own != other:
             return own < other
         if LIMITS_HEADER in run.task.headers and LIMITS_HEADER not in batch.first.task.headers:
@@ -140,13 +140,13 @@ class Batches:
         # Tokens grow with each claim.
         return batch.first.task.token < run.task.token and ends > batch.timer.when()
 
-    def _turn(self, name: str) -> float:
-        return self._turns.get(name, math.inf)
+    def _rank(self, name: str) -> float:
+        return self._ranks.get(name, math.inf)
 
     def _note_given_back(self, name: str) -> None:
-        if len(self._turns) >= NAMES_MAX:
-            self._turns.clear()
-        self._turns.setdefault(name, next(self._numbers))
+        if len(self._ranks) >= NAMES_MAX:
+            self._ranks.clear()
+        self._ranks.setdefault(name, next(self._numbers))
 
     def claimable(self) -> int:
         """See `Executor`. While a slot is free, what the batches lack. A claim cannot ask for a
@@ -187,7 +187,7 @@ class Batches:
 
     def run_ended(self, token: int, ended: Ended, secs: float = 0.0) -> None:
         """See `Runs`."""
-        self._turns.pop(self._passed.pop(token), None)
+        self._ranks.pop(self._passed.pop(token), None)
         tokens = self._tokens(token)
         outcomes = outcomes_of(ended, len(tokens)) if token in self._by_token else [ended]
         for member, outcome in zip(tokens, outcomes, strict=True):

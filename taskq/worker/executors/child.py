@@ -43,9 +43,9 @@ from taskq.worker.executors import pipe
 from taskq.worker.executors.executor import CANCELLED, StartCheck, ends_round
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS, SharedLoop
 from taskq.worker.executors.signals import STOP_SIGNALS, warn_of_handlers
-from taskq.worker.functions.workload import Workload, load_workload
+from taskq.worker.executors.workload import Workload, load_workload
+from taskq.worker.logs.records import send_records
 from taskq.worker.logs.stream import sturdy_stream
-from taskq.worker.logs.to_parent import send_records
 from taskq.workflows.runs.host import Done, Draining, Host
 
 _log = logging.getLogger("taskq.worker")
@@ -207,9 +207,9 @@ class PoolChild:
         self._parent = parent
         self._signals = signals
         self._process = os.getpid()
-        # The listener fills the line and empties it on recall; a ticket says that there may be one.
+        # The listener fills the line and empties it on recall; a wake-up says it may have a run.
         self._line: deque[list[Any]] = deque()
-        self._tickets: SimpleQueue[bool] = SimpleQueue()
+        self._wakeups: SimpleQueue[bool] = SimpleQueue()
         self._check = StartCheck()
         self._is_closed = False
         self._current: TaskContext | None = None
@@ -229,7 +229,7 @@ class PoolChild:
         # a greenlet, the listener would block the whole process.
         start_new_thread(self._listen, ())
         stdout = sys.stdout
-        while self._next_ticket():
+        while self._next_wakeup():
             try:
                 fields = self._line.popleft()
             except IndexError:
@@ -242,13 +242,13 @@ class PoolChild:
                 stdout.flush()
         self._end()
 
-    def _next_ticket(self) -> bool:
+    def _next_wakeup(self) -> bool:
         while True:
             try:
-                return self._tickets.get()
+                return self._wakeups.get()
             except Exception:  # noqa: BLE001 - for example after an alarm that a run has left set
                 _log.exception("A signal handler of the app failed between two runs.")
-                self._tickets.put(not self._is_closed)  # `get` may have taken one before that
+                self._wakeups.put(not self._is_closed)  # `get` may have taken one before that
 
     def _run_one(self, fields: list[Any]) -> None:
         token, task_id, queue_name, name, attempt, headers, payload, deadline_wall, left = fields
@@ -327,13 +327,13 @@ class PoolChild:
         if self._current is not None:
             os._exit(1)  # nobody is left who wants the outcome
         self._is_closed = True
-        self._tickets.put(False)
+        self._wakeups.put(False)
 
     def _obey(self, command: list[Any]) -> None:
         verb = command[0]
         if verb == pipe.RUN:
             self._line.append(command[1:])
-            self._tickets.put(True)
+            self._wakeups.put(True)
         elif verb == pipe.ANSWER:
             self._answered(*command[1:])
         elif verb == pipe.STORED:

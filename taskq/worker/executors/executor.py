@@ -7,17 +7,17 @@ run() --> in line --> running --> run_ended()
 
 from __future__ import annotations
 
-import asyncio
-import concurrent.futures
-import os
+import threading
 import time
+from collections import Counter
+from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
 from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.results import ClaimedTask
-from taskq.worker.output.sender import Sender
+from taskq.worker.output.sender import OutputSender
 from taskq.workflows.runs.host import Done, Host
 
 EXECUTORS = ("auto", "process", "thread", "coroutine")
@@ -63,7 +63,7 @@ class StartCheck:
         self._ended_round = max(self._ended_round, self._round)
 
 
-class Run(NamedTuple):
+class TaskRun(NamedTuple):
     """A task to run."""
 
     task: ClaimedTask
@@ -104,7 +104,7 @@ class Runs(Protocol):
     """Hears what became of the runs, on the worker's loop. Each ends or comes back once."""
 
     # Takes what they write.
-    output: Sender
+    output: OutputSender
     # The queues that the worker serves.
     queues: list[str]
 
@@ -137,7 +137,7 @@ class Executor(Protocol):
     async def start(self, runs: Runs) -> None:
         """Makes ready. Raises WorkerError if the functions cannot be loaded."""
 
-    def run(self, run: Run) -> None:
+    def run(self, run: TaskRun) -> None:
         """Takes a task into its line."""
 
     def claimable(self) -> int:
@@ -165,25 +165,45 @@ class Executor(Protocol):
         """Processes whose CPU time and memory count as the worker's."""
 
 
-def extender(runs: Runs, loop: asyncio.AbstractEventLoop) -> Extend:
-    """What functions in this process extend their leases with, from any thread."""
+class BlockedRuns:
+    """The runs of a worker that wait for other tasks or for room. If all do, none may ever go on.
+    Any thread may call it.
 
-    def extend(token: int, lease_ms: int | None) -> concurrent.futures.Future[int]:
-        return asyncio.run_coroutine_threadsafe(runs.extend(token, lease_ms), loop)
+    `slots`: how many runs there can be. `tell(token, stuck)` is called for each run that waits when
+    this changes. `is_stopping()`: whether the worker claims nothing more.
+    """
 
-    return extend
+    def __init__(
+        self, slots: int, tell: Callable[[int, bool], None], is_stopping: Callable[[], bool]
+    ) -> None:
+        self._slots = slots
+        self._tell = tell
+        self._is_stopping = is_stopping
+        self._lock = threading.Lock()
+        # A run may wait for several things at once.
+        self._for_tasks: Counter[int] = Counter()
+        self._for_room: Counter[int] = Counter()
 
+    def changed(self, token: int, begins: bool, for_room: bool) -> None:
+        """The run with this token begins to wait, or goes on."""
+        with self._lock:
+            waiting = self._for_room if for_room else self._for_tasks
+            waiting[token] += 1 if begins else -1
+            if waiting[token] <= 0:
+                del waiting[token]
+            self._tell_all()
 
-def host_of(runs: Runs, loop: asyncio.AbstractEventLoop) -> Host:
-    """What runs in this process reach the cluster with, from any thread."""
-    process = os.getpid()
+    def ended(self, token: int) -> None:
+        """The run has ended, perhaps while it waited."""
+        if self._for_tasks or self._for_room:
+            with self._lock:
+                if self._for_tasks.pop(token, 0) + self._for_room.pop(token, 0):
+                    self._tell_all()
 
-    def send(command: Any, done: Done) -> None:
-        if os.getpid() != process:
-            os._exit(0)  # a step has forked; its result is the parent's
-        if asyncio._get_running_loop() is None and (reply := runs.ask_directly(command)):
-            done(reply)
-        else:
-            loop.call_soon_threadsafe(runs.ask, command, done)
-
-    return Host(send, outlet=runs.output)
+    def _tell_all(self) -> None:
+        """A wait for room ends by itself, so it makes no wait for a task hopeless."""
+        for token in self._for_tasks:
+            self._tell(token, len(self._for_tasks) >= self._slots)
+        is_full = len(self._for_tasks.keys() | self._for_room.keys()) >= self._slots
+        for token in self._for_room.keys() - self._for_tasks.keys():
+            self._tell(token, is_full or self._is_stopping())

@@ -19,9 +19,9 @@ from taskq.client.runtime.parent import KILL, send_signal
 from taskq.functions.function import Ended
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors import pipe
-from taskq.worker.executors.executor import Run
+from taskq.worker.executors.executor import TaskRun
 from taskq.worker.executors.started_programs import MARK_VARIABLE, kill_marked, new_mark
-from taskq.worker.logs.to_parent import levels
+from taskq.worker.logs.records import levels
 
 # Importing a large module on a busy machine takes seconds, not minutes.
 START_TIMEOUT_SECS = 120.0
@@ -42,7 +42,9 @@ _ROOT = str(Path(__file__).parents[3])
 class Owner(Protocol):
     """Hears what a process says."""
 
-    def ended(self, process: PoolProcess, run: Run, secs: float | None, ended: Ended) -> None: ...
+    def ended(
+        self, process: PoolProcess, run: TaskRun, secs: float | None, ended: Ended
+    ) -> None: ...
     def waits(self, process: PoolProcess, token: int, begins: bool, for_room: bool) -> None: ...
     def logged(self, fields: dict[str, Any]) -> None: ...
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
@@ -69,7 +71,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self._out: list[bytes] = []
         self._piped = True
         self.exited: asyncio.Future[None] = self._loop.create_future()
-        self.line: deque[Run] = deque()
+        self.line: deque[TaskRun] = deque()
         self.since = 0.0
         self.expected_secs = 0.0  # all of the line together
         self.recalled = False
@@ -98,7 +100,6 @@ class PoolProcess(asyncio.SubprocessProtocol):
         )
         try:
             self.send([pipe.LOAD, *self._target, levels()])
-            self.flush()
             async with asyncio.timeout(START_TIMEOUT_SECS):
                 problem = await self._ready
         except TimeoutError:
@@ -124,10 +125,11 @@ class PoolProcess(asyncio.SubprocessProtocol):
     # --- sending --------------------------------------------------------------------------------
 
     def send(self, value: list[Any]) -> None:
-        """Sends a value with the next `flush`."""
+        """Sends a value at once, behind the tasks that wait for a `flush`."""
         self._out.append(pipe.pack(value))
+        self.flush()
 
-    def run(self, run: Run, expected_secs: float, now: float) -> None:
+    def run(self, run: TaskRun, expected_secs: float, now: float) -> None:
         """Sends a task with the next `flush`."""
         if not self.line:
             self.since = now
@@ -135,28 +137,26 @@ class PoolProcess(asyncio.SubprocessProtocol):
         self.taken += 1
         self.expected_secs += expected_secs
         task = run.task
-        self.send(
-            [
-                pipe.RUN,
-                task.token,
-                task.task_id,
-                task.queue,
-                task.name,
-                task.attempt,
-                task.headers,
-                task.payload,
-                run.deadline_wall,
-                task.retries_left,
-                run.start_by,
-            ]
-        )
+        fields = [
+            pipe.RUN,
+            task.token,
+            task.task_id,
+            task.queue,
+            task.name,
+            task.attempt,
+            task.headers,
+            task.payload,
+            run.deadline_wall,
+            task.retries_left,
+            run.start_by,
+        ]
+        self._out.append(pipe.pack(fields))
 
     def recall(self) -> None:
         """Wants back what it has not started; `came_back` follows, unless it cannot hear."""
         if not self.recalled:
             self.recalled = True
             self.send([pipe.RECALL])
-            self.flush()
 
     def flush(self) -> None:
         """Writes what was sent."""

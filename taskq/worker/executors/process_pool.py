@@ -21,19 +21,13 @@ from taskq.functions.target import Target, WorkerError
 from taskq.registry import MESSAGES
 from taskq.telemetry.points import process_died
 from taskq.worker.executors import pipe
-from taskq.worker.executors.executor import (
-    CANCELLED,
-    CANCELLED_IN_LINE,
-    Run,
-    Runs,
-)
+from taskq.worker.executors.executor import CANCELLED, CANCELLED_IN_LINE, BlockedRuns, Runs, TaskRun
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.pool_process import PoolProcess
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS
 from taskq.worker.executors.started_programs import Guard, kill_marked
 from taskq.worker.executors.usage import resident_size
-from taskq.worker.executors.waits import Waits
-from taskq.worker.logs.off_loop import replay
+from taskq.worker.logs.records import replay
 from taskq.workflows.runs.host import Draining
 
 _log = logging.getLogger("taskq.worker")
@@ -79,10 +73,10 @@ class ProcessPool:
         self._size = size
         self._renewal = renewal
         self.logged = log
-        self._waits = Waits(size, self._tell_stuck, self._is_stopping)
+        self._blocked = BlockedRuns(size, self._tell_stuck, self._is_stopping)
         self._pace = pace
         self._grace_secs = cancel_grace_secs
-        self._line: deque[Run] = deque()
+        self._line: deque[TaskRun] = deque()
         self._processes: list[PoolProcess] = []
         self._leaving: set[PoolProcess] = set()  # replaced, and not yet ended
         self._stopping: dict[int, asyncio.Task[None]] = {}  # by token of the run
@@ -123,7 +117,7 @@ class ProcessPool:
 
     # --- what the worker wants ------------------------------------------------------------------
 
-    def run(self, run: Run) -> None:
+    def run(self, run: TaskRun) -> None:
         """See `Executor`."""
         self._held += 1
         self._line.append(run)
@@ -143,8 +137,7 @@ class ProcessPool:
         """See `Executor`: what waits here at once, what was sent ahead when it comes back."""
         line, self._line = self._line, deque()
         for run in line:
-            self._held -= 1
-            self._runs.run_given_back(run.task.token)
+            self._give_back(run.task.token)
         self._giving_back = False
         for process in self._processes:
             if len(process.line) > 1:
@@ -173,11 +166,9 @@ class ProcessPool:
 
     async def _stop(self, process: PoolProcess, token: int, reason: str) -> None:
         process.send([pipe.CANCEL, token, reason or CANCELLED_REASON])
-        process.flush()
         if not reason:
             await asyncio.sleep(self._grace_secs)
         process.send([pipe.STOP, token])
-        process.flush()
         await asyncio.sleep(self._grace_secs)
         process.overdue = "" if reason == STOPPING_REASON else reason
         process.kill()
@@ -272,7 +263,7 @@ class ProcessPool:
 
     # --- what the processes say -----------------------------------------------------------------
 
-    def ended(self, process: PoolProcess, run: Run, secs: float | None, ended: Ended) -> None:
+    def ended(self, process: PoolProcess, run: TaskRun, secs: float | None, ended: Ended) -> None:
         """A run has its outcome, or no `secs` if it was late; the next in its line has begun."""
         token = run.task.token
         self._progress_at = process.since
@@ -283,8 +274,7 @@ class ProcessPool:
             self.stop(first)
         if secs is None:
             process.taken -= 1
-            self._held -= 1
-            self._runs.run_given_back(token)
+            self._give_back(token)
         else:
             self._pace.ended(run.task.name, secs)
             self._end(token, ended, secs)
@@ -318,9 +308,13 @@ class ProcessPool:
         task.add_done_callback(self._chores.discard)
 
     def _end(self, token: int, ended: Ended, secs: float = 0.0) -> None:
-        self._waits.ended(token)
+        self._blocked.ended(token)
         self._held -= 1
         self._runs.run_ended(token, ended, secs)
+
+    def _give_back(self, token: int) -> None:
+        self._held -= 1
+        self._runs.run_given_back(token)
 
     def _stopped(self, token: int) -> bool:
         """No signal is sent for this run any more; whether it was to stop."""
@@ -345,7 +339,7 @@ class ProcessPool:
     def waits(self, process: PoolProcess, token: int, begins: bool, for_room: bool) -> None:
         """A function waits for another task or for room, or goes on."""
         if process.line and process.line[0].task.token == token:
-            self._waits.changed(token, begins, for_room)
+            self._blocked.changed(token, begins, for_room)
 
     def _is_stopping(self) -> bool:
         return self._runs.is_stopping()
@@ -354,9 +348,8 @@ class ProcessPool:
         for process in self._processes:
             if process.line and process.line[0].task.token == token:
                 process.send([pipe.STUCK, token, stuck, self._runs.queues])
-                process.flush()
 
-    def _take_back(self, back: list[Run]) -> None:
+    def _take_back(self, back: list[TaskRun]) -> None:
         """Puts runs into the line again, first of all; or ends them where they are not wanted."""
         for run in reversed(back):
             token = run.task.token
@@ -364,8 +357,7 @@ class ProcessPool:
                 self._unwanted.discard(token)
                 self._end(token, CANCELLED_IN_LINE)
             elif self._giving_back:
-                self._held -= 1
-                self._runs.run_given_back(token)
+                self._give_back(token)
             else:
                 self._line.appendleft(run)
         self._send_soon()
@@ -381,7 +373,6 @@ class ProcessPool:
         except TaskqError as error:
             answer = [None, *pipe.refusal_of(error)]
         process.send([pipe.EXTENDED, token, *answer])
-        process.flush()
 
     def asked(self, process: PoolProcess, number: int, code: int, fields: list[Any]) -> None:
         """The run of a workflow has a request for the cluster."""
@@ -392,7 +383,6 @@ class ProcessPool:
             is_error = isinstance(reply, Exception)
             answer = [None, *pipe.refusal_of(reply)] if is_error else [reply, "", ""]
             process.send([pipe.ANSWER, number, is_draining, *answer])
-            process.flush()
 
         self._runs.ask(MESSAGES[code].shape(*fields), done)
 
@@ -405,7 +395,6 @@ class ProcessPool:
 
         def done() -> None:
             process.send([pipe.STORED, number])
-            process.flush()
 
         self._runs.output.mark(token, done)
 

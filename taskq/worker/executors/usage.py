@@ -23,13 +23,19 @@ def parse_stat(line: str) -> tuple[int, int]:
     return int(fields[11]) + int(fields[12]), int(fields[21])
 
 
-def resident_size(pid: int) -> int:
-    """Resident memory of a process in bytes; 0 if it has ended or the system does not tell."""
+def _stat_of(pid: int) -> tuple[int, int] | None:
+    """`parse_stat` for a process; None if it has ended or the system does not tell."""
     try:
         with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
-            return parse_stat(file.read())[1] * _PAGE_SIZE
+            return parse_stat(file.read())
     except (OSError, IndexError, ValueError):
-        return 0
+        return None
+
+
+def resident_size(pid: int) -> int:
+    """Resident memory of a process in bytes; 0 if that is not known."""
+    stat = _stat_of(pid)
+    return 0 if stat is None else stat[1] * _PAGE_SIZE
 
 
 class Usage:
@@ -50,11 +56,9 @@ class Usage:
             return min(int((own - before) / elapsed * 1000), 1_000_000), 0
         used, pages, seen = 0, 0, {}
         for pid in (os.getpid(), *child_pids):
-            try:
-                with open(f"/proc/{pid}/stat", encoding="ascii", errors="replace") as file:
-                    ticks, resident = parse_stat(file.read())
-            except (OSError, IndexError, ValueError):
+            if (stat := _stat_of(pid)) is None:
                 continue  # it has just ended
+            ticks, resident = stat
             seen[pid] = ticks
             used += max(0, ticks - self._ticks.get(pid, 0 if self._ticks else ticks))
             pages += resident

@@ -84,7 +84,8 @@ class _Waiting(deque[Item]):
 
 
 class Backlog:
-    """See the module. Times are seconds of any monotonic clock."""
+    """The pieces, log lines and progress of one run, from `add` until the cluster has stored them.
+    Times are seconds of any monotonic clock."""
 
     def __init__(self, task_id: bytes, token: int) -> None:
         self.task_id = task_id

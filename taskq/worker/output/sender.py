@@ -1,4 +1,4 @@
-"""Sends what the runs of a worker tell, on one event loop.
+"""Sends what the runs of a worker write, on one event loop.
 
     threads --put--> inbox --+
     pool processes -----add--+--> the backlog of each run --> WriteOutput
@@ -57,7 +57,7 @@ _DROPPED = (
 )
 
 
-class Sender:
+class OutputSender:
     """An `Outlet`. `request` sends a command. `task_of` returns the id of the task whose run has a
     token and goes on, or None."""
 
@@ -75,7 +75,7 @@ class Sender:
         self._context = contextvars.Context()
         self._inbox: deque[tuple[int, int, str, Any]] = deque()
         self._is_woken = False
-        # By token: the runs that have told anything; those with something to take; those that
+        # By token: the runs that have written anything; those with something to take; those that
         # have ended.
         self._backlogs: dict[int, Backlog] = {}
         self._waiting: dict[int, Backlog] = {}

@@ -29,7 +29,7 @@ from taskq.telemetry.points import stepping
 from taskq.text.duration import duration_text
 from taskq.workflows.runs.history import OK, retry_timer
 from taskq.workflows.runs.results import failure_of, success_of
-from taskq.workflows.runs.run import Phase, Run
+from taskq.workflows.runs.run import Run, RunPhase
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Backoff
 
@@ -264,7 +264,7 @@ class Attempts:
         """Makes the outcome of the attempt pending, or arranges a retry."""
         run, error = self._run, self.error
         if error is not None and self.will_retry(error):
-            if run.phase is not Phase.CONCLUDED:  # else the function has ended without this step
+            if run.phase is not RunPhase.CONCLUDED:  # else the function has ended without this step
                 self._retry(error)
             return
         if error is None:

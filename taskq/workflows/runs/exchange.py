@@ -38,7 +38,10 @@ _SIZE_MAX = MIB
 _STEP_SIZE = 600
 # So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
 _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
-_NEWS = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
+# From this feature level on, a run may tell the cluster that its task's name is that of a workflow.
+# It stores this result, which becomes no step.
+_ANNOUNCE_LEVEL = 4
+_ANNOUNCEMENT = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
 # For so long, a run trusts what it has last heard of a cancel.
 _FRESH_SECS = 1.0
 # The notes of waits that store nothing until they end.
@@ -52,10 +55,12 @@ class Exchange:
     def __init__(self, run: Run, *, has_begun: bool) -> None:
         self._run = run
         self.pending = Pending()
-        # The cluster's level decides whether a restart encrypts a clear task, and whether a wait
+        # Whether the next request reads the steps. A new task has none, but may need the
+        # cluster's level: that decides whether a restart encrypts a clear task, and whether a wait
         # may tell how far a kept log has come.
         is_clear = run.codec.encryption is not None and run.codec.key is None
         self.wants_read = has_begun or is_clear or run.context._log_level > 0
+        # Whether the next requests store all that is pending.
         self.wants_flush = False
         # Whether something is pending that must be stored before a step has its effects.
         self.has_urgent = False
@@ -65,8 +70,6 @@ class Exchange:
         self.is_draining = False
         # Grows whenever a wait may have another winner than before.
         self.version = 0
-        # None: it is not known yet.
-        self.retries_left: int | None = None
         # By name, the numbers of the results that this run has stored.
         self.numbers: dict[str, int] = {}
         # The first page of the last whole read, without its steps; None before that.
@@ -78,9 +81,13 @@ class Exchange:
         self._may_have_refusals = False  # of children, since that read
         # Whether the cluster knows the task as a workflow.
         self.has_begun = has_begun
-        self._has_stored = self._is_announcing = False
-        self._is_concluded = False
-        self._is_closed = False
+        # Whether this run has stored anything.
+        self._has_stored = False
+        # Whether `announce` has yet to be sent.
+        self._is_announcing = False
+        # Whether the function has ended, and whether nothing more is requested.
+        self._is_concluded = self._is_closed = False
+        # When a reply has last said whether there is a cancel, by the host's clock.
         self._heard_at = self._run.host.clock()
 
     @property
@@ -175,8 +182,8 @@ class Exchange:
             return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
         if self._is_announcing:
             self._is_announcing = False
-            if self.page is not None and self.page.level >= 4:
-                return PutSteps(task_id, token, [_NEWS])
+            if self.page is not None and self.page.level >= _ANNOUNCE_LEVEL:
+                return PutSteps(task_id, token, [_ANNOUNCEMENT])
         return None
 
     def _rides_along(self) -> bool:
@@ -196,7 +203,7 @@ class Exchange:
             self.is_draining, reply = True, reply.reply
         if isinstance(reply, StepsStored):
             assert isinstance(command, PutSteps)
-            if command.results != [_NEWS]:
+            if command.results != [_ANNOUNCEMENT]:
                 self._stored(command, reply)
         elif isinstance(reply, StepPage):
             self._add_page(reply)
@@ -238,7 +245,7 @@ class Exchange:
         self._learn(first)
 
     def _learn(self, reply: StepsStored | StepPage) -> None:
-        self.retries_left = self._run.context.retries_left = reply.retries_left
+        self._run.context.retries_left = reply.retries_left
         self._run.cancel.number, self._heard_at = reply.cancel, self._run.host.clock()
 
     def cut_off(self, error: BaseException) -> None:

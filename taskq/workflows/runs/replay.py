@@ -50,7 +50,7 @@ _NOTE_HEAD_SIZE = 200
 _UNREADABLE = ValueError, TypeError, RecursionError, Mismatch
 
 
-class Steps:
+class RunSteps:
     """Finds stored steps by name, and halts the run if its code does not fit them."""
 
     def __init__(self, run: Run) -> None:

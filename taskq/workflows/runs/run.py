@@ -32,7 +32,7 @@ from taskq.workflows.runs.errors import Suspended, causes, leaves
 from taskq.workflows.runs.exchange import Exchange
 from taskq.workflows.runs.history import History
 from taskq.workflows.runs.host import Host
-from taskq.workflows.runs.replay import Steps
+from taskq.workflows.runs.replay import RunSteps
 from taskq.workflows.runs.values import Schema, StepCodec
 from taskq.workflows.runs.waits import Waitable, wait_for
 
@@ -87,7 +87,7 @@ class Conducting(Protocol):
         """Keeps the run from being suspended meanwhile."""
 
 
-class Phase(Enum):
+class RunPhase(Enum):
     """How far a run has come."""
 
     GOING = auto()
@@ -115,7 +115,7 @@ class Run:
         self.host = host
         self.codec = StepCodec(codec, definition.rules.encryption, context._key, context._id)
         self.history = history or History()
-        self.steps = Steps(self)
+        self.steps = RunSteps(self)
         self.exchange = Exchange(self, has_begun=history is not None)
         self.cancel = Cancel(self)
         # The thread of a plain function, or what drives the run of a coroutine.
@@ -123,7 +123,7 @@ class Run:
         self.conductor: Conducting | None = None
         # Gives the loop on which the worker runs coroutines.
         self.find_loop: FindLoop = asyncio.get_running_loop
-        self.phase = Phase.GOING
+        self.phase = RunPhase.GOING
         # What ends a halted run: the command for the cluster, or else the error of the task.
         self.report: Report | None = None
         self.failure: BaseException | None = None
@@ -203,7 +203,7 @@ class Run:
     def halt(self, report: Report) -> Suspended:
         """Halts the run, which will end with this command unless it has failed."""
         if self.phase is _GOING:
-            self.phase = Phase.HALTED
+            self.phase = RunPhase.HALTED
         if self.failure is None:
             self.report = report
         return Suspended()
@@ -211,7 +211,7 @@ class Run:
     def fail(self, error: BaseException) -> Suspended:
         """Halts the run with an error that the workflow's code does not see."""
         if self.phase is _GOING:
-            self.phase = Phase.HALTED
+            self.phase = RunPhase.HALTED
         self.report, self.failure = None, self.failure or error
         return Suspended()
 
@@ -220,7 +220,7 @@ class Run:
     def conclude(self, error: BaseException | None) -> None:
         """The function has ended, with this exception or without. What is left to store is
         requested."""
-        was_halted, self.phase = self.is_halted, Phase.CONCLUDED
+        was_halted, self.phase = self.is_halted, RunPhase.CONCLUDED
         self.exchange.conclude()
         if not was_halted:
             self._judge(error)
@@ -245,7 +245,7 @@ class Run:
     def is_last(self) -> bool:
         """Whether the function has come to its end, or to a restart."""
         is_over = self.report is None or isinstance(self.report, Restart)
-        return self.phase is Phase.CONCLUDED and is_over and self.failure is None
+        return self.phase is RunPhase.CONCLUDED and is_over and self.failure is None
 
     def outcome(self, value: Any, error: BaseException | None) -> Any:
         """After the last request: returns or raises what the hooks around the run get. The function
@@ -287,7 +287,7 @@ class Run:
             self.fail(NoRetry(f"The child {lost[0].name!r}{more} refused: {why}"))
 
 
-_GOING = Phase.GOING  # a member of an Enum takes longer to look up
+_GOING = RunPhase.GOING  # a member of an Enum takes longer to look up
 
 
 def workflow_run(caller: str) -> Run:

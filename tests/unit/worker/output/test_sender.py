@@ -23,7 +23,7 @@ from taskq.results import BatchReply
 from taskq.worker.output import backlog as backlogs
 from taskq.worker.output import sender as senders
 from taskq.worker.output.backlog import Backlog
-from taskq.worker.output.sender import Sender
+from taskq.worker.output.sender import OutputSender
 
 LARGE = bytes(PIECE_SIZE_MAX)
 
@@ -114,7 +114,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self._asked: asyncio.Queue[tuple[WriteOutput, asyncio.Future[Any]]] = asyncio.Queue()
-        self.sender = Sender(
+        self.sender = OutputSender(
             asyncio.get_running_loop(), self._ask, lambda token: token.to_bytes(16)
         )
 

@@ -6,9 +6,11 @@ The parent and each pool process load the same one; neither knows what an app is
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
+from contextvars import Context, copy_context
 from functools import cached_property
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from taskq import sealed
 from taskq.functions.encryption import Encrypted, lacked_key
@@ -30,10 +32,11 @@ from taskq.messages.schedules import DeclareRelease
 from taskq.messages.steps import GRAPH_NAME, STEPS_SUFFIX
 from taskq.results import ClaimedTask
 from taskq.typed.signature import Types
-from taskq.worker.functions.batch import BatchCall
-from taskq.worker.functions.clean_context import CleanContext
+from taskq.worker.executors.batch_call import BatchCall
 from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.host import resumed
+
+Result = TypeVar("Result")
 
 
 @runtime_checkable
@@ -252,3 +255,29 @@ class Work:
             return target_of_object(self._thing, getattr(self._thing, "home", None))
         assert callable(self._thing)
         return target_of(self._thing)
+
+
+class CleanContext:
+    """The context variables of the moment in which it is made: after the app's modules were loaded.
+    Each run begins with these, and not with those of the run before. The settings of `decimal` are
+    among them."""
+
+    def __init__(self) -> None:
+        self._base = copy_context()
+        self._settings: Any = None
+        # One object holds all settings of `decimal`: a copy of the context alone would share it.
+        # Most modules never touch them. Then each run has its own without our help.
+        if any(variable.name == "decimal_context" for variable in self._base):
+            self._decimal: Any = sys.modules["decimal"]
+            self._settings = self._decimal.getcontext().copy()
+
+    def new(self) -> Context:
+        """A context for one run."""
+        context = self._base.copy()
+        if self._settings is not None:
+            context.run(self._decimal.setcontext, self._settings.copy())
+        return context
+
+    def run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+        """Calls a function in a context of its own."""
+        return self.new().run(function, *arguments)

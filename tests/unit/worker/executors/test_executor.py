@@ -1,11 +1,11 @@
 """When a worker tells its runs that they are stuck."""
 
-from taskq.worker.executors.waits import Waits
+from taskq.worker.executors.executor import BlockedRuns
 
 
 def test_a_wait_for_room_makes_no_wait_for_a_task_hopeless():
     told = {}
-    waits = Waits(2, told.__setitem__, lambda: False)
+    waits = BlockedRuns(2, told.__setitem__, lambda: False)
     waits.changed(1, True, False)
     waits.changed(2, True, True)
     assert told == {1: False, 2: True}
@@ -19,7 +19,7 @@ def test_a_wait_for_room_makes_no_wait_for_a_task_hopeless():
 
 def test_a_stopping_worker_makes_no_room():
     told = {}
-    waits = Waits(4, told.__setitem__, lambda: True)
+    waits = BlockedRuns(4, told.__setitem__, lambda: True)
     waits.changed(1, True, False)
     waits.changed(2, True, True)
     assert told == {1: False, 2: True}

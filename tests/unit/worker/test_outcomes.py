@@ -7,7 +7,7 @@ import pytest
 from taskq.commands import Nack
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
 from taskq.results import ClaimedTask
-from taskq.worker.unknown import unknown_release
+from taskq.worker.outcomes import unknown_release
 
 TASK_ID = bytes(15) + b"\x07"
 TASK = ClaimedTask(TASK_ID, 5, "q", "new.task", b"", {}, 150, 1, 30_000, None, 0)
