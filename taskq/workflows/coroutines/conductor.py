@@ -62,6 +62,7 @@ import itertools
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
 from types import CoroutineType
 from typing import Any, cast
 from weakref import WeakSet
@@ -113,6 +114,7 @@ class Conductor:
     def __init__(self, run: Run) -> None:
         self.run = run
         run.conductor, run.thread_id = self, 0
+        run.cancel.caller = partial(current_branch.get, run.cancel.caller())
         # The branches that have not ended, by their tasks, in the order of their making.
         self.branches: dict[asyncio.Future[Any], Branch] = {}
         # How many tasks are being created. An eager task runs before it is in `branches`.
@@ -217,10 +219,6 @@ class Conductor:
         else:
             self.undoing.ended(task)
         self.poke()
-
-    def caller(self) -> Branch | None:
-        """The branch whose code is running."""
-        return current_branch.get(None)
 
     @property
     def is_stopping(self) -> bool:

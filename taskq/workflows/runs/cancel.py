@@ -15,7 +15,7 @@ from __future__ import annotations
 import inspect
 import json
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from types import TracebackType
@@ -78,7 +78,9 @@ class Cancel:
         self.number = 0
         # Whether a stored place may yet be reached by another asyncio task than the caller's.
         self.awaits_point = False
-        self._plain = Caller()
+        # Returns the code that is running. A conductor replaces it, to return the caller's branch.
+        plain = Caller()
+        self.caller: Callable[[], Caller] = lambda: plain
         # What the run's caller is handling, which shields nothing.
         self._outer = sys.exception()
         # The shielded steps and children.
@@ -100,13 +102,9 @@ class Cancel:
 
     # --- shields ----------------------------------------------------------------------------------
 
-    def _caller(self) -> Caller:
-        conductor = self._run.conductor
-        return (conductor and conductor.caller()) or self._plain
-
     def shield(self) -> Shield:
         """The shield of the caller."""
-        caller = self._caller()
+        caller = self.caller()
         if caller.shield:
             return caller.shield
         error = sys.exception()
@@ -116,7 +114,7 @@ class Cancel:
     @contextmanager
     def shielded(self) -> Iterator[None]:
         """Shields the caller, and the asyncio tasks that it makes meanwhile."""
-        caller = self._caller()
+        caller = self.caller()
         before = caller.shield
         try:
             caller.shield = Shield.ALL
@@ -185,7 +183,7 @@ class Cancel:
         children without waiting for their turn. So while the cancel is on its way from one branch
         to the code that undoes, the others get it, too: their children would not be cancelled."""
         if self.number:
-            caller = self._caller()
+            caller = self.caller()
             is_echo = caller.is_beside_cancel()
             is_new_echo = is_echo and not is_shielded and self._point() is None
             if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):

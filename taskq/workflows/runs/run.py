@@ -27,7 +27,7 @@ from taskq.functions.rules import NoRetry, Rules
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
 from taskq.typed.codec import Codec
-from taskq.workflows.runs.cancel import Caller, Cancel
+from taskq.workflows.runs.cancel import Cancel
 from taskq.workflows.runs.errors import Suspended, causes, leaves
 from taskq.workflows.runs.exchange import Exchange
 from taskq.workflows.runs.history import History
@@ -79,9 +79,6 @@ class Conducting(Protocol):
     @property
     def is_alone(self) -> bool:
         """Whether there is one branch."""
-
-    def caller(self) -> Caller | None:
-        """The branch whose code is running."""
 
     def working(self) -> AbstractContextManager[None]:
         """Keeps the run from being suspended meanwhile."""
