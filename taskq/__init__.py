@@ -51,6 +51,7 @@ from taskq.client.features.schedules import (
     ScheduleStatus,
 )
 from taskq.client.features.search import FoundTask, TaskCount, TaskNames, TaskNameStatus
+from taskq.client.features.steps import AsyncSteps, Steps, StepStatus, TaskSteps
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.output import (
@@ -136,6 +137,7 @@ __all__ = [
     "AsyncOutputStream",
     "AsyncSchedule",
     "AsyncSchedules",
+    "AsyncSteps",
     "AsyncTaskHandle",
     "AsyncWorkerSession",
     "BlockStatus",
@@ -195,6 +197,8 @@ __all__ = [
     "StaleToken",
     "Stats",
     "StepFailed",
+    "StepStatus",
+    "Steps",
     "Submission",
     "Suspended",
     "Task",
@@ -212,6 +216,7 @@ __all__ = [
     "TaskSpec",
     "TaskState",
     "TaskStatus",
+    "TaskSteps",
     "TaskqError",
     "Unavailable",
     "WaitReason",

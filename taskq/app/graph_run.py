@@ -205,9 +205,7 @@ class _Progress:
     def _key(self) -> Key:
         run = self._run
         key = (
-            run.codec.encryption.first
-            if run.is_direct and run.codec.encryption
-            else run.context._key
+            run.codec.encryption.first if run.is_direct and run.codec.encryption else run.state.key
         )
         if key is None:
             raise ValueError("only an encrypted graph can have encrypted parts")

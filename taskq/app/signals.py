@@ -23,7 +23,6 @@ from taskq.client.handle import BaseHandle, Source, client_of, source_of
 from taskq.client.network.channel import Channel
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, NotFound, RequestRefused, StaleToken
-from taskq.functions.context import current_step
 from taskq.functions.encryption import Encrypted
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
@@ -40,7 +39,7 @@ from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import ChildOfRun, H, named
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.runs.history import SIGNAL, WAIT
-from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.run import Run, running_step
 from taskq.workflows.runs.values import Schema, problem_of, schema_of_type
 from taskq.workflows.runs.waits import Choice
 from taskq.workflows.steps import step, step_async
@@ -292,7 +291,7 @@ class SignalSpec:
         return await self._send(awaited(self.client))
 
     async def _send(self, client: AsyncClient) -> bool:
-        running, key = current_step.get(None), self.key
+        running, key = running_step(), self.key
         if key is None and self._is_step and running is not None:
             key = running.key  # the step may run twice
         run = None if running is None or running.run.is_direct else running.run
@@ -319,7 +318,7 @@ class SignalSpec:
 
     async def _send_by_lease(self, client: AsyncClient, run: Run, key: str) -> bool:
         """Needs a key that may run tasks."""
-        lease, to = (run.context._id, run.context.token), self.to
+        lease, to = (run.state.task_id, run.context.token), self.to
         if isinstance(to, UUID):
             receiver = to.bytes
         else:

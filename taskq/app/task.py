@@ -40,7 +40,7 @@ from taskq.warning import warn_once
 from taskq.workflows.children import ChildOfRun, id_of, start, step_of
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.runs.history import CHILD
-from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.run import Run, running_workflow
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -110,7 +110,7 @@ class Submission(Generic[P, Result]):
         """
         handle: Handle
         hooks = self._app.hooks.around_submit
-        if (run := current_workflow.get(None)) is None:
+        if (run := running_workflow()) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
         elif (handle := (child := _ChildSubmit(run, self, Handle)).handle) is None:
             with _outside_workflow(run):
@@ -130,7 +130,7 @@ class Submission(Generic[P, Result]):
         """`submit` for asyncio code."""
         hooks, pending = self._app.hooks.around_submit, PendingSubmit(self, args, kwargs)
         handle: AsyncHandle
-        if (run := current_workflow.get(None)) is None:
+        if (run := running_workflow()) is None:
             handle = await around_async(hooks, pending, self._send_async)
             return handle
         await conductor_of("submit_async").give_way()
@@ -305,7 +305,7 @@ class Task(Submission[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here."""
-        if (run := current_workflow.get(None)) is not None:
+        if (run := running_workflow()) is not None:
             text = (
                 f"The workflow {run.context.name} calls the task {self._name} directly, so that "
                 "runs again at every wake. Submit it, or call it by taskq.step."

@@ -60,7 +60,7 @@ class Workflow(Task[P, R]):
             return False
         return inspect.unwrap(task._app._tasks.get(old, task)) is inspect.unwrap(task)
 
-    def form_of(self, spec: TaskSpec[Any]) -> Schema:
+    def schema_of(self, spec: TaskSpec[Any]) -> Schema:
         """How the result of a child is read."""
         source: Submission[..., Any] | None = maker_of(spec)
         if source is not None:

@@ -10,13 +10,12 @@ import asyncio
 import time
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol, TypeVar
 from uuid import UUID
 
 from taskq.client.runtime.loop_thread import blocks_a_loop
 
-if TYPE_CHECKING:
-    from taskq.workflows.runs.run import Run
+Error = TypeVar("Error", bound=BaseException)
 
 
 class WaitingRun(Protocol):
@@ -60,6 +59,28 @@ class WaitingRun(Protocol):
         """What to raise in the run that waits for a task in a deadlock. `why` that task waits."""
 
 
+class WorkflowRun(Protocol):
+    """What clients and the functions of tasks need of the run of a workflow."""
+
+    # Whether the function was called directly, so that its children are not in a cluster.
+    is_direct: bool
+
+    @property
+    def context(self) -> WaitingRun:
+        """The run of its task."""
+
+    @property
+    def is_repeating(self) -> bool:
+        """Whether its code is at a place that runs again at each wake."""
+
+    @property
+    def step_count(self) -> int:
+        """How many steps its code has reached."""
+
+    def final(self, error: Error) -> Error:
+        """Marks an error that a retry would only repeat."""
+
+
 def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
     """The run, or all runs of its batch."""
     return run.batch or (run,)
@@ -67,7 +88,7 @@ def runs_of(run: WaitingRun) -> Sequence[WaitingRun]:
 
 current_run: ContextVar[WaitingRun] = ContextVar("taskq_current_task")
 # Set in the code of a workflow, but not inside its steps.
-current_workflow: ContextVar[Run | None] = ContextVar("taskq_current_workflow")
+current_workflow: ContextVar[WorkflowRun | None] = ContextVar("taskq_current_workflow")
 
 
 def room_seconds(seconds: float, retry_full: bool = False) -> float:

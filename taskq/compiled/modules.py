@@ -5,7 +5,7 @@ the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
-    "taskq": "limits terms",
+    "taskq": "checks limits terms",
     "taskq.client": "identifier",
     "taskq.client.calls": "batch call deadlines joining unsent",
     "taskq.client.features": "terms",
@@ -42,7 +42,7 @@ _PACKAGES = {
     "cluster.replication.state": "newest_id overlay packing",
     "cluster.server.connections": "session sessions",
     "cluster.server.dispatch": "dispatcher",
-    "cluster.server.requests": "account admission backlog counters intake turns",
+    "cluster.server.requests": "account admission counters intake turns",
     "cluster.server.waiting": "parked_claims wait_clock",
     "cluster.storage.folder": "held_folder witness",
     "cluster.storage.leveldb": "batches",

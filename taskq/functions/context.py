@@ -21,24 +21,19 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, Protocol, cast
 
 from taskq.client.calls.moment import Duration, field_ms
-from taskq.client.current_run import current_run, current_workflow
+from taskq.client.current_run import WorkflowRun, current_run, current_workflow
 from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
+from taskq.functions.encryption import Key
 from taskq.functions.interruption import CANCELLED_REASON, Interruption
-from taskq.functions.output import RunOutput
+from taskq.functions.output import Outlet, RunOutput
 from taskq.functions.rules import NoRetry
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
 from taskq.terms import limit_names
 from taskq.warning import warn_once
-
-if TYPE_CHECKING:
-    from taskq.functions.encryption import Key
-    from taskq.workflows.runs.attempts import Attempts
-    from taskq.workflows.runs.host import Host
-    from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
 
@@ -53,21 +48,46 @@ _ONLY_IN_STEPS = (
 )
 
 
-class RunningStep(NamedTuple):
-    """The step whose function runs now."""
-
-    name: str
-    generation: int
-    run: Run
-    attempts: Attempts
+class StepInRun(Protocol):
+    """What a task's context needs of the step whose function runs now."""
 
     @property
-    def key(self) -> str:
-        """See `TaskContext.step_key`."""
-        return str(uuid.uuid5(self.run.context.id, f"{self.generation} {self.name}"))
+    def name(self) -> str: ...
+    @property
+    def run(self) -> WorkflowRun: ...
+    @property
+    def key(self) -> str: ...
+    @property
+    def retries_left(self) -> int | None: ...
 
 
-current_step: ContextVar[RunningStep | None] = ContextVar("taskq_current_step")
+class RunHost(Protocol):
+    """What a task's context needs of the process in which it runs."""
+
+    outlet: Outlet | None
+
+
+class RunState:
+    """What taskq keeps of a run, beside what `TaskContext` shows to the program."""
+
+    __slots__ = ("host", "interruption", "key", "log_level", "output", "steps", "task_id")
+
+    def __init__(self, task_id: bytes, host: RunHost | None) -> None:
+        self.task_id = task_id
+        self.host = host
+        # Made at its first use.
+        self.output: RunOutput | None = None
+        # The lowest level of log records that are kept; 0: none are.
+        self.log_level = 0
+        # In a workflow, the steps whose functions run now.
+        self.steps: Mapping[str, StepInRun] | None = None
+        # What raises an exception in a plain function; None if nothing can.
+        self.interruption: Interruption | None = None
+        # Encrypts all that the run writes; None if the task is not encrypted.
+        self.key: Key | None = None
+
+
+current_step: ContextVar[StepInRun | None] = ContextVar("taskq_current_step")
 # A child that a direct call of a workflow runs in place.
 direct_child: ContextVar[TaskContext] = ContextVar("taskq_direct_child")
 
@@ -86,13 +106,7 @@ class TaskContext:
         "_deadline_wall",
         "_extend",
         "_has_starved",
-        "_host",
-        "_id",
-        "_interruption",
-        "_key",
-        "_log_level",
-        "_output",
-        "_steps",
+        "_state",
         "_stuck_on",
         "_waits",
         "args",
@@ -120,23 +134,13 @@ class TaskContext:
         deadline_wall: float | None = None,
         extend: Extend | None = None,
         waits: Waits | None = None,
-        host: Host | None = None,
+        host: RunHost | None = None,
         retries_left: int | None = None,
     ) -> None:
-        self._id = task_id
+        self._state = RunState(task_id, host)
         self._deadline_wall = deadline_wall
         self._extend = extend
         self._waits = waits
-        self._host = host
-        self._output: RunOutput | None = None
-        # The lowest level of log records that are kept; 0: none are.
-        self._log_level = 0
-        # In a workflow, the steps whose functions run now.
-        self._steps: dict[str, RunningStep] | None = None
-        # What raises an exception in a plain function; None if nothing can.
-        self._interruption: Interruption | None = None
-        # Encrypts all that the run writes; None if the task is not encrypted.
-        self._key: Key | None = None
         # Why the run should stop; empty as long as it need not.
         self.stop_reason = ""
         # Set by the worker while all its runs wait for other tasks.
@@ -163,7 +167,7 @@ class TaskContext:
     @property
     def id(self) -> uuid.UUID:
         """The task's id; the same in every attempt."""
-        return uuid.UUID(bytes=self._id)
+        return uuid.UUID(bytes=self._state.task_id)
 
     @property
     def is_last_try(self) -> bool:
@@ -174,8 +178,8 @@ class TaskContext:
         """
         step = current_step.get(None)
         is_own_step = step is not None and step.run.context is self
-        left = step.attempts.retries_left if step and is_own_step else self.retries_left
-        if left is None and self._host is not None:
+        left = step.retries_left if step and is_own_step else self.retries_left
+        if left is None and self._state.host is not None:
             warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
         return left == 0
 
@@ -265,22 +269,25 @@ class TaskContext:
         """That of the task, or those of all tasks of the batch."""
         if self.batch:
             return [output for member in self.batch for output in member._outputs()]
-        if self._output is None:
-            self._output = RunOutput(self, self._host.outlet if self._host else None)
-        return [self._output]
+        state = self._state
+        if state.output is None:
+            state.output = RunOutput(self, state.host.outlet if state.host else None)
+        return [state.output]
 
     def _writing_step(self) -> str:
         """The name of the caller's step; empty if the task is no workflow."""
         if (run := current_workflow.get(None)) is not None:
             raise run.final(RuntimeError(_ONLY_IN_STEPS))
-        if self._steps is None:
+        if self._state.steps is None:
             return ""
         step = current_step.get(None)
         if step is not None and step.run.context is self:
-            if self._steps.get(step.name) is not step:
+            if self._state.steps.get(step.name) is not step:
                 raise RuntimeError(f"write() cannot be called after the step {step.name!r} ended")
             return step.name
-        names = list(self._steps)  # the caller is a thread without context variables, or a hook
+        names = list(
+            self._state.steps
+        )  # the caller is a thread without context variables, or a hook
         if len(names) > 1:
             raise RuntimeError(
                 "write() cannot tell which of the running steps has started this thread; start it "
@@ -289,18 +296,6 @@ class TaskContext:
         if not names:
             raise RuntimeError(_ONLY_IN_STEPS)
         return names[0]
-
-    def _begin_again(self, step: str) -> None:
-        """The function of a step, or with "" of the task, is called; perhaps not for the first
-        time in this run."""
-        for run in self.batch or (self,):
-            if run._output is not None:
-                run._output.begin_again(step)
-
-    def _take_back(self, step: str) -> None:
-        """What a step has written no longer counts, even if an earlier run has written it."""
-        for output in self._outputs():
-            output.take_back(step)
 
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
@@ -360,6 +355,25 @@ class TaskContext:
         if self._extend is None:
             raise TaskqError("the task is not running in a worker, so it has no lease to extend")
         return self._extend(self.token, lease_ms)
+
+
+def state_of(context: TaskContext) -> RunState:
+    """The state of a run, for the worker and for workflows."""
+    return context._state
+
+
+def begin_again(context: TaskContext, step: str) -> None:
+    """The function of a step, or with "" of the task, is called; perhaps not for the first time in
+    this run."""
+    for run in context.batch or (context,):
+        if (output := run._state.output) is not None:
+            output.begin_again(step)
+
+
+def take_back(context: TaskContext, step: str) -> None:
+    """What a step has written no longer counts, even if an earlier run has written it."""
+    for output in context._outputs():
+        output.take_back(step)
 
 
 def _granted(lease_ms: int) -> timedelta:

@@ -29,7 +29,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from taskq import sealed
 from taskq.client.current_run import current_run
-from taskq.functions.context import TaskContext
+from taskq.functions.context import TaskContext, begin_again
 from taskq.functions.encryption import (
     DecryptionError,
     check_clear,
@@ -180,7 +180,7 @@ class FunctionCall:
             self._codec = codec_of(sealed.clear_type(headers)) or JSON
             self._is_encrypted = sealed.is_encrypted(headers)
         if self._is_encrypted:
-            self.run._key = find_key(rules.encryption, sealed.key_id_of(payload))
+            self.run._state.key = find_key(rules.encryption, sealed.key_id_of(payload))
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """What the function is called with. Raises PayloadError."""
@@ -208,7 +208,7 @@ class FunctionCall:
 
     def returned(self, value: Any) -> Ended:
         """The outcome of a run that returned `value`. Raises PayloadError."""
-        key = self.run._key if self._is_encrypted else None
+        key = self.run._state.key if self._is_encrypted else None
         if not is_raw(self.function):
             if value is None and key is None:
                 return _RETURNED_NONE[self._codec.name]
@@ -225,7 +225,7 @@ class FunctionCall:
             self.failures.append((self.run, PayloadError(text)))
             return Ended(ok=False, error=text)
         if key is not None:
-            packed = key.seal(packed, sealed.RESULT, self.run._id)
+            packed = key.seal(packed, sealed.RESULT, self.run._state.task_id)
         if len(packed) > RESULT_SIZE_MAX:
             text = f"The result has {len(packed):,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
             raise PayloadError(text)
@@ -271,7 +271,7 @@ def run(
     `interruption` may raise RunStopped in the function, and is closed when that has ended.
     """
     call = kind(function, payload, headers, rules)
-    call.run._interruption = interruption
+    call.run._state.interruption = interruption
     with running(_current(), rules.workflow is not None) as observed, own_scope():
         try:
             try:
@@ -298,7 +298,7 @@ def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
 
     def innermost(_: object) -> Any:
         if next(calls):  # a hook calls the function once more
-            call.run._begin_again("")
+            begin_again(call.run, "")
         bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
         if limit_ms and interruption is not None:
             value = call_within(limit_ms, bound, interruption)
@@ -355,7 +355,7 @@ def _awaitable(call: FunctionCall) -> Any:
 
     def innermost(_: object) -> Any:
         if next(calls):
-            call.run._begin_again("")
+            begin_again(call.run, "")
         coroutine = _awaited(call.function(*call.run.args, **call.run.kwargs))
         return await_within(limit_ms, coroutine) if limit_ms else coroutine
 

@@ -19,10 +19,8 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from taskq import sealed
 from taskq.client.current_run import current_run, current_workflow
-from taskq.commands import Nack
 from taskq.limits import KIB, MIB
 from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT
-from taskq.messages.steps import Wait
 from taskq.primitives.exact import exact
 from taskq.results import U63
 
@@ -150,8 +148,8 @@ class RunOutput:
 
     def _sealed(self, data: bytes, purpose: bytes) -> bytes:
         """A piece or line as the cluster gets it."""
-        key = self._context._key
-        return data if key is None else key.seal(data, purpose, self._context._id)
+        state = self._context._state
+        return data if state.key is None else state.key.seal(data, purpose, state.task_id)
 
     def _is_forked(self) -> bool:
         return self._outlet is not None and self._outlet.process != os.getpid()
@@ -166,16 +164,9 @@ class RunOutput:
 
 
 def is_repeated() -> bool:
-    """Whether the caller is code of a workflow that runs again at each wake: an earlier run has
-    passed it, or it is a `finally` that a suspension unwinds."""
+    """Whether the caller is code of a workflow that runs again at each wake."""
     run = current_workflow.get(None)
-    if run is None:
-        return False
-    if isinstance(run.report, Wait | Nack) or run.steps.is_replaying:
-        return True
-    # A branch may have gone on from a result without making a step. A cancel is a new step.
-    page = run.exchange.page
-    return page is not None and run.steps.position < page.passed and not run.exchange.has_progress
+    return run is not None and run.is_repeating
 
 
 def _is_in_coroutine() -> bool:
@@ -257,7 +248,7 @@ class _ToTask(logging.Handler):
     def handle(self, record: logging.LogRecord) -> bool:
         """Takes no lock, which RunStopped could leave held."""
         run = cast("TaskContext | None", current_run.get(None))
-        if run is None or not 0 < run._log_level <= record.levelno:
+        if run is None or not 0 < run._state.log_level <= record.levelno:
             return False
         # Our event loops serve all runs, in whichever context they were last woken.
         if record.name in ("taskq.worker", "taskq.client"):
@@ -269,10 +260,10 @@ class _ToTask(logging.Handler):
             return True
         outputs, workflow = run._outputs(), current_workflow.get(None)
         for output in outputs:
-            if workflow is not None and is_repeated():
-                output.withhold(text, len(workflow.steps.used))
+            if workflow is not None and workflow.is_repeating:
+                output.withhold(text, workflow.step_count)
                 if record.levelno >= logging.ERROR:
-                    output.release(len(workflow.steps.used))
+                    output.release(workflow.step_count)
             else:
                 output.log(text, len(outputs))
         return True
@@ -285,7 +276,7 @@ _HANDLER.setFormatter(_Lines("%(asctime)s %(levelname)s %(name)s: %(message)s"))
 def keep_log(run: TaskContext, level: int) -> None:
     """Keeps the records of a run that begins. The app may have replaced the handlers since the
     last one."""
-    run._log_level = level
+    run._state.log_level = level
     root = logging.getLogger()
     if _HANDLER not in root.handlers:
         if not root.handlers and logging.lastResort is not None:

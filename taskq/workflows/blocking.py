@@ -16,13 +16,13 @@ from taskq.client.runtime.loop_thread import Bell
 from taskq.functions.function import LOOK_SECS
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.errors import Suspended
-from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
 
 def blocking_run(caller: str, instead: str = "") -> Run:
     """`workflow_run` for a `caller` that would block an event loop."""
-    run: Run | None = current_workflow.get(None)
+    run = running_workflow()
     if run is not None and run.thread_id == get_ident():
         return run
     run = workflow_run(caller)

@@ -6,17 +6,18 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from taskq.functions.context import TaskContext
+from taskq.functions.context import TaskContext, state_of
 from taskq.functions.function import Ended, FunctionCall, is_raw, raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Rules
+from taskq.messages.steps import RESUMED_HEADER
 from taskq.registry import MESSAGE_OF
 from taskq.typed.reading import Reading
 from taskq.workflows.blocking import drive
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import History
-from taskq.workflows.runs.host import RESUMED_HEADER
+from taskq.workflows.runs.host import Host
 from taskq.workflows.runs.results import ARGUMENTS, store_defaults, stored_defaults
 from taskq.workflows.runs.run import Run
 
@@ -42,7 +43,7 @@ class WorkflowCall(FunctionCall):
         self._last: Run | None = None
         self._key = None
         if RESUMED_HEADER in headers:
-            self._key = self.run._id, headers[RESUMED_HEADER]
+            self._key = state_of(self.run).task_id, headers[RESUMED_HEADER]
             self.run.headers = {key: one for key, one in headers.items() if key != RESUMED_HEADER}
         # A task that has begun its steps has accepted its arguments.
         self._reading = Reading(checks_time=self._key is None)
@@ -87,8 +88,8 @@ class WorkflowCall(FunctionCall):
         return await Conductor(run).drive(partial(self._call, run, args, kwargs))
 
     def _begin(self) -> Run:
-        host = self.run._host
-        if host is None:
+        host = state_of(self.run).host
+        if not isinstance(host, Host):
             raise NoRetry("This worker cannot run workflows.")
         history: History | None = None
         if self._last is not None:  # a hook calls the function once more
@@ -110,8 +111,8 @@ class WorkflowCall(FunctionCall):
         if reported := self._reported():
             return reported
         ended = super().raised(error)
-        if self._last is not None and self.run._output is not None:
-            self.run._output.release(len(self._last.steps.used))
+        if self._last is not None and (output := self._last.state.output) is not None:
+            output.release(len(self._last.steps.used))
         if self._last is None or not self._last.is_final(error):
             return ended
         self.run.retries_left = 0

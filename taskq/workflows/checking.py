@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from taskq.functions.context import RunningStep
+from taskq.functions.context import state_of
 from taskq.functions.failure import describe, first_line
 from taskq.functions.function import Ended
 from taskq.limits import UNKNOWN_RELEASES_MAX
@@ -25,7 +25,7 @@ from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
 from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
-from taskq.workflows.runs.replay import RunSteps
+from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Waitable
@@ -183,8 +183,9 @@ class CheckedCall(WorkflowCall):
 
     def raised(self, error: BaseException) -> Ended:
         """See `Call`."""
-        assert isinstance(self.run._host, Replay), "a check has a host of its own"
-        self.run._host.error = error
+        host = state_of(self.run).host
+        assert isinstance(host, Replay), "a check has a host of its own"
+        host.error = error
         ended = super().raised(error)
         self.failures.clear()
         return ended

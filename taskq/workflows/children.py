@@ -12,9 +12,12 @@ from uuid import UUID
 from zlib import crc32
 
 from taskq.client.calls.moment import Duration
-from taskq.client.handle import BaseHandle
+from taskq.client.core import Core, blocks
+from taskq.client.current_run import current_workflow
+from taskq.client.handle import BaseHandle, Source, source_of
 from taskq.client.identifier import new_task_id
 from taskq.client.submission import TaskSpec
+from taskq.client.views import CancelStatus
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK
 from taskq.messages.flow import NewTask
@@ -28,9 +31,10 @@ from taskq.messages.steps import (
     StepOutcome,
     StepResult,
 )
+from taskq.results import TaskState
 from taskq.telemetry.points import sending
 from taskq.warning import warn_once
-from taskq.workflows.blocking import blocking_run, wait
+from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
 from taskq.workflows.runs.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.runs.results import result_value
@@ -40,6 +44,8 @@ from taskq.workflows.runs.waits import Children, Choice
 
 # Bytes of the digest of a child: of its arguments, and with its options.
 _CALL_SIZE, _DIGEST_SIZE = 8, 12
+_STATES = {"cancelled": TaskState.CANCELLED, "expired": TaskState.EXPIRED}
+_STATES |= dict.fromkeys(("failed", "refused"), TaskState.DEAD)
 
 _log = logging.getLogger("taskq.worker")
 
@@ -328,22 +334,55 @@ def named(run: Run, handles: Sequence[H], at_least: int = 0) -> dict[str, H]:
         raise run.final(TypeError("handles: pass at least one"))
     by_name = {}
     for handle in handles:
-        child = getattr(handle, "_child", None)
-        if child is None or child.run is not run:
+        child = source_of(handle)
+        if not isinstance(child, ChildOfRun) or child.run is not run:
             problem = f"must come from a submit in this workflow, not {handle!r:.80}"
             raise run.final(TypeError(f"handles: {problem}"))
         by_name[child.name] = handle
     return by_name
 
 
-class ChildOfRun:
-    """What the handle of a child knows beside its id."""
+class ChildOfRun(Source):
+    """The source of a child's handle. In the code of its parent, the run has the result. Elsewhere
+    the child is a task like any other."""
 
     __slots__ = ("_wait_count", "name", "run", "schema")
 
-    def __init__(self, run: Run, name: str, schema: Schema) -> None:
+    def __init__(self, run: Run, name: str, schema: Schema, task_id: bytes) -> None:
+        self._task_id, self._joined = task_id, False
         self.run, self.name, self.schema = run, name, schema
         self._wait_count = 0
+
+    @property
+    def task_id(self) -> bytes:
+        if self.run.is_direct:
+            raise RuntimeError("the child of a direct call is not in a cluster")
+        return self._task_id
+
+    @property
+    def is_in_parent(self) -> bool:
+        """Whether the caller is the code of the workflow that has submitted it."""
+        return current_workflow.get(None) is self.run
+
+    async def prepare(self, core: Core, method: str) -> None:
+        """Sends the child, which would otherwise go with the run's next command."""
+        if not self.is_in_parent or method == "logs":
+            return
+        if blocks(core):
+            run = blocking_run(method, "that of a handle from submit_async")
+            run.exchange.wants_flush = run.exchange.has_urgent
+            exchange(run)
+        else:
+            conductor = conductor_of("submit_async")
+            conductor.run.exchange.wants_flush = True
+            await conductor.exchange()
+
+    def ended(self) -> CancelStatus | None:
+        """Its task may be gone by now."""
+        stored = self.run.history.steps.get(self.name)
+        if stored is not None and stored.number:
+            return CancelStatus(_STATES.get(stored.outcome, TaskState.COMPLETED), False)
+        return CancelStatus(TaskState.COMPLETED, False) if self.run.is_direct else None
 
     def waitables(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
         """The waits of one call of `result`: for the time-out if it has one, then for the end."""
@@ -354,8 +393,8 @@ class ChildOfRun:
         race = Choice(self.run, place, FIRST, names, timeout, is_checked=True)
         return race, Children(self.name, f"{place} ended", names)
 
-    def result(self, timeout: Duration | None) -> Any:
-        """See `Handle.result`."""
+    def value(self, timeout: Duration | None) -> Any:
+        """`Handle.result` in the parent."""
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
         steps = run.steps
@@ -371,7 +410,7 @@ class ChildOfRun:
             wait(run, race)
         return result_of(run, wait(run, end)[0], self.schema)
 
-    async def result_async(self, timeout: Duration | None) -> Any:
+    async def value_async(self, timeout: Duration | None) -> Any:
         """The same for coroutines."""
         conductor = conductor_of("result_async")
         run = conductor.run

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration
 from taskq.client.keywords import documents, takes
-from taskq.functions.context import current_step
+from taskq.functions.context import state_of
 from taskq.functions.interruption import ThreadInterruption, call_within
 from taskq.messages.steps import Restart, Step, StepResult
 from taskq.workflows.blocking import blocking_run, exchange, send_all, wait
@@ -28,7 +28,7 @@ from taskq.workflows.runs.attempts import OF_WORKFLOW, Attempts, StepKeywords, S
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import NOTE, PATCHED, STEP
 from taskq.workflows.runs.results import schema_of_step, step_value
-from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.run import Run, running_step, workflow_run
 from taskq.workflows.runs.values import UNSET, schema_of_type
 from taskq.workflows.runs.waits import Sleep
 
@@ -124,7 +124,7 @@ def _step(
             with attempts:
                 if options.timeout:
                     call = partial(function, *args, **kwargs)
-                    interruption = run.context._interruption or ThreadInterruption()
+                    interruption = run.state.interruption or ThreadInterruption()
                     attempts.value = call_within(options.timeout, call, interruption)
                 else:
                     attempts.value = function(*args, **kwargs)
@@ -206,7 +206,7 @@ async def step_async(
 async def cancel_requested() -> None:
     """Inside the coroutine of a step: returns once a cancel is due that the step is not shielded
     from. It asks the cluster every second."""
-    running = current_step.get(None)
+    running = running_step()
     assert running is not None, "it is called inside a step"
     run = running.run
     while running.attempts.is_shielded or not run.cancel.due_number:
@@ -303,4 +303,4 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
         raise run.final(error) from None
     context, read = run.context, run.steps.read_signals()
     payload = run.codec.for_restart(payload, context, run.exchange.page)
-    raise run.halt(Restart(context._id, context.token, payload, read))
+    raise run.halt(Restart(state_of(context).task_id, context.token, payload, read))

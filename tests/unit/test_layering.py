@@ -42,6 +42,7 @@ DOORS = {
     "pysyncobj": "cluster/replication/",
     "grpc": "cluster/gateway/grpc/",
     "opentelemetry": "taskq/telemetry/",
+    "uvicorn": "cluster/gateway/http/port.py",
 }
 # The modules of taskq/telemetry that anybody may import. They load the others, which import
 # `opentelemetry` at once, only if a program uses it.

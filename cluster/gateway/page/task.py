@@ -18,7 +18,7 @@ from taskq import sealed
 from taskq.client.calls.moment import datetime_of
 from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.client.notation import PAGE, converted
-from taskq.client.output import log_of_async
+from taskq.client.output import read_log
 from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.commands import DescribeTask, ExplainTasks, QueryStatus
 from taskq.limits import EXPLAIN_COUNT_MAX, KIB
@@ -101,8 +101,8 @@ def _result_text(result: bytes) -> str:
 
 async def _log(asker: Asker, view: TaskView) -> dict[str, Any]:
     """The kept log, by attempt. `others` has those of the runs that the task does not list."""
-    client = SimpleNamespace(call=lambda question, _timeout: asker.ask(question))
-    found = await log_of_async(client, view.task_id, None)
+    client = SimpleNamespace(call=asker.ask)
+    found = await read_log(client, view.task_id, None)
     listed = {one.number for one in view.attempts}
     runs: dict[int, list[str]] = {}
     for line in found.lines:

@@ -17,7 +17,6 @@ from uuid import UUID
 
 import structlog
 from pydantic import BaseModel, ValidationError
-from taskq.webhook_url import NotAllowed
 
 from cluster.config.webhooks import key_of
 from cluster.gateway.rest.contents import write_content
@@ -45,6 +44,7 @@ from taskq.errors import NotFound, TaskqError
 from taskq.limits import GATEWAY_WORKER_MARK, KIB, RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
 from taskq.messages.flow import RetryAfter
 from taskq.results import ClaimedTask, TaskView
+from taskq.webhook_url import NotAllowed
 
 log = structlog.get_logger(__name__)
 

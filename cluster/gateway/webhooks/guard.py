@@ -6,33 +6,20 @@ checked at each attempt, because names change.
 
 from __future__ import annotations
 
-import re
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 from urllib.parse import quote
 
-from taskq.webhook_url import Origin
-
 from cluster.config.webhooks import Webhooks
+from taskq.webhook_url import Address, NotAllowed, Origin, receiver_at, split_url
 
-Address = IPv4Address | IPv6Address
-
-_URL = re.compile(r"([^:/?#]+://[^/?#]*)([^#]*)(?:#.*)?")
 # What may stand in path and query as it is (RFC 3986), and escapes that are there already.
 _UNESCAPED = "/?:@!$&'()*+,;=[]%"
-# A NAT64 gateway passes these on to the IPv4 address in their last 32 bits (RFC 6052).
-_NAT64 = ip_network("64:ff9b::/96")
 _GLOBAL_IPV6 = ip_network("2000::/3")
 # Some versions of Python take these for public: protocol assignments, tunnels, documentation.
 _SPECIAL = tuple(
     map(ip_network, ("192.0.0.0/24", "192.88.99.0/24", "2001::/23", "2002::/16", "3fff::/20"))
 )
-# Where clouds serve a machine's own metadata, beside the link-local addresses.
-_METADATA = tuple(map(ip_network, ("100.100.100.200", "168.63.129.16", "fd00:ec2::/32")))
-
-
-class NotAllowed(Exception):
-    """A webhook may not go there. The text says why, and has no path or query of the URL."""
 
 
 class Destination(NamedTuple):
@@ -61,7 +48,8 @@ class Guard:
         """The parts of a URL. Raises NotAllowed."""
         if not self._allowed:
             raise NotAllowed("webhooks are off; set webhooks.allowed_hosts on every node")
-        found = _parse(url)
+        origin, path = split_url(url)
+        found = Destination(origin, "/" + quote(path, _UNESCAPED).removeprefix("/"))
         if not any(one.covers(found.origin) for one in self._allowed):
             raise NotAllowed(f"{found.origin} is not in webhooks.allowed_hosts")
         try:
@@ -73,36 +61,9 @@ class Guard:
 
     def check(self, origin: Origin, address: Address) -> None:
         """Raises NotAllowed unless `origin` may be called at this address."""
-        address = _behind(address)
-        if _is_never_a_receiver(address):
-            raise NotAllowed(f"{origin} has an address that is forbidden for webhooks")
+        address = receiver_at(origin, address)
         if not _is_public(address) and not any(address in one for one in self._own):
             raise NotAllowed(f"{origin} has a private address outside webhooks.own_networks")
-
-
-def _parse(url: str) -> Destination:
-    found = _URL.fullmatch(url)
-    if found is None or not url.isprintable() or "*" in found[1]:
-        raise NotAllowed("expected a URL such as https://example.com/done")
-    if "@" in found[1]:
-        raise NotAllowed("the URL must not contain a user name or password")
-    try:
-        origin = Origin.parse(found[1])
-    except ValueError as error:
-        raise NotAllowed(f"invalid URL: {error}") from None
-    return Destination(origin, "/" + quote(found[2], _UNESCAPED).removeprefix("/"))
-
-
-def _behind(address: Address) -> Address:
-    """The address that is really reached."""
-    if isinstance(address, IPv6Address) and (address.ipv4_mapped or address in _NAT64):
-        return IPv4Address(address.packed[-4:])
-    return address
-
-
-def _is_never_a_receiver(address: Address) -> bool:
-    special = address.is_link_local or address.is_multicast or address.is_unspecified
-    return special or any(address in one for one in _METADATA)
 
 
 def _is_public(address: Address) -> bool:

@@ -16,12 +16,12 @@ from email.utils import parsedate_to_datetime
 from ipaddress import ip_address
 
 import httpx
-from taskq.webhook_url import Origin
 
 from cluster.config.webhooks import Webhooks
 from cluster.gateway.webhooks.guard import Destination, Guard
 from taskq.client.network.names import Place, look_up
 from taskq.client.runtime.shield import shielded
+from taskq.webhook_url import Origin
 
 Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 

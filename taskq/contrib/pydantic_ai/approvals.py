@@ -32,11 +32,13 @@ from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.tools import AgentDepsT
 
 from taskq import sealed
-from taskq.app.handle import AsyncHandle, Handle, on_client_loop
+from taskq.app.handle import AsyncHandle, Handle, app_of_handle
 from taskq.app.signals import Signal
+from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
 from taskq.client.features.steps import TaskSteps
+from taskq.client.handle import client_of
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
 from taskq.contrib.pydantic_ai.loop import is_shared, on_shared_loop
@@ -201,13 +203,13 @@ def pending_calls(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
 
     Raises NotFound, DecryptionError, and TaskqError if the task has `hide_args`.
     """
-    return _pending(handle, handle._client.steps.read(handle.id, value_size=VALUE_SIZE_MAX))
+    return _pending(handle, client_of(handle).steps.read(handle.id, value_size=VALUE_SIZE_MAX))
 
 
 async def pending_calls_async(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
     """`pending_calls` for asyncio code."""
-    reading = handle._client.core.steps.read(handle.id, value_size=VALUE_SIZE_MAX)
-    return _pending(handle, await on_client_loop(handle._client, reading))
+    steps = awaited(client_of(handle)).steps
+    return _pending(handle, await steps.read(handle.id, value_size=VALUE_SIZE_MAX))
 
 
 def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[PendingCall]:
@@ -220,7 +222,8 @@ def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[Pe
     def value(name: str) -> Any:
         data, content_type = results[name].value or b"", results[name].content_type
         if sealed.key_id_of(data):
-            encryption = None if handle._app is None else handle._app.encryption
+            app = app_of_handle(handle)
+            encryption = None if app is None else app.encryption
             data = opened_step(encryption, data, task.id.bytes, name)
         codec = codec_of(sealed.clear_type({CONTENT_TYPE_HEADER: content_type}) or None)
         assert codec is not None, "a run writes its steps with a codec"

@@ -46,13 +46,13 @@ from taskq.contrib.pydantic_ai.loop import is_data, is_opened_here, is_shared, o
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
-from taskq.functions.context import current_step, current_task
+from taskq.functions.context import begin_again, current_task, take_back
 from taskq.functions.hooks.around import capture, capture_async
 from taskq.functions.interruption import ThreadInterruption, await_within, call_within
 from taskq.workflows.coroutines.conductor import conductor_for
 from taskq.workflows.runs.attempts import OF_WORKFLOW
 from taskq.workflows.runs.errors import CancelRequested, StepFailed
-from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.run import Run, running_step
 from taskq.workflows.runs.values import problem_of
 from taskq.workflows.steps import cancel_requested
 
@@ -138,11 +138,11 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             nonlocal has_run
             has_run = True
             for earlier in rejected if self._backend.streams else ():
-                run.context._take_back(earlier)
+                take_back(run.context, earlier)
             try:
                 data = await self._run(run, own, params, ctx, options.timeout)
             except Exception as error:  # noqa: BLE001 - raised again
-                run.context._begin_again(name)  # a retry or a fallback gives another answer
+                begin_again(run.context, name)  # a retry or a fallback gives another answer
                 raise failure_of(run, error, options)  # noqa: B904 - it is that error, or its cause
             if self._is_request and len(ctx.messages) > 1:
                 data["refused"] = refusals_in(own, ctx.messages[-1])
@@ -276,7 +276,7 @@ def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> s
 async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     """Inside a step: the result of a request, and whether a cancel has stopped it. Then the result
     is the response as far as it has come."""
-    running = current_step.get()
+    running = running_step()
     assert running is not None
     is_spared = running.attempts.is_shielded or bool(
         run.cancel.number and not run.cancel.due_number

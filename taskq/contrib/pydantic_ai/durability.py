@@ -52,11 +52,11 @@ from taskq.contrib.pydantic_ai.names import (
 from taskq.contrib.pydantic_ai.outputs import OutputReplay
 from taskq.contrib.pydantic_ai.replay import CallReplay
 from taskq.contrib.pydantic_ai.steps import Data, ResultCodec, step, stored_data, wait
-from taskq.functions.context import current_task
+from taskq.functions.context import current_task, take_back
 from taskq.functions.rules import NoRetry
 from taskq.workflows.runs.errors import CancelRequested, Suspended
 from taskq.workflows.runs.history import OK, STEP
-from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.run import Run, running_workflow
 from taskq.workflows.steps import sleep, sleep_async
 
 # For the calls that get no RunContext.
@@ -127,7 +127,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     def get_wrapper_toolset(
         self, toolset: AbstractToolset[AgentDepsT]
     ) -> AbstractToolset[AgentDepsT] | None:
-        if (run := current_workflow.get(None)) is not None and run.conductor is None:
+        if (run := running_workflow()) is not None and run.conductor is None:
             toolset = toolset.visit_and_replace(partial(closing_there, run))
         return super().get_wrapper_toolset(toolset)
 
@@ -172,7 +172,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
                 rejected = own.response if is_rejected and own.last_name in own.response else []
                 run.final(error, rejected)
                 for name in rejected if self._streams else ():
-                    run.context._take_back(name)
+                    take_back(run.context, name)
             raise
         finally:
             _current.reset(token)

@@ -42,7 +42,7 @@ def report(run: Any, error: BaseException) -> None:
         sdk: Any = sys.modules["sentry_sdk"]
         is_new = hasattr(sdk, "new_scope")
         with sdk.new_scope() if is_new else sdk.push_scope() as scope:
-            if run._key is not None or sealed.is_encrypted(run.headers):
+            if run._state.key is not None or sealed.is_encrypted(run.headers):
                 scope.add_event_processor(_without_variables)
             if is_new:
                 scope.set_transaction_name(run.name)

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgpack
 
-from taskq.functions.context import TaskContext
+from taskq.functions.context import TaskContext, state_of
 from taskq.functions.function import Ended, FunctionCall, PayloadError
 from taskq.results import ClaimedTask
 from taskq.typed.shape import kind_of, log
@@ -53,12 +53,14 @@ class BatchCall(FunctionCall):
         values, calls = [], []
         for task_id, token, queue, attempt, headers, payload, left in msgpack.unpackb(self.payload):
             run = TaskContext(task_id, token, queue, self.run.name, attempt, headers)
-            run._host, run.retries_left = self.run._host, left
+            state_of(run).host, run.retries_left = state_of(self.run).host, left
             calls.append(FunctionCall(self.function, payload, headers, self.rules, run))
         # Output and log may tell of any member, so one that is encrypted decides for all.
-        self.run._key = next(filter(None, (member.run._key for member in calls)), None)
+        state_of(self.run).key = next(
+            filter(None, (state_of(member.run).key for member in calls)), None
+        )
         for member in calls:
-            member.run._key = member.run._key or self.run._key
+            state_of(member.run).key = state_of(member.run).key or state_of(self.run).key
             member.failures = self.failures
             try:
                 values.append(self._value_of(member))

@@ -75,7 +75,7 @@ from taskq.workflows.coroutines.lookout import Lookout
 from taskq.workflows.coroutines.undoing import Undoing
 from taskq.workflows.runs.errors import CancelRequested, Suspended
 from taskq.workflows.runs.history import LAST
-from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
 # The end of one task wakes another through callbacks, each in a round of the loop. The branches
@@ -555,7 +555,7 @@ def _watch(loop: asyncio.AbstractEventLoop) -> None:
     make: Any = loop.get_task_factory() or _new_task
 
     def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
-        run = current_workflow.get(None)
+        run = running_workflow()
         conductor = None if run is None else conductor_for(run)
         if conductor is None or conductor.loop is not own:
             return make(own, coroutine, **options)

@@ -20,7 +20,7 @@ from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
 from taskq.client.keywords import keywords, option, unexpected
 from taskq.client.options import OPTIONS
-from taskq.functions.context import RunningStep, current_step
+from taskq.functions.context import begin_again, current_step
 from taskq.functions.failure import describe, first_line
 from taskq.functions.rules import Exceptions, Retry, exceptions
 from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_delay_ms
@@ -28,6 +28,7 @@ from taskq.messages.steps import STEP_COUNT_MAX, Step, StepResult, Timer
 from taskq.telemetry.points import stepping
 from taskq.text.duration import duration_text
 from taskq.workflows.runs.history import OK, retry_timer
+from taskq.workflows.runs.replay import RunningStep
 from taskq.workflows.runs.results import failure_of, success_of
 from taskq.workflows.runs.run import Run, RunPhase
 from taskq.workflows.runs.values import Schema
@@ -148,8 +149,8 @@ class Attempts:
         self.error = self.backoff = None
         running = RunningStep(self.name, run.history.generation, run, self)
         run.steps.start(running)
-        if run.context._output is not None:
-            run.context._begin_again(self.name)
+        if run.state.output is not None:
+            begin_again(run.context, self.name)
         self._tokens = current_workflow.set(None), current_step.set(running)
         self._observed = stepping(run.context, self.name).__enter__()
         self._began, self._process = time.monotonic(), os.getpid()
@@ -255,7 +256,7 @@ class Attempts:
             first, most = page.backoff_ms, page.backoff_max_ms
         first = first if own.backoff is None else own.backoff
         most = most if own.backoff_max is None else own.backoff_max
-        lot = crc32(self._run.context._id + self._next_timer().encode())
+        lot = crc32(self._run.state.task_id + self._next_timer().encode())
         return backoff_delay_ms(first, most, self._failure_count + 1, lot)
 
     # --- the result -------------------------------------------------------------------------------

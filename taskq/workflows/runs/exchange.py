@@ -10,6 +10,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
+from taskq.functions.context import state_of
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry
 from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
@@ -59,7 +60,7 @@ class Exchange:
         # cluster's level: that decides whether a restart encrypts a clear task, and whether a wait
         # may tell how far a kept log has come.
         is_clear = run.codec.encryption is not None and run.codec.key is None
-        self.wants_read = has_begun or is_clear or run.context._log_level > 0
+        self.wants_read = has_begun or is_clear or run.state.log_level > 0
         # Whether the next requests store all that is pending.
         self.wants_flush = False
         # Whether something is pending that must be stored before a step has its effects.
@@ -136,7 +137,13 @@ class Exchange:
     def wait(self, children: int = 0, /, **more: Any) -> Wait:
         """The command that waits until so many more children have ended, or anything is told."""
         (ended, told), context = self._counts, self._run.context
-        return Wait(context._id, context.token, children and ended + children, told + 1, **more)
+        return Wait(
+            state_of(context).task_id,
+            context.token,
+            children and ended + children,
+            told + 1,
+            **more,
+        )
 
     def conclude(self) -> None:
         """The function has ended. All that is pending is stored now."""
@@ -164,7 +171,7 @@ class Exchange:
         """The next command to send. No other is requested until it is answered."""
         if self._is_closed:
             return None
-        task_id, token = self._run.context._id, self._run.context.token
+        task_id, token = self._run.state.task_id, self._run.context.token
         if self._pages:
             page = self._pages[-1]
             return LoadSteps(task_id, token, page.after or 0, page.generation, origin=page.origin)

@@ -10,16 +10,13 @@ from uuid import UUID, uuid4
 
 from taskq.client.identifier import new_task_id
 from taskq.functions.output import Outlet
-from taskq.messages.steps import STEPS_SUFFIX, StepsStored
+from taskq.messages.steps import RESUMED_HEADER, STEPS_SUFFIX, StepsStored
 from taskq.results import ClaimedTask
 from taskq.workflows.runs.history import Histories
 
 # Is called once, from any thread, with the reply to a command or with a TaskqError.
 Done = Callable[[Any], None]
 Send = Callable[[Any, Done], None]
-
-# Tells a run that its task has steps. The value is the cluster's id, for the cache.
-RESUMED_HEADER = "taskq-resumed"
 
 
 class Draining(NamedTuple):

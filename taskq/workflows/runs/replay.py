@@ -16,9 +16,9 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
+from uuid import uuid5
 
-from taskq.functions.context import RunningStep
 from taskq.functions.encryption import DecryptionError
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, StepResult, is_name
@@ -40,6 +40,7 @@ from taskq.workflows.runs.history import (
 from taskq.workflows.runs.values import Schema, problem_of
 
 if TYPE_CHECKING:
+    from taskq.workflows.runs.attempts import Attempts
     from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
@@ -48,6 +49,25 @@ _ADVICE = "Restore the old code and redrive the task, and give the new code anot
 # So many characters of a note are compared. A long one is stored in part.
 _NOTE_HEAD_SIZE = 200
 _UNREADABLE = ValueError, TypeError, RecursionError, Mismatch
+
+
+class RunningStep(NamedTuple):
+    """The step whose function runs now."""
+
+    name: str
+    generation: int
+    run: Run
+    attempts: Attempts
+
+    @property
+    def key(self) -> str:
+        """See `TaskContext.step_key`."""
+        return str(uuid5(self.run.context.id, f"{self.generation} {self.name}"))
+
+    @property
+    def retries_left(self) -> int | None:
+        """None if the leader does not tell."""
+        return self.attempts.retries_left
 
 
 class RunSteps:
@@ -59,7 +79,7 @@ class RunSteps:
         self.used: dict[str, None] = {}
         # The steps whose functions run now.
         self.running: dict[str, RunningStep] = {}
-        run.context._steps = self.running
+        run.state.steps = self.running
         # The number of the latest result that the workflow's code has got.
         self.position = 0
         # The note of the wait that suspended the task, if it has no step and is not reached yet.

@@ -20,7 +20,7 @@ from taskq.client.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.commands import Nack
 from taskq.errors import ErrorCode
-from taskq.functions.context import TaskContext, current_step
+from taskq.functions.context import TaskContext, current_step, state_of
 from taskq.functions.failure import describe, first_line
 from taskq.functions.hooks.around import FindLoop
 from taskq.functions.rules import NoRetry, Rules
@@ -32,7 +32,7 @@ from taskq.workflows.runs.errors import Suspended, causes, leaves
 from taskq.workflows.runs.exchange import Exchange
 from taskq.workflows.runs.history import History
 from taskq.workflows.runs.host import Host
-from taskq.workflows.runs.replay import RunSteps
+from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.values import Schema, StepCodec
 from taskq.workflows.runs.waits import Waitable, wait_for
 
@@ -108,9 +108,10 @@ class Run:
         history: History | None,
     ) -> None:
         self.context = context
+        self.state = state = state_of(context)
         self.definition = definition
         self.host = host
-        self.codec = StepCodec(codec, definition.rules.encryption, context._key, context._id)
+        self.codec = StepCodec(codec, definition.rules.encryption, state.key, state.task_id)
         self.history = history or History()
         self.steps = RunSteps(self)
         self.exchange = Exchange(self, has_begun=history is not None)
@@ -135,6 +136,25 @@ class Run:
         """Whether the workflow's code has no other branch than the caller's."""
         return self.conductor is None or self.conductor.is_alone
 
+    @property
+    def is_repeating(self) -> bool:
+        """Whether its code is at a place that runs again at each wake: an earlier run has passed
+        it, or it is a `finally` that a suspension unwinds."""
+        if isinstance(self.report, Wait | Nack) or self.steps.is_replaying:
+            return True
+        # A branch may have gone on from a result without making a step. A cancel is a new step.
+        page = self.exchange.page
+        return (
+            page is not None
+            and self.steps.position < page.passed
+            and not self.exchange.has_progress
+        )
+
+    @property
+    def step_count(self) -> int:
+        """How many steps its code has reached."""
+        return len(self.steps.used)
+
     # --- errors -----------------------------------------------------------------------------------
 
     def final(self, error: Error, names: Sequence[str] = ()) -> Error:
@@ -158,7 +178,7 @@ class Run:
 
     def will_retry(self, error: BaseException) -> bool:
         """Inside a step: whether it runs again if its function raises this exception."""
-        step = current_step.get(None)
+        step = running_step()
         return step is not None and step.attempts.will_retry(error)
 
     # --- halting ----------------------------------------------------------------------------------
@@ -174,18 +194,20 @@ class Run:
         self.steps.keep_interruptions()
         for waitable in waitables:
             waitable.arm(self)
-        if self.context._output is not None:  # the next run must not tell the same again
+        if self.state.output is not None:  # the next run must not tell the same again
             self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, waitables, has_locks=has_locks))
 
     def start_again(self) -> None:
         """Halts the run; the task is ready at once."""
-        self.halt(Nack(self.context._id, self.context.token))
+        self.halt(Nack(self.state.task_id, self.context.token))
 
     def release(self) -> Suspended:
         """Halts the run, and leaves the task to a worker that has other code or keys. The cluster
         counts such releases; see `Exchange.is_last_release`."""
-        return self.halt(Nack(self.context._id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+        return self.halt(
+            Nack(self.state.task_id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True)
+        )
 
     def prepare_step(self) -> None:
         """Requests all that must be stored or known before a step has its effects. If the worker is
@@ -287,12 +309,22 @@ class Run:
 _GOING = RunPhase.GOING  # a member of an Enum takes longer to look up
 
 
+def running_workflow() -> Run | None:
+    """The run whose code is the caller. None inside its steps, and outside of workflows."""
+    return current_workflow.get(None)  # type: ignore[return-value]  # only runs are put there
+
+
+def running_step() -> RunningStep | None:
+    """The step whose function is the caller."""
+    return current_step.get(None)  # type: ignore[return-value]
+
+
 def workflow_run(caller: str) -> Run:
     """The run whose code calls `caller`. Raises RuntimeError outside of such code."""
-    run: Run | None = current_workflow.get(None)
+    run = running_workflow()
     if run is not None:
         return run
-    step = current_step.get(None)
+    step = running_step()
     if step is None:
         place = "a function with @app.workflow, and not in threads that it starts"
         raise RuntimeError(f"{caller}() works only in {place}")
