@@ -109,6 +109,7 @@ class Client:
     ) -> None:
         tls: dict[str, Any] = {"ca_file": ca_file, "cert_file": cert_file, "key_file": key_file}
         self.core = AsyncClient(url, timeout=timeout, name=name, ssl_context=ssl_context, **tls)
+        self._read_ahead = ReadAhead()
 
     def __repr__(self) -> str:
         return f"<Client {self.core.channel}>"
@@ -163,10 +164,6 @@ class Client:
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, seconds, bool(retry_full))
         return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit, _RESULT)))
-
-    @functools.cached_property
-    def _read_ahead(self) -> ReadAhead:
-        return ReadAhead()
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They

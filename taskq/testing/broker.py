@@ -18,7 +18,7 @@ from taskq.testing.engine import Engine
 from taskq.testing.port import LoopbackPort
 from taskq.testing.runner import Runner
 from taskq.testing.session import MemorySession
-from taskq.testing.transport import BrokerEnd, MemoryAsyncClient, MemoryClient
+from taskq.testing.transport import URL, BrokerEnd, memory_channel
 
 
 class Broker:
@@ -72,7 +72,8 @@ class Broker:
 
     def client(self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None) -> Client:
         """A blocking client. It is closed together with the broker."""
-        client = MemoryClient(self.connect, timeout, name)
+        client = Client(URL)
+        client.core = self.async_client(timeout=timeout, name=name)
         self._clients.append(client)
         return client
 
@@ -80,7 +81,9 @@ class Broker:
         self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None
     ) -> AsyncClient:
         """An asyncio client. Close it on the event loop that uses it (`async with`)."""
-        return MemoryAsyncClient(self.connect, timeout, name)
+        client = AsyncClient(URL)
+        client.channel = memory_channel(self.connect, timeout, name)
+        return client
 
     @property
     def url(self) -> str:

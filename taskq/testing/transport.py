@@ -5,18 +5,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from taskq.client.asynchronous import AsyncClient
-from taskq.client.blocking import Client
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.network.address import Address
 from taskq.client.network.channel import Channel
-from taskq.client.network.connection import Connection
-from taskq.client.network.dial import Dialer
-from taskq.client.network.link import Link
 
 # No connection is made to it, but a client needs a url, and shows it.
 URL = "taskq://in-memory"
@@ -95,49 +89,10 @@ class MemoryTransport(asyncio.Transport):
             self._protocol.connection_lost(None)
 
 
-class MemoryChannel(Channel):
+def memory_channel(connect: Connect, timeout: Duration, name: str | None) -> Channel:
     """A client's channel whose links reach one broker in memory."""
 
-    def __init__(self, connect: Connect, timeout: float, name: str | None) -> None:
-        super().__init__(URL, timeout, name, None)
-        self._connect = connect
+    async def reach(make: Callable[[], Any]) -> None:
+        MemoryTransport(asyncio.get_running_loop(), make(), connect)
 
-    def _new_link(self) -> Link:
-        link = super()._new_link()
-        dialer = link._dialer
-        dialer.connect = partial(_dial, self._connect, dialer)  # type: ignore[method-assign]
-        dialer._reach_node = self._reach  # for overflow connections
-        return link
-
-    async def _reach(self, make: Callable[[], Any]) -> None:
-        MemoryTransport(asyncio.get_running_loop(), make(), self._connect)
-
-
-async def _dial(
-    connect: Connect,
-    dialer: Dialer,
-    address: Address,
-    _seconds: float,
-    _avoided: Collection[Address] = (),
-) -> Connection:
-    """Takes the place of `Dialer.connect`."""
-    connection = dialer._make()
-    connection.address = address
-    MemoryTransport(asyncio.get_running_loop(), connection, connect)
-    dialer.learn(await connection.opened)
-    return connection
-
-
-class MemoryAsyncClient(AsyncClient):
-    """An `AsyncClient` of a broker in memory. Made by `Broker.async_client`."""
-
-    def __init__(self, connect: Connect, timeout: Duration, name: str | None) -> None:
-        super().__init__(URL, timeout=timeout, name=name)
-        self.channel = MemoryChannel(connect, seconds_of(timeout, "timeout"), name)
-
-
-class MemoryClient(Client):
-    """A `Client` of a broker in memory. Made by `Broker.client`."""
-
-    def __init__(self, connect: Connect, timeout: Duration, name: str | None) -> None:
-        self.core = MemoryAsyncClient(connect, timeout, name)
+    return Channel(URL, seconds_of(timeout, "timeout"), name, None, reach=reach)

@@ -20,6 +20,7 @@ from weakref import WeakSet
 from taskq.client.calls.refusals import Earlier, doubted, is_passing
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, Address, parse_url
 from taskq.client.network.credential import Credential
+from taskq.client.network.dial import Reach
 from taskq.client.network.direct import Direct, Miss
 from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.link import Link, PushListener
@@ -40,7 +41,7 @@ _inherited: list[Link] = []
 
 class Channel:
     """Where to send, and the link in use. `timeout`: default deadline of a call, in seconds.
-    `only`: send to this node alone, whichever node leads."""
+    `only`: send to this node alone, whichever node leads. `reach`: see `Dialer`."""
 
     # If set, it sees each command of the process first. It raises, returns a reply in place of the
     # cluster's, or returns None to let the command pass.
@@ -53,7 +54,9 @@ class Channel:
         name: str | None,
         tls: TlsFiles | ssl.SSLContext | None,
         only: Address | None = None,
+        reach: Reach | None = None,
     ) -> None:
+        self._reach = reach
         self._link: Link | None = None
         self._cluster = KnownCluster()
         self._tls: ClientTls | None = None
@@ -247,6 +250,7 @@ class Channel:
             listeners=self.listeners,
             cluster=self._cluster,
             stays=self._stays,
+            reach=self._reach,
         )
         return self._link
 

@@ -170,11 +170,13 @@ class Dialer:
         assert other.address is not None
         try:
             async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                return await self._open(other.address, other.place or other.address, connection)
+                return await self._open(other.address, other.place, connection)
         except TimeoutError:
             raise ConnectionFailed(f"no answer within {CONNECT_SECONDS_MAX:g} s") from None
 
     async def _reach(self, address: Address, avoided: Collection[Address]) -> Connection:
+        if self._reach_node is not None:
+            return await self._open(address, None)
         if is_number(address.host):
             return await self._open(address, address)
         found = await self._names.places(address.host, address.port)
@@ -188,9 +190,9 @@ class Dialer:
         return await self._winner(attempts, places, "the name has no address")
 
     async def _open(
-        self, address: Address, place: Address, given: Connection | None = None
+        self, address: Address, place: Address | None, given: Connection | None = None
     ) -> Connection:
-        """`place`: the IP address and port of `address`."""
+        """`place`: the IP address and port of `address`; None if the node is reached otherwise."""
         loop = asyncio.get_running_loop()
         connection = given or self._make()
         connection.address, connection.place = address, place
@@ -198,6 +200,7 @@ class Dialer:
             if self._reach_node is not None:
                 await self._reach_node(lambda: connection)
             else:
+                assert place is not None
                 context = None if self._tls is None else self._tls.context()
                 await loop.create_connection(
                     lambda: connection,
