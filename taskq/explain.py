@@ -22,7 +22,7 @@ def explain(shape: type, values: Any, path: str = "") -> str:
         return f"{path or shape.__name__}: must be an array, got {shown(values)}"
     least, most = counts_of(shape)
     if not least <= len(values) <= most:
-        # Released clients recognise an older node by these words (`client/calls/belief.py`).
+        # Released clients recognise an older node by these words.
         return f"{path or shape.__name__}: expected {least}..{most} fields, got {len(values)}"
     for (name, kind), value in zip(kinds_of(shape).items(), values, strict=False):
         wrong = _explain_kind(kind, value, f"{path}.{name}" if path else name)

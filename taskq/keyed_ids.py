@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-SINCE_LEVEL = 3
 # Beside the terms of a task: a hash of the submit, in hex. Its id then stands for a keyed id.
 FINGERPRINT = "fingerprint"
 FINGERPRINT_SIZE = 16

@@ -5,10 +5,12 @@ reads every entry and state of these. While old and new versions work side by si
 as it is. `taskq cluster upgrade` raises it when all members can run the next one. Nothing lowers
 it.
 
-To change what an entry does, give the change the next number here, and let the machine do the new
-thing only if `State.runs(number)`. A new command names its level in the registry (`since`), and is
-not proposed before. Never add a field to a command that goes through the log: make a new command,
-with a code of its own.
+To change what an entry does, give the change a name and the next number here. The machine does the
+new thing only if `state.runs(levels.NAME)`. If the old rule is more than leaving that out, it goes
+into the `legacy.py` of its feature, and is called if `state.lacks(levels.NAME)`.
+
+A new command names its level in the registry (`since`), and is not proposed before. Never add a
+field to a command that goes through the log: make a new command, with a code of its own.
 """
 
 from __future__ import annotations
@@ -41,6 +43,96 @@ LEVEL_MAX = max(FEATURES)
 LEVEL_FIRST = 1
 # The highest level that fits this byte.
 LEVEL_LIMIT = 255
+
+# The changes of what an entry does, each with the level that brought it. One more, which workers
+# must know too, is `sealed.RESTART_LEVEL`.
+
+# The log's wall time may go back, and its moves are noted.
+WALL_GOES_BACK = 2
+# Ended tasks grow old by cluster time, and not by wall time.
+AGE_BY_CLUSTER_TIME = 2
+# If there are as many queues as there may be, an empty one gives way to a new one.
+QUEUES_GIVE_WAY = 2
+# Clients cannot submit to the queue of webhooks.
+WEBHOOK_QUEUE_RESERVED = 2
+# Tasks are indexed by state, queue and name.
+TASK_INDEX = 2
+# A node may hold records back, so they are not in the digest that nodes compare.
+LATE_WRITES = 2
+# Ids of removed tasks share the records that say when they are forgotten.
+IDS_FORGOTTEN_TOGETHER = 2
+
+# A submit joins only a task that will still do its work.
+JOIN_ONLY_LIVING = 3
+# A debounced submit gives the waiting task all its options, and keeps what held that task back.
+DEBOUNCE_TAKES_OVER = 3
+# A run that was replaced by a later submit of its unique key is not tried again.
+SUCCESSOR_REPLACES_RETRY = 3
+# The id of a submit that joined a task is known for as long as that task's id.
+JOINED_IDS_LAST = 3
+# Idempotency keys and schedules get ids that no other tenant can take, and repeats are compared.
+KEYED_IDS = 3
+# Lanes keep their sums while they are idle, and new lanes do not all start at the front.
+FAIR_SHORT_LANES = 3
+# Starts mark the lines that they overtake, and weights count behind a full limit.
+RESERVATIONS = 3
+# Each receiver of webhooks has a lane and a bound, and deliveries take no room from tasks.
+RECEIVER_LANES = 3
+# A schedule's due times cannot put its debounced task off for ever.
+SCHEDULE_DEBOUNCE_BOUNDED = 3
+# Versions of an app are compared as in PEP 440.
+PEP_440_VERSIONS = 3
+# A write to a map that is refused evicts nothing.
+REFUSED_WRITES_EVICT_NOTHING = 3
+# A script that claims through REST is alive while it holds a lease.
+SCRIPT_WORKERS = 3
+# The reason of a task that no worker knows names its encryption key.
+KEY_IN_REASON = 3
+# Tasks and run times are counted by task name.
+NAME_COUNTS = 3
+# Tasks can be found in the order of time.
+TIMELINE = 3
+# The digest has payloads, deadlines of leases and requests to cancel again.
+PARTS_IN_DIGEST = 3
+# The limits of workflows and of output are settings.
+WORKFLOW_SETTINGS = 3
+
+# Queues and lanes have caps. Woken workflows do not count against them, and a submit may pass them.
+CAPS = 4
+# Tasks that are scheduled far ahead have bounds of their own.
+DELAYED_BOUND = 4
+# The commands of an entry share one bound on what they clear out of their way.
+SHARED_SPARE_WORK = 4
+# Tasks that a worker claims ahead cost their lanes less time, and their starts can be taken back.
+CLAIMS_AHEAD = 4
+# A repeated change of a map may have another TTL.
+REPEAT_IGNORES_TTL = 4
+# New workflows are held while those that have begun pass `steps_max_bytes`.
+HELD_WORKFLOWS = 4
+# A run can say that its task is a workflow, without storing a step (`StepKind.WORKFLOW`).
+WORKFLOW_ANNOUNCED = 4
+# A workflow whose first run has failed or was lost runs again when it is cancelled, to undo it.
+UNDO_FIRST_RUN = 4
+# A note does not reset the counts of a task's failures.
+NOTES_ARE_NO_PROGRESS = 4
+# Once a run has stored a result, later runs are no longer told when the wait before it began.
+RESULTS_END_WAITED = 4
+# A parent whose children find no room waits for it. Children that are cancelled at once need none.
+PARENTS_WAIT_FOR_ROOM = 4
+# The cancel of a workflow spares its shielded children.
+SHIELDED_CHILDREN = 4
+# A workflow is `retrying` while one of its steps awaits a retry (`StepKind.BACKOFF`).
+STEP_BACKOFF = 4
+# A wait can say how far its run has come (`StepKind.PASSED`).
+PASSED_STEPS = 4
+# Neither the machine nor a worker reads unread signals again after a restart.
+SIGNAL_BACKLOG = 4
+# The machine knows which signals were read, and keeps the keys of dropped ones.
+UNREAD_SIGNALS = 4
+# No step takes back output from before a restart.
+OUTPUT_OUTLASTS_RESTART = 4
+# The limits of a task's output leave out what encryption adds.
+OUTPUT_BY_CLEAR_SIZE = 4
 
 
 class Build(NamedTuple):

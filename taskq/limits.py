@@ -119,7 +119,7 @@ WEIGHT_MAX: Final = 1_000
 NOTE_SIZE_MAX: Final = 500
 # Limits, weights and blocks are all in memory, and read at a start: so many of each.
 RULE_COUNT_MAX: Final = 10_000
-# So are lines (`machine/flow/line.py`), of which each lane with tasks has at least one.
+# So are lines (`machine/flow/lines/`), of which each lane with tasks has at least one.
 LINE_COUNT_MAX: Final = 100_000
 # A start and an end of a run look at all lines of its lane.
 LINES_PER_LANE_MAX: Final = 200

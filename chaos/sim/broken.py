@@ -44,7 +44,7 @@ from cluster.storage.leveldb.database import Database
 from cluster.storage.log.flags import NON_VOTING_FLAG
 from cluster.storage.log.log_check import read_head
 from taskq.backup.contents import Contents
-from taskq.machine.live import age
+from taskq.machine.live import state as age
 
 Patch = Callable[[ExitStack], None]
 

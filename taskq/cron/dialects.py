@@ -67,7 +67,7 @@ _OTHER_WORDS = {
 }
 
 
-class Line(NamedTuple):
+class CronLine(NamedTuple):
     """Either `cron` or `every`, a duration as it was written. `timezone` is empty unless the line
     names one. `quartz_weekday`: a number in it that was read as Quartz does, with 1 for Sunday."""
 
@@ -85,7 +85,7 @@ class Line(NamedTuple):
             raise ValueError(f"cron: {error}") from None
 
 
-def translate(written: str) -> Line:
+def translate(written: str) -> CronLine:
     """Raises ValueError. The result may still be invalid: `Expression` tells."""
     text, zone = " ".join(plain(written).translate(_DASHES).split()), ""
     if found := _ZONE_FIRST.fullmatch(text):
@@ -93,9 +93,9 @@ def translate(written: str) -> Line:
     elif found := _ZONE_LAST.fullmatch(text):
         text, zone = found[1], found[2]
     if found := _INTERVAL.fullmatch(text):
-        return Line("", found[1] or found[2], zone)
+        return CronLine("", found[1] or found[2], zone)
     try:
-        return Line(_expression(text), "", zone, _quartz_weekday(text) or None)
+        return CronLine(_expression(text), "", zone, _quartz_weekday(text) or None)
     except ValueError as error:
         raise ValueError(f"cron: {written!r} {error}") from None
 

@@ -16,12 +16,12 @@ from collections.abc import Iterator
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.features import FEATURES
-from taskq.machine.live.level import load_level
 from taskq.machine.live.names import counted_to, decode_row
+from taskq.machine.live.state import load_level
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import format_of, unpack
-from taskq.machine.store.bundle import Bundle
+from taskq.machine.store.bundles import Bundle
 from taskq.machine.store.counters import Counters
 from taskq.machine.store.tag_index import tag_records
 from taskq.machine.store.task import (
@@ -58,8 +58,11 @@ _POSITION = {SCHEDULED: 3, RETRYING: 4, LEASED: 5, DEAD: 6}
 
 
 class Account:
-    """See the module. `states`: tasks by state, counted here; `queues`, `workers`: how many;
-    `elapsed_ms`, `wall_ms`: the state's clocks; `level`: its feature level."""
+    """Takes all records of a state, and then tells its `mistakes`.
+
+    It also finds out what the state contains. `states`: tasks by state, counted here; `workers`:
+    how many; `elapsed_ms`, `wall_ms`: the state's clocks; `level`: its feature level.
+    """
 
     def __init__(self) -> None:
         self.states = [0] * 9
@@ -77,7 +80,7 @@ class Account:
         self._delayed = [0, 0]  # tasks and bytes
         self._named = [0] * 9  # tasks by state that the rows of names lack
         self._named_to: bytes | None = b""  # see `TaskNames.counted_to`
-        self._tallies = [(one.families, one.tally()) for one in FEATURES if one.tally is not None]
+        self._tallies = [(one.families, one.tally()) for one in FEATURES]
 
     def take(self, key: bytes, record: bytes) -> None:
         """The next record; keys ascend. Raises ValueError, LookupError, TypeError or AssertionError

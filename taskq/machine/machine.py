@@ -10,28 +10,30 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from taskq import commands
+from taskq import commands, levels
 from taskq.errors import Refusal
-from taskq.levels import LEVEL_MAX
 from taskq.machine.features import FEATURES
-from taskq.machine.live import age
-from taskq.machine.live.feature import Limit
-from taskq.machine.live.level import raise_level
 from taskq.machine.live.queue import (
-    GIVES_WAY_LEVEL,
     create_queue,
     delete_queue,
     pause_queue,
     put_queue,
     resume_queue,
 )
-from taskq.machine.live.state import CancelWanted, LeaseLost, State
+from taskq.machine.live.scope import KeyScope
+from taskq.machine.live.state import (
+    CancelWanted,
+    LeaseLost,
+    State,
+    configure,
+    raise_level,
+)
 from taskq.machine.live.worker import by_own_worker, heartbeat, register_worker, stop_worker
 from taskq.machine.reads import queries
 from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
 from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
-from taskq.machine.reads.search.pages import count_tasks, search_tasks
+from taskq.machine.reads.search.walk import count_tasks, search_tasks
 from taskq.machine.reads.task_names import list_task_names
 from taskq.machine.records import keys
 from taskq.machine.records.entry import decode_entry
@@ -45,7 +47,7 @@ from taskq.machine.rules.outcome import ack, extend_lease, task_result, task_res
 from taskq.machine.rules.release import nack
 from taskq.machine.rules.removal import next_retention, retain
 from taskq.machine.rules.submit import submit_task, submit_tasks
-from taskq.machine.settings import Settings, configure
+from taskq.machine.settings import Settings
 from taskq.machine.store.task import COMPLETED
 from taskq.messages import actions, search
 
@@ -81,7 +83,7 @@ HANDLERS: dict[type, Handler] = {
     commands.RaiseLevel: raise_level,
 }
 
-QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
+QUESTIONS: dict[type, Callable[[State, Any, KeyScope | None], Any]] = {
     commands.QueryStatus: queries.query_status,
     commands.DescribeTask: queries.describe_task,
     commands.GetStats: queries.get_stats,
@@ -98,7 +100,7 @@ QUESTIONS: dict[type, Callable[[State, Any, Limit | None], Any]] = {
     search.CountTasks: count_tasks,
 }
 
-SCOPE_RULES: dict[type, Callable[[State, Any, Limit], Refusal | None]] = {
+SCOPE_RULES: dict[type, Callable[[State, Any, KeyScope], Refusal | None]] = {
     actions.StopWorker: by_own_worker
 }
 
@@ -106,7 +108,7 @@ _AWAITED = {shape: awaited for one in FEATURES for shape, awaited in one.awaited
 
 
 def _watching(handler: Handler) -> Handler:
-    """After this command its feature may have to hear of all tasks."""
+    """After this command flow control may have to hear of all tasks."""
 
     def handle(state: State, command: Any) -> Any:
         state.watches_all = True
@@ -117,7 +119,7 @@ def _watching(handler: Handler) -> Handler:
 
 for _feature in FEATURES:
     for _shape, _handler in _feature.handlers.items():
-        HANDLERS[_shape] = _handler if _feature.watches_all is None else _watching(_handler)
+        HANDLERS[_shape] = _handler if _feature.flow is None else _watching(_handler)
     QUESTIONS.update(_feature.questions)
     SCOPE_RULES.update(_feature.scope_rules)
 
@@ -143,7 +145,7 @@ class Applied(NamedTuple):
 class Machine:
     """The queue's state machine over a view."""
 
-    def __init__(self, view: View, level_max: int = LEVEL_MAX) -> None:
+    def __init__(self, view: View, level_max: int = levels.LEVEL_MAX) -> None:
         """Loads the caches from the heads; costs nothing that grows with the backlog. `level_max`:
         entries above that feature level are refused."""
         self._state = State(view, FEATURES)
@@ -173,9 +175,9 @@ class Machine:
             return with_payloads(self._state, result)
         return result
 
-    def ask(self, question: Any, limit: Limit | None = None) -> Any:
-        """Answers a READ message from the applied state; `limit`: what the asker may know of."""
-        return QUESTIONS[type(question)](self._state, question, limit)
+    def ask(self, question: Any, scope: KeyScope | None = None) -> Any:
+        """Answers a READ message from the applied state; `scope`: that of the asker's key."""
+        return QUESTIONS[type(question)](self._state, question, scope)
 
     def awaited(self, question: Any) -> list[bytes]:
         """For a question with `wait_ms`: what must come up in `ended` or `written` of an entry
@@ -184,9 +186,9 @@ class Machine:
             return [question.task_id] if self.is_final(question.task_id) is False else []
         return _AWAITED[type(question)](self._state, question)
 
-    def out_of_scope(self, message: Any, limit: Limit) -> Refusal | None:
+    def out_of_scope(self, message: Any, scope: KeyScope) -> Refusal | None:
         """Why a limited key may not send a message of `SCOPE_RULES`, or None."""
-        return SCOPE_RULES[type(message)](self._state, message, limit)
+        return SCOPE_RULES[type(message)](self._state, message, scope)
 
     @property
     def state(self) -> State:
@@ -206,17 +208,17 @@ class Machine:
         state = self._state
         if not state.watches_all:
             return found.ready
-        lines = state.lines
-        return lines.startable_count(state, found) or int(lines.awaits_claim(state, queue))
+        flow = state.flow
+        return flow.startable_count(state, found) or int(flow.awaits_claim(state, queue))
 
     def room_of(self, limit: str) -> int:
         """How many runs a limit lets start now."""
-        return self._state.lines.room_of(self._state, limit)
+        return self._state.flow.room_of(self._state, limit)
 
     @property
     def makes_room_for_queues(self) -> bool:
         """Whether empty queues give way to new ones when there are as many as there may be."""
-        return self._state.runs(GIVES_WAY_LEVEL)
+        return self._state.runs(levels.QUEUES_GIVE_WAY)
 
     def lasting_queue_count(self) -> int:
         """Queues that do not give way to new ones. Looks at all of them."""
@@ -307,7 +309,7 @@ class Machine:
 
     def age_ms(self, elapsed_ms: int, wall_ms: int) -> int:
         """The time by which finished and dead tasks grow old, at a moment that both clocks tell."""
-        return age.age_time(self._state, elapsed_ms, wall_ms)
+        return self._state.age_time(elapsed_ms, wall_ms)
 
     def claim_size_max(self, count: int) -> int:
         """An upper bound of the bytes that a claim of `count` waiting tasks returns."""

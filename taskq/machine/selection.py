@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.machine.rules.actions import is_later, not_found, version_of
 from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnIds, ActOnTasks
@@ -41,15 +41,17 @@ def why_invalid(command: ActOnTasks) -> Refusal | None:
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
-class Selection:
+class TaskSelection:
     """One request. Call `step`, and `add` with the result of each entry that it returns.
 
-    `ask` answers a question as the asker would get it; `limit`: what the asker may know of."""
+    `ask` answers a question as the asker would get it; `scope`: what the asker may know of."""
 
-    def __init__(self, command: ActOnTasks, ask: Callable[[Any], Any], limit: Limit | None) -> None:
+    def __init__(
+        self, command: ActOnTasks, ask: Callable[[Any], Any], scope: KeyScope | None
+    ) -> None:
         self._command = command
         self._ask = ask
-        self._limit = limit
+        self._scope = scope
         self._ids = list(dict.fromkeys(command.task_ids))
         self._answer: Acted | None = None
         # Whether an entry was applied: a refusal then no longer means that nothing was done.
@@ -87,12 +89,12 @@ class Selection:
 
     def _covered(self, machine: Machine, ids: list[bytes], answer: Acted) -> list[bytes]:
         """The ids that the asker may act on. The others are skipped as if they did not exist."""
-        if self._limit is None:
+        if self._scope is None:
             return ids
         covered = []
         for task_id in ids:
             queue = machine.queue_of(task_id)
-            if queue is not None and self._limit.covers(queue):
+            if queue is not None and self._scope.covers(queue):
                 covered.append(task_id)
             else:
                 answer.skipped.append(not_found(task_id))

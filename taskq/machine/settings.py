@@ -6,21 +6,13 @@ so that every node applies every entry with the same limits, whatever its own fi
 
 from __future__ import annotations
 
-from dataclasses import asdict, dataclass, fields, replace
-from typing import TYPE_CHECKING, Any
+from dataclasses import asdict, dataclass, fields
+from typing import Any
 
 from taskq import limits
-from taskq.commands import Configure
-from taskq.machine.records import keys
-from taskq.machine.records.record import pack, unpack
-from taskq.results import Done
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
+from taskq.machine.records.record import unpack
 
 _DAY_MS = 86_400_000
-# Settings that came with a later feature level. Below it they keep their defaults.
-_SINCE = {"suspended_max": 3, "steps_size_max": 3, "output_size_max": 3, "delayed_max": 4}
 
 
 @dataclass(frozen=True)
@@ -52,16 +44,6 @@ class Settings:
     def as_map(self) -> dict[str, int]:
         """For `Configure`."""
         return asdict(self)
-
-
-def configure(state: State, command: Configure) -> Done:
-    """Takes over the leader's settings. Names that this version does not know are left alone."""
-    known = [one.name for one in fields(Settings) if state.runs(_SINCE.get(one.name, 1))]
-    changed = {name: value for name, value in command.settings.items() if name in known}
-    state.settings = replace(state.settings, **changed)
-    values = state.settings.as_map()
-    state.view.put(keys.SETTINGS, pack([(name, values[name]) for name in sorted(known)]))
-    return Done()
 
 
 def load_settings(record: bytes | None) -> Settings:

@@ -30,9 +30,6 @@ from taskq.results import (
 
 # The feature level of everything in this module.
 LEVEL: Final = 3
-# From this level on, no step takes back output from before a restart, and the sizes below leave
-# out what encryption adds.
-KEEPING_LEVEL: Final = 4
 # Bytes that a task keeps of its latest output, and of its latest lines.
 OUTPUT_SIZE_MAX: Final = limits.MIB
 LOG_SIZE_MAX: Final = 256 * limits.KIB

@@ -36,15 +36,6 @@ from taskq.results import (
 
 # The feature level of everything in this module.
 LEVEL: Final = 3
-# From this level on, neither the machine nor a worker reads unread signals again after a restart.
-BACKLOG_LEVEL: Final = 4
-# From this level on, the machine knows `SHIELDED_HEADER` and `StepKind.BACKOFF`.
-SHIELD_LEVEL: Final = 4
-BACKOFF_LEVEL: Final = 4
-# From this level on, it knows `StepKind.PASSED`.
-PASSED_LEVEL: Final = 4
-# From this level on, the machine knows which signals were read, and keeps the keys of dropped ones.
-UNREAD_LEVEL: Final = 4
 # Keys of dropped signals that a task keeps. An older one stays known for the repeat window.
 SIGNAL_KEY_COUNT_MAX: Final = 10_000
 # Names in `StepPage.read_to`. After more, workers read all signals once again.

@@ -17,14 +17,22 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from taskq.commands import SubmitTask, SubmitTasks
+from taskq.commands import (
+    ClaimTask,
+    DeleteDead,
+    Heartbeat,
+    RedriveDead,
+    SubmitTask,
+    SubmitTasks,
+    TaskResults,
+)
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
 from taskq.explain import explain, shown
 from taskq.fields import SHORT_COUNT, Record, compile_check, compile_each
-from taskq.limits import DURATION_MS_MAX
+from taskq.limits import DURATION_MS_MAX, KIB
+from taskq.messages.flow import Enqueue, terms_in
 from taskq.protocol.frame import pack_frame
 from taskq.protocol.revive import revive, trimmed
-from taskq.protocol.spread import SPREAD
 from taskq.protocol.unpack import (
     ARRAY_COUNT_LEAST,
     REQUEST_VALUE_COUNT_MAX,
@@ -53,11 +61,27 @@ _SMALL_IDS = [bytes((number,)) for number in range(0x80)]
 _REQUESTS = {
     code: row for code, row in MESSAGES.items() if row.sort not in (Sort.INTERNAL, Sort.PUSH)
 }
-_SPREAD = {MESSAGE_OF[shape].code: spread for shape, spread in SPREAD.items()}
 _PUSHES = {code: row for code, row in MESSAGES.items() if row.sort is Sort.PUSH}
 # The options of a submit follow its id, queue, name and payload.
 _OPTIONS_AT: Final[int] = SHORT_COUNT
 _NO_OPTIONS: Final = SubmitTask(None, "")[_OPTIONS_AT:]
+
+# A decoded request takes more memory than its bytes on the wire. Small values grow most: a header
+# of two empty texts is two bytes there and 200 here. This spread is added to the size of a request,
+# so that the limit on bytes in flight limits memory.
+#
+# A member of a batch: its list, its numbers, its place among the answers.
+MEMBER_COST = 256
+# Two texts and their place in a dictionary.
+HEADER_COST = 256
+# An integer and its place in a list.
+TOKEN_COST = 48
+# A task id and its place in a list.
+ID_COST = 64
+# The text, and the claim's place in the line of those that wait for this queue.
+QUEUE_COST = KIB
+
+_HEADERS = SubmitTask._fields.index("headers")
 
 
 class Request(NamedTuple):
@@ -159,7 +183,7 @@ def decode_request(kind: int, payload: bytes) -> Request | Rejected:
     except ValueError as error:
         text = f"{row.name}: {error}"
         return Rejected(request_id, refuse(ErrorCode.INVALID_REQUEST, text))
-    spread = _SPREAD.get(kind)
+    spread = _SPREAD.get(row.shape)
     size = len(payload) if spread is None else len(payload) + spread(command)
     # The call of a `NamedTuple` takes twice as long.
     return tuple.__new__(Request, (request_id, row, command, head[2], size, None))
@@ -256,3 +280,31 @@ def _check_members(member: type, batch: BatchReply) -> None:
         fields[:] = trimmed(shape, fields)
         if not check(fields):
             raise ValueError(explain(shape, fields, f"answers[{position}]"))
+
+
+def _spread_of_submits(command: SubmitTasks | Enqueue) -> int:
+    tasks: list[Any] = command.tasks  # lists, as they came
+    headers = sum([len(task[_HEADERS]) for task in tasks if len(task) > _HEADERS])
+    return MEMBER_COST * len(tasks) + HEADER_COST * headers
+
+
+def _spread_of_enqueued(command: Enqueue) -> int:
+    tasks: list[Any] = command.tasks
+    return _spread_of_submits(command) + HEADER_COST * sum([len(terms_in(task)) for task in tasks])
+
+
+def _spread_of_ids(command: RedriveDead | DeleteDead) -> int:
+    return (MEMBER_COST + ID_COST) * len(command.task_ids)
+
+
+# Estimates the spread of those messages whose fields may be many.
+_SPREAD: dict[type, Callable[[Any], int]] = {
+    SubmitTask: lambda command: HEADER_COST * len(command.headers),
+    SubmitTasks: _spread_of_submits,
+    Enqueue: _spread_of_enqueued,
+    TaskResults: lambda command: MEMBER_COST * len(command.outcomes),
+    ClaimTask: lambda command: QUEUE_COST * len(command.queues),
+    Heartbeat: lambda command: TOKEN_COST * len(command.tokens),
+    RedriveDead: _spread_of_ids,
+    DeleteDead: _spread_of_ids,
+}

@@ -25,7 +25,7 @@ from taskq.machine.rules.claim import why_no_claim
 from taskq.machine.rules.schedule import set_due
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
-from taskq.machine.selection import Selection
+from taskq.machine.selection import TaskSelection
 from taskq.machine.settings import Settings
 from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
@@ -191,7 +191,7 @@ class Engine:
                 self.expire(waiting)
 
     def _act(self, command: ActOnTasks, answer: Callable[[Any], None]) -> None:
-        selection = Selection(command, self.machine.ask, None)
+        selection = TaskSelection(command, self.machine.ask, None)
         while isinstance(step := selection.step(self.machine), ActOnIds):
             self._carry_out(step, selection.add)
         answer(step)

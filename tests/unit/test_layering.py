@@ -399,7 +399,7 @@ BAD = [
     ("taskq/machine/live/queue.py", "from taskq.protocol.frame import Frame"),
     ("taskq/machine/live/queue.py", "from taskq.client import Client"),
     ("taskq/machine/live/queue.py", "from taskq import Client"),
-    ("taskq/machine/machine.py", "from taskq.machine.flow.limit import PLENTY"),
+    ("taskq/machine/machine.py", "from taskq.machine.flow.lines.rates import PLENTY"),
     ("taskq/machine/live/state.py", "if TYPE_CHECKING:\n    import taskq.machine.maps.memory"),
     ("taskq/machine/rules/claim.py", "from taskq.machine.store.young import COUNT_MAX"),
     ("taskq/machine/rules/claim.py", "state.view.get(keys.TASK + task_id)"),

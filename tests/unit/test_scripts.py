@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from taskq import commands
-from taskq.machine.live import queue, ready, worker
+from taskq.machine.live import moves, queue, ready, worker
 from taskq.machine.live.moves import MOVES, move
 from taskq.machine.machine import HANDLERS
 from taskq.machine.rules import advance, claim, ending, outcome, schedule, submit
@@ -146,7 +146,7 @@ def _intents(tasks: dict[bytes, Task], command: Any) -> list[tuple[int, int]]:
 def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = Seen()
     for path in SCRIPTS:
-        for module in (ready, claim, ending, schedule):
+        for module in (moves, claim, ending, schedule):
             monkeypatch.setattr(module, "move", seen.move)
         run(path, monkeypatch, watch=seen.watch)
         monkeypatch.undo()
@@ -160,7 +160,7 @@ def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.M
     told = twins.fill(2, notify="https://example.org/")
     twins.do(commands.Configure({"queue_depth_threshold": 1}), *map(commands.CancelTask, told))
     # Only tasks that kept their arguments are redriven after they were cancelled or have expired.
-    monkeypatch.setattr(ready, "move", seen.move)
+    monkeypatch.setattr(moves, "move", seen.move)
     twins = Twins()
     kept = twins.fill(2, keep_args=1, ttl_ms=1)
     twins.do(commands.CancelTask(kept[0]))

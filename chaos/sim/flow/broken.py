@@ -13,11 +13,10 @@ from unittest.mock import patch
 from chaos.sim.broken import BUILDS, Build, Decorated, Patch
 from chaos.sim.plan import Fault
 from chaos.sim.seed import FLOW
-from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Line
-from taskq.machine.flow.memory import Flow
-from taskq.machine.flow.rates import LaneRates
-from taskq.machine.flow.submits import enqueue, unique
+from taskq.machine.flow import enqueue, unique
+from taskq.machine.flow.lines.line import Line
+from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.lines.rates import LaneRates, RunLimit
 from taskq.machine.machine import HANDLERS
 from taskq.machine.maps import changes
 from taskq.machine.schedules import firing, planner

@@ -8,7 +8,7 @@ from typing import Any
 from unittest.mock import patch
 
 from chaos.sim.broken import Decorated, Patch
-from taskq.machine.steps import children, runs, signal_keys, waking
+from taskq.machine.steps import children, runs, signals, waking
 from taskq.messages.steps import StepResult
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.exchange import Exchange
@@ -63,7 +63,7 @@ def _silent_death(stack: ExitStack) -> None:
 
 @build("a repeated signal that counts again after a restart", "signal:")
 def _keys_forgotten(stack: ExitStack) -> None:
-    _around(stack, signal_keys, "remember", lambda *_: None)
+    _around(stack, signals, "remember", lambda *_: None)
 
 
 @build("a result that keeps the retries used up", "has had no retry")

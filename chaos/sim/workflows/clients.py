@@ -21,7 +21,7 @@ from chaos.workflows.programs import QUEUE
 from chaos.workflows.worker import Ask
 from taskq.commands import PutQueue, QueryStatus, SubmitTask
 from taskq.errors import ErrorCode, Refusal, as_exception
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.machine import Machine
 from taskq.machine.output import ring
 from taskq.machine.steps import memory, questions

@@ -28,7 +28,8 @@ from taskq.client.notation import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
 from taskq.functions.hooks.carry import HEADER_PREFIX
-from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, SINCE_LEVEL
+from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
+from taskq.levels import KEYED_IDS
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.steps import Signal
@@ -126,12 +127,12 @@ class Repeats:
 
     async def checked(self, tasks: list[NewTask]) -> list[NewTask]:
         """The tasks, without fingerprints if the cluster takes none. Raises Problem."""
-        if self._level < SINCE_LEVEL or self._is_beside_0_3:
+        if self._level < KEYED_IDS or self._is_beside_0_3:
             status = await self._broker.call(GATEWAY, GetCluster())
             versions = {MemberView(*member).version for member in status.members} - {""}
             self._level = max(self._level, status.level)
             self._is_beside_0_3 = versions > {"0.3.0"}
-        if self._level >= SINCE_LEVEL:
+        if self._level >= KEYED_IDS:
             return tasks
         keyed = [task for task in tasks if task.terms.pop(FINGERPRINT, None)]
         for at in range(0, len(keyed), _READ_COUNT):

@@ -23,7 +23,7 @@ from cluster.storage.errors import FolderRefused
 from cluster.storage.state.state_store import StateStore
 from taskq.levels import Build
 from taskq.limits import MIB
-from taskq.machine.live.level import load_level
+from taskq.machine.live.state import load_level
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.records import keys
 from taskq.machine.records.entry import UnreadableEntry

@@ -17,7 +17,7 @@ from typing import Any
 
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
 from taskq.messages.search import CountTasks, SearchTasks
 
@@ -40,7 +40,7 @@ class Cursors:
         """The API keys were replaced. Cursors that were given out before are invalid now."""
         self._key = sha256("\n".join(sorted(hashes)).encode()).digest()
 
-    def ask(self, machine: Machine, question: Any, limit: Limit) -> Any:
+    def ask(self, machine: Machine, question: Any, limit: KeyScope) -> Any:
         """As `Machine.ask`. Refused: INVALID_REQUEST."""
         if type(question) not in SEALED:
             return machine.ask(question, limit)

@@ -22,7 +22,7 @@ from prometheus_client.core import (
 from cluster.server.requests.replica import ReplicaPort
 from taskq.commands import GetStats, ListQueues
 from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX, RULE_COUNT_MAX, WEBHOOK_QUEUE
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.maps.memory import Maps
 from taskq.machine.schedules.memory import Schedules

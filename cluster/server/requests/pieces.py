@@ -19,7 +19,7 @@ from cluster.sinks import Sink
 from taskq import commands
 from taskq.errors import ErrorCode, Refusal
 from taskq.limits import MIB
-from taskq.machine.selection import Selection
+from taskq.machine.selection import TaskSelection
 from taskq.messages.actions import Acted, Action, ActOnIds
 from taskq.primitives.packing import pack_array
 from taskq.results import BatchReply, TaskPage
@@ -152,7 +152,7 @@ class Acting:
         self._tag = tag
         self._cannot_read = cannot_read
         scope = tag.request.scope
-        self._selection = Selection(tag.request.command, lambda one: ask(one, scope), scope)
+        self._selection = TaskSelection(tag.request.command, lambda one: ask(one, scope), scope)
 
     def go_on(self) -> None:
         """Proposes the next entry, or answers."""

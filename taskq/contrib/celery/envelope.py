@@ -23,7 +23,7 @@ from taskq.client.identifier import new_task_id
 from taskq.commands import SubmitTask
 from taskq.contrib.celery.options import Options
 from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TASK_NAME_SIZE_MAX
-from taskq.text.celery_call import CELERY_ID_HEADER
+from taskq.text.call import CELERY_ID_HEADER
 
 HEADER = CELERY_ID_HEADER
 # Milliseconds from the submit until a message goes to its queue's dead-letter exchange.

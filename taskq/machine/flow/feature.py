@@ -1,23 +1,76 @@
-"""What flow control adds to the machine."""
+"""What flow control adds to the machine, and what it does when a task moves."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow import hooks, questions, records, reservations, rules, traffic
-from taskq.machine.flow.deadlocks import deadlocked
-from taskq.machine.flow.memory import Flow
-from taskq.machine.flow.submits.enqueue import enqueue
-from taskq.machine.flow.submits.joined import keep_longer
-from taskq.machine.flow.submits.unique import after_run, drop_kept_keys, forget_holder
-from taskq.machine.flow.submits.webhooks import submit_notices
-from taskq.machine.live.feature import Feature, Limit, Lines
+from taskq.machine.flow import questions, rules, unique
+from taskq.machine.flow.enqueue import enqueue
+from taskq.machine.flow.lines import records, reservations, traffic
+from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.repeats import keep_longer
+from taskq.machine.flow.webhooks import note_end, submit_notices
+from taskq.machine.live.feature import Feature, FlowHooks
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import retry_after
-from taskq.machine.store.task import no_task
+from taskq.machine.store.task import Task, no_task
 from taskq.messages import flow
 from taskq.terms import limit_names
+
+
+def _watches_all(state: State) -> bool:
+    """Tasks without terms take turns with lanes, and may be blocked or held, or wait."""
+    memory = state.memory(Flow)
+    return bool(memory.bands or memory.blocks or memory.waits.count or memory.name_share)
+
+
+def _admitted(state: State, task: Task) -> None:
+    """A task with a lane or limits joins its line."""
+    terms = task.terms
+    if terms is not None and (terms.lane or terms.limits):
+        traffic.join_line(state, task)
+
+
+def _started(state: State, task: Task) -> None:
+    """The run counts against its lane and limits."""
+    traffic.count_run(state, task, 1)
+
+
+def _stopped(state: State, task: Task) -> None:
+    """The run gives its room back, and waits for no task any more."""
+    traffic.count_run(state, task, -1)
+    waits = state.memory(Flow).waits
+    if waits.count:
+        waits.run_ended(task.token)
+
+
+def _suspended(state: State, task: Task) -> None:
+    """The task gives up its line until it is resumed, and keeps its key."""
+    if task.line:
+        traffic.quit_line(state, task)
+
+
+def _ended(state: State, task: Task) -> None:
+    """The task gives up its line and its key, and its webhook is due."""
+    if task.line:
+        traffic.quit_line(state, task)
+    terms = task.terms
+    if terms is not None:
+        if terms.unique:
+            unique.free_key(state, task, terms)
+        if terms.notify:
+            note_end(state, task, terms.notify)
+
+
+def _redrive(state: State, task: Task) -> Refusal | None:
+    """A dead task needs its key and its line again."""
+    terms = task.terms
+    if terms is not None and terms.unique and (refusal := unique.retake_key(state, task, terms)):
+        return refusal
+    _admitted(state, task)
+    return None
 
 
 def _next_due(state: State) -> tuple[int, int]:
@@ -31,7 +84,7 @@ def _next_due(state: State) -> tuple[int, int]:
 def _advance(state: State, count_max: int) -> int:
     count = rules.open_rates(state, count_max)
     count += rules.end_blocks(state, count_max - count)
-    count += drop_kept_keys(state, count_max - count)
+    count += unique.drop_kept_keys(state, count_max - count)
     count += reservations.end_overdue(state, count_max - count)
     return count + state.memory(Flow).forget_idle(state.elapsed, count_max - count)
 
@@ -51,22 +104,22 @@ def _settle(state: State) -> None:
     memory.records.save()
 
 
-def _any_key(_state: State, _question: Any, _scope: Limit) -> None:
+def _any_key(_state: State, _question: Any, _scope: KeyScope) -> None:
     """The answer leaves out what the key may not see."""
 
 
-def _by_name(_state: State, command: Any, scope: Limit) -> Refusal | None:
+def _by_name(_state: State, command: Any, scope: KeyScope) -> Refusal | None:
     return _own_limit(command.name, scope)
 
 
-def _own_limit(name: str, scope: Limit) -> Refusal | None:
+def _own_limit(name: str, scope: KeyScope) -> Refusal | None:
     if scope.covers(name):
         return None
     text = f"the key may change only limits whose names match its pattern of queues, not {name}"
     return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
-def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | None:
+def _by_task(state: State, command: flow.PauseRun, scope: KeyScope) -> Refusal | None:
     """A limit outside of the key's pattern must be one of the task's own. The node also checks
     that it is not another tenant's."""
     task = state.tasks.load(command.task_id)
@@ -77,7 +130,7 @@ def _by_task(state: State, command: flow.PauseRun, scope: Limit) -> Refusal | No
     return _own_limit(command.limit, scope)
 
 
-def _by_runs(state: State, command: flow.NoteWait, scope: Limit) -> Refusal | None:
+def _by_runs(state: State, command: flow.NoteWait, scope: KeyScope) -> Refusal | None:
     """The key must cover the task, and those of the runs."""
     leases = filter(None, map(state.leases.by_token.get, command.tokens))
     tasks = [state.tasks.load(command.task_id), *map(state.leases.task_of, leases)]
@@ -122,36 +175,35 @@ FLOW = Feature(
     settle=_settle,
     families=(records.HEAD, records.KEY, records.KEY_DUE),
     tally=records.FlowTally,
-    watches_all=hooks.watches_all,
-    submitted=hooks.submitted,
-    started=hooks.started,
-    stopped=hooks.stopped,
-    suspended=hooks.suspended,
-    resumed=hooks.submitted,
-    ended=hooks.ended,
-    erased=forget_holder,
-    redrive=hooks.redrive,
-    replaced_by=after_run,
-    paused=lambda state, queue: state.memory(Flow).end_reservations_in(queue),
+    redrive=_redrive,
     keeps_id=keep_longer,
     cause=questions.what_holds,
-    deadlocked=deadlocked,
-    lines=Lines(
+    flow=FlowHooks(
+        watches_all=_watches_all,
+        admitted=_admitted,
+        started=_started,
+        stopped=_stopped,
+        suspended=_suspended,
+        ended=_ended,
+        erased=unique.forget_holder,
+        replaced_by=unique.after_run,
+        paused=lambda state, queue: state.memory(Flow).end_reservations_in(queue),
         wants=traffic.must_step_aside,
         enter=traffic.line_up,
         take=traffic.step_out,
-        leave=hooks.leave,
+        leave=traffic.leave_line,
         open_due=lambda state, count: (
             rules.open_rates(state, count) if state.memory(Flow).bands else 0
         ),
-        concerns=hooks.concerns,
-        next_in_turn=hooks.next_in_turn,
+        concerns=traffic.concerns,
+        next_in_turn=traffic.next_in_turn,
         ready_ids=traffic.lined_up,
         front=lambda state, line: state.memory(Flow).lines[line].front[0],
         fronts=questions.fronts_of,
         startable_count=traffic.startable_count,
         awaits_claim=lambda state, queue: queue in state.memory(Flow).asking,
         room_of=questions.room_of,
-        held=hooks.held,
+        held=traffic.held_totals,
+        deadlocked=questions.deadlocked,
     ),
 )

@@ -1,21 +1,24 @@
-"""Questions about flow control: what holds a task back; the lists of limits, lanes and blocks."""
+"""Questions about flow control: what holds a task back, and whether it does so for ever; the lists
+of limits, lanes and blocks.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Hashable, Iterator
 from itertools import filterfalse, islice
+from typing import NamedTuple
 
 from taskq.limits import WALL_MS_MAX
-from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Lane, Line
-from taskq.machine.flow.memory import Flow
-from taskq.machine.flow.rates import PLENTY, Rate
-from taskq.machine.flow.submits.unique import holder_before
-from taskq.machine.flow.traffic import is_held
-from taskq.machine.live.feature import Limit
+from taskq.machine.flow.lines.line import Lane, Line
+from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.lines.rates import PLENTY, Rate, RunLimit
+from taskq.machine.flow.lines.traffic import is_held
+from taskq.machine.flow.unique import holder_before
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
-from taskq.machine.store.task import READY, Task, shown
+from taskq.machine.store.task import COMPLETED, LEASED, READY, Task, shown
 from taskq.messages.flow import (
     BlockPage,
     BlockView,
@@ -34,6 +37,9 @@ from taskq.text.waiting_text import block_words
 # Lines of a queue that are looked at for its oldest task.
 _LINES_SEEN = 200
 _STEPS_FULL = Cause(WaitCode.STEPS_FULL.value)
+
+# Tasks that one question looks at. A greater deadlock is not found.
+_DEADLOCK_SIZE_MAX = 2_000
 
 
 def what_holds(state: State, task: Task) -> Cause | None:
@@ -140,7 +146,7 @@ def _text(cursor: bytes | None) -> str:
     return (cursor or b"").decode(errors="replace")
 
 
-def list_limits(state: State, question: ListLimits, scope: Limit | None) -> LimitPage:
+def list_limits(state: State, question: ListLimits, scope: KeyScope | None) -> LimitPage:
     """A limited key sees the limits whose names match its pattern."""
     known = state.memory(Flow).limit_names
     rest = _from(known, bisect_right(known, _text(question.after)))
@@ -171,7 +177,7 @@ def _limit_view(state: State, limit: RunLimit) -> LimitView:
     )
 
 
-def list_lanes(state: State, question: ListLanes, scope: Limit | None) -> LanePage:
+def list_lanes(state: State, question: ListLanes, scope: KeyScope | None) -> LanePage:
     """Lanes by queue and name. Those that only have a weight come first."""
     views = list(islice(_lane_views(state, question, scope), question.limit + 1))
     if len(views) <= question.limit:
@@ -179,7 +185,7 @@ def list_lanes(state: State, question: ListLanes, scope: Limit | None) -> LanePa
     return LanePage(views[:-1], f"{views[-2].queue}/{views[-2].lane}".encode())
 
 
-def _lane_views(state: State, question: ListLanes, scope: Limit | None) -> Iterator[LaneView]:
+def _lane_views(state: State, question: ListLanes, scope: KeyScope | None) -> Iterator[LaneView]:
     flow = state.memory(Flow)
     after_queue, _, after_lane = _text(question.after).partition("/")
     if scope is None and question.queue is None and not after_queue:
@@ -215,7 +221,7 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
     )
 
 
-def list_blocks(state: State, question: ListBlocks, scope: Limit | None) -> BlockPage:
+def list_blocks(state: State, question: ListBlocks, scope: KeyScope | None) -> BlockPage:
     """Blocks concern all queues: a limited key sees none."""
     flow = state.memory(Flow)
     places = flow.block_order.places if scope is None else []
@@ -235,3 +241,76 @@ def _held_count(state: State, name: str, lane: str) -> int:
         return sum(named.ready for named in found if named is not None)
     lines = (line for one in state.memory(Flow).lanes.get(lane, {}).values() for line in one.lines)
     return sum(line.ready for line in lines if name in ("", line.name.name))
+
+
+class _Dependency(NamedTuple):
+    """A task or room is stuck if at least `least` of the `others` are."""
+
+    least: int
+    others: list[Hashable]
+
+
+def deadlocked(state: State, tasks: list[Task]) -> set[bytes]:
+    """The ids of those tasks that a run waits for, and that can only end after it has given up.
+
+        a run is stuck             if a task that it waits for is
+        a waiting task is stuck    if the run before it with its unique key is, or one of its rooms
+        a room (lane or limit)     if stuck runs alone fill it
+
+    Everything counts as stuck at first. What is left after all that can go on was taken away waits
+    in a circle, or for one.
+    """
+    found: dict[Hashable, _Dependency] = {}
+    awaited = [task.id for task in tasks if task.id in state.memory(Flow).waits.for_task]
+    for task_id in awaited:
+        _follow(state, found, task_id)
+    stuck = _stuck_among(found)
+    return {task_id for task_id in awaited if task_id in stuck}
+
+
+def _follow(state: State, found: dict[Hashable, _Dependency], first: bytes) -> None:
+    """Adds the dependency of a task, and those of all that it depends on."""
+    ids = [first]
+    while ids and len(found) < _DEADLOCK_SIZE_MAX:
+        task_id = ids.pop()
+        task = None if task_id in found else state.tasks.load(task_id)
+        if task is None or task.state >= COMPLETED:
+            continue
+        if task.state == LEASED:
+            tasks, rooms = list(state.memory(Flow).waits.of_run.get(task.token, ())), {}
+        else:
+            tasks = list(filter(None, [holder_before(state, task)]))
+            rooms = dict(_full_rooms(state, task))
+        found[task_id] = _Dependency(1, [*tasks, *rooms])
+        ids += tasks
+        for (room, size), tokens in rooms.items():
+            if (room, size) not in found:
+                runs = [state.leases.by_token[token].task_id for token in tokens]
+                found[room, size] = _Dependency(size, [*runs])
+                ids += runs
+
+
+def _full_rooms(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
+    """Those of its lane and limits that waiting runs fill: each with its size, and these runs."""
+    if task.line:
+        line = state.memory(Flow).lines[task.line]
+        sizes: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
+        sizes += [(limit, limit.concurrency) for limit in line.kind.limits]
+        for room, size in sizes:
+            if 0 < size <= len(room.waiting_runs) <= _DEADLOCK_SIZE_MAX:
+                yield (room, size), room.waiting_runs
+
+
+def _stuck_among(found: dict[Hashable, _Dependency]) -> set[Hashable]:
+    users: dict[Hashable, list[Hashable]] = defaultdict(list)
+    for one, dependency in found.items():
+        for other in dependency.others:
+            users[other].append(one)
+    spare = {one: len(dependency.others) - dependency.least for one, dependency in found.items()}
+    free = [one for one in users if spare.get(one, -1) < 0]
+    while free:
+        for user in users[free.pop()]:
+            spare[user] -= 1
+            if spare[user] == -1:
+                free.append(user)
+    return {one for one, count in spare.items() if count >= 0}

@@ -5,17 +5,17 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from functools import partial
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import RULE_COUNT_MAX, WAIT_COUNT_MAX
-from taskq.machine.flow.blocks import Block
-from taskq.machine.flow.limit import RunLimit
-from taskq.machine.flow.line import Line
-from taskq.machine.flow.memory import NUMBER_BITS, Flow
-from taskq.machine.flow.ranking import OUT
-from taskq.machine.flow.rates import LaneRate, Rate
-from taskq.machine.flow.records import BLOCK, HOLDS, WEIGHT, key_of
-from taskq.machine.flow.reservations import ask_in_rate, start_anew
-from taskq.machine.flow.traffic import let_go
+from taskq.machine.flow.lines.blocks import Block
+from taskq.machine.flow.lines.gates import OUT
+from taskq.machine.flow.lines.line import Line
+from taskq.machine.flow.lines.memory import NUMBER_BITS, Flow
+from taskq.machine.flow.lines.rates import LaneRate, Rate, RunLimit
+from taskq.machine.flow.lines.records import BLOCK, HOLDS, WEIGHT, key_of
+from taskq.machine.flow.lines.reservations import ask_in_rate, start_anew
+from taskq.machine.flow.lines.traffic import let_go
 from taskq.machine.live.state import State
 from taskq.machine.records.due import NEVER
 from taskq.machine.records.record import pack, unpack
@@ -51,7 +51,8 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
         limit.number = flow.records.next_number()
         flow.records.add(limit.key, limit.encode)
         insort(flow.limit_names, limit.name)
-    if state.runs(4) and not (limit.rate and command.rate and limit.period_ms == command.period_ms):
+    has_same_period = limit.rate and command.rate and limit.period_ms == command.period_ms
+    if not has_same_period and state.runs(levels.CLAIMS_AHEAD):
         limit.since_token = state.token
     limit.rate, limit.period_ms = command.rate, command.period_ms
     limit.concurrency = command.concurrency
@@ -245,7 +246,7 @@ def follow_steps(state: State) -> None:
     Signals to the new ones do not count, because only their start can free that room."""
     flow, counts, size_max = state.memory(Flow), state.step_counts, state.settings.steps_size_max
     share = 0
-    if counts.live_size - counts.early_size >= size_max and state.runs(4):
+    if counts.live_size - counts.early_size >= size_max and state.runs(levels.HELD_WORKFLOWS):
         share = max(size_max // (_SHARES_DIVISOR * max(counts.names, 1)), 1)
     if share == flow.name_share:
         return

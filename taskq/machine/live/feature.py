@@ -1,5 +1,9 @@
-"""What a feature adds to the machine: flow control, schedules, maps, steps and output each have a
-folder, whose `feature.py` fills in this form. `features.py` lists them; the core imports none."""
+"""What a feature adds to the machine. The core imports no feature, and knows them only so.
+
+Flow control, schedules, maps, steps and output each have a folder, whose `feature.py` fills in a
+`Feature`. `features.py` lists them. Three of them have fields in the head of a task, so the core
+must call them in the middle of its rules. Each of these has hooks of its own.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 from taskq.errors import Refusal
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.records.view import View
 from taskq.machine.store.task import Task
 from taskq.results import Cause
@@ -15,39 +20,68 @@ if TYPE_CHECKING:
     from taskq.machine.live.queue import Queue
     from taskq.machine.live.state import State
 
-# The fields of `Feature` that `State.tell` calls, and those that `State.ask` calls.
-Move = Literal[
-    "submitted",
-    "readied",
-    "started",
-    "stopped",
-    "suspended",
-    "resumed",
-    "ended",
-    "erased",
-    "removed",
-]
-Asked = Literal["redrive", "replaced_by", "paused", "keeps_id", "cause", "deadlocked"]
+# The fields of `Feature` that `State.ask` calls.
+Asked = Literal["redrive", "keeps_id", "cause"]
 
 
-class Limit(Protocol):
-    """What the asker may know of. `only`: the queue if it is a single one, else None."""
+class Feature(NamedTuple):
+    """A feature writes nothing until one of its commands was applied: at feature level 1 the state
+    must stay as older nodes make it.
 
-    @property
-    def only(self) -> str | None: ...
+    No entry may keep a node busy for long, and no state may grow without a bound. For that, a
+    feature has duties that are no fields here:
 
-    @property
-    def pattern(self) -> str: ...
+    - The leader packs commands into entries by their `weight` in the registry. It must cover all
+      tasks, steps and keys that the handler touches (`growth/test_weights.py` in the unit tests).
+    - Work that grows with the state is done in pieces. The leader proposes an `Advance` only when
+      `next_due` says so, so what is left over must be due again at once.
+    - If records stay with an ended task, `finished_size` and `dead_size` in `rules/removal.py` must
+      count their bytes. Otherwise retention by bytes does not see them.
+    - The upkeep of the disk needs no list of keys. It compacts all of them, and finds long runs of
+      deleted ones after a scan was slow. A family that is taken from the front avoids such scans by
+      storing where it begins, as `DueIndex.low` does.
+    """
 
-    @property
-    def mark(self) -> bytes:
-        """What the ids of its workers begin with."""
+    # Command -> the function that carries it out.
+    handlers: dict[type, Callable[[State, Any], Any]]
+    # Question -> the function that answers it.
+    questions: dict[type, Callable[[State, Any, KeyScope | None], Any]]
+    # Message -> why a key that is limited to some queues may not send it, or None. Such keys may
+    # not send messages that are missing here.
+    scope_rules: dict[type, Callable[[State, Any, KeyScope], Refusal | None]]
+    # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
+    memory: Callable[[View], object]
+    # The first byte of each kind of key that it writes. No two features share one.
+    families: tuple[bytes, ...]
+    # What checks the records of these families.
+    tally: Callable[[], Tally]
 
-    def covers(self, queue: str, /) -> bool:
-        """Whether of this queue and its tasks."""
+    # Question with `wait_ms` -> what must come up in `State.written` or `State.ended` before it has
+    # an answer. Empty if it has one now.
+    awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
+    # Commands that are refused while the disk is nearly full.
+    growing: tuple[type, ...] = ()
+    # Questions that read many records: a round of the loop answers one.
+    listings: tuple[type, ...] = ()
 
-    def holds(self, worker_id: bytes, /) -> bool:
-        """Whether of this worker."""
+    # When `advance` is due next: (cluster time, wall time), `NEVER` if it is not.
+    next_due: Callable[[State], tuple[int, int]] | None = None
+    # Acts on at most so many deadlines, in an `Advance`; returns how many it were.
+    advance: Callable[[State, int], int] | None = None
+    # Called after the commands of each entry. `state.ended` has the tasks that ended in it.
+    settle: Callable[[State], None] | None = None
+
+    # Prepares a dead task for its redrive, or refuses that.
+    redrive: Callable[[State, Task], Refusal | None] | None = None
+    # The time of an id without a task is over; whether the feature has given it more.
+    keeps_id: Callable[[State, bytes], bool] | None = None
+    # Why it holds back a task that is ready, suspended, or scheduled without a time.
+    cause: Callable[[State, Task], Cause | None] | None = None
+
+    # Each of these is filled in by one feature, and is `state.flow` and so on.
+    flow: FlowHooks | None = None
+    steps: StepHooks | None = None
+    output: OutputHooks | None = None
 
 
 class Tally(Protocol):
@@ -63,8 +97,31 @@ class Tally(Protocol):
         """What does not add up, when all records were taken."""
 
 
-class Lines(NamedTuple):
-    """Keeps ready tasks in lines beside their queue (`Task.line`). One feature fills it in."""
+class FlowHooks(NamedTuple):
+    """What the core calls of flow control, which keeps ready tasks in lines beside their queue
+    (`Task.line`), and gives out unique keys."""
+
+    # Whether it has to hear of the moves of all tasks, and not only of those whose terms control
+    # the flow. The core asks at a start, and after each entry in which `State.watches_all` is true.
+    watches_all: Callable[[State], bool]
+    # Moves of a task, if `State.watch` is true for it. They are called in the middle of the move,
+    # before the task is saved, so further submits must wait for `Feature.settle`.
+    # It is new and has no state yet, or its suspension is over and it is about to be ready.
+    admitted: Callable[[State, Task], None]
+    # A run begins or ends, which has the task's token.
+    started: Callable[[State, Task], None]
+    stopped: Callable[[State, Task], None]
+    # It is about to wait for its steps.
+    suspended: Callable[[State, Task], None]
+    # It is in a final state.
+    ended: Callable[[State, Task], None]
+    # An operator is about to delete it, and it has ended but is not dead.
+    erased: Callable[[State, Task], None]
+
+    # Before a task with terms is tried again: the id of one that runs instead, or empty.
+    replaced_by: Callable[[State, Task], bytes]
+    # A queue was paused.
+    paused: Callable[[State, str], None]
 
     # Whether a ready task must go into a line that claims pass.
     wants: Callable[[State, Task], bool]
@@ -91,10 +148,12 @@ class Lines(NamedTuple):
     room_of: Callable[[State, str], int]
     # How many workflows of a queue are held, and the bytes of all held ones. "" is every queue.
     held: Callable[[State, str], tuple[int, int]]
+    # The ids of those tasks that a run waits for in vain.
+    deadlocked: Callable[[State, list[Task]], set[bytes]]
 
 
-class Steps(NamedTuple):
-    """Keeps the steps of tasks (`Task.steps`, `Task.parent`). One feature fills it in."""
+class StepHooks(NamedTuple):
+    """What the core calls of workflows, which keep the steps of tasks (`Task.steps`)."""
 
     # A task with steps moves from one state to another.
     moved: Callable[[State, Task, int, int], None]
@@ -117,7 +176,7 @@ class Steps(NamedTuple):
     can_wait: Callable[[State, Task], bool]
 
 
-class Told(NamedTuple):
+class OutputStatus(NamedTuple):
     """What the status of a task says about its output."""
 
     progress: float | None = None
@@ -126,9 +185,8 @@ class Told(NamedTuple):
     has_log: bool = False
 
 
-class Output(NamedTuple):
-    """Keeps the output of tasks. One feature fills it in, and is called only if
-    `Task.has_output`."""
+class OutputHooks(NamedTuple):
+    """What the core calls of output, and only for a task that `has_output`."""
 
     # A run begins, which has the task's token.
     started: Callable[[State, Task], None]
@@ -140,69 +198,6 @@ class Output(NamedTuple):
     restarted: Callable[[State, Task], None]
     # The task is about to be in this state.
     moved: Callable[[State, Task, int], None]
+    # The task is deleted.
     removed: Callable[[State, Task], None]
-    told: Callable[[State, Task], Told]
-
-
-class Feature(NamedTuple):
-    """A feature writes nothing until one of its commands was applied: at feature level 1 the state
-    must stay as older nodes make it."""
-
-    # Command -> the function that carries it out.
-    handlers: dict[type, Callable[[State, Any], Any]]
-    # Question -> the function that answers it.
-    questions: dict[type, Callable[[State, Any, Limit | None], Any]]
-    # Message -> why a key that is limited to some queues may not send it, or None. Such keys may
-    # not send messages that are missing here.
-    scope_rules: dict[type, Callable[[State, Any, Limit], Refusal | None]]
-    # The class of what it keeps in memory, made at a start. `state.memory(that class)` returns it.
-    memory: Callable[[View], object]
-    # The first byte of each kind of key that it writes. No two features share one.
-    families: tuple[bytes, ...]
-    # Question with `wait_ms` -> what must come up in `State.written` or `State.ended` before it has
-    # an answer. Empty if it has one now.
-    awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
-    # Commands that are refused while the disk is nearly full.
-    growing: tuple[type, ...] = ()
-    # Questions that read many records: a round of the loop answers one.
-    listings: tuple[type, ...] = ()
-    # When `advance` is due next: (cluster time, wall time), `NEVER` if it is not.
-    next_due: Callable[[State], tuple[int, int]] | None = None
-    # Acts on at most so many deadlines, in an `Advance`; returns how many it were.
-    advance: Callable[[State, int], int] | None = None
-    # Called after the commands of each entry. `state.ended` has the tasks that ended in it.
-    settle: Callable[[State], None] | None = None
-    # What checks the records of its families.
-    tally: Callable[[], Tally] | None = None
-
-    # It hears of the moves of tasks whose terms control the flow. While this is true it hears of
-    # all tasks, and at other times it may. Only its commands and moves may make it true.
-    watches_all: Callable[[State], bool] | None = None
-    # Moves, told before the task is saved. `submitted`: it has no state yet. `started`, `stopped`:
-    # a run, which has the task's token. `ended`: it is in a final state. `removed`: it is deleted.
-    # `erased`: before that, if an operator deletes it and it is not dead. `suspended`: it is about
-    # to wait for its steps. `resumed`: that wait is over, and it is about to be ready.
-    submitted: Callable[[State, Task], None] | None = None
-    readied: Callable[[State, Task], None] | None = None
-    started: Callable[[State, Task], None] | None = None
-    stopped: Callable[[State, Task], None] | None = None
-    suspended: Callable[[State, Task], None] | None = None
-    resumed: Callable[[State, Task], None] | None = None
-    ended: Callable[[State, Task], None] | None = None
-    erased: Callable[[State, Task], None] | None = None
-    removed: Callable[[State, Task], None] | None = None
-    # Prepares a dead task for its redrive, or refuses that.
-    redrive: Callable[[State, Task], Refusal | None] | None = None
-    # Before a task with terms is tried again: the id of one that runs instead, or empty.
-    replaced_by: Callable[[State, Task], bytes] | None = None
-    # A queue was paused.
-    paused: Callable[[State, str], None] | None = None
-    # The time of an id without a task is over; whether the feature has given it more.
-    keeps_id: Callable[[State, bytes], bool] | None = None
-    # Why it holds back a task that is ready, suspended, or scheduled without a time.
-    cause: Callable[[State, Task], Cause | None] | None = None
-    # The ids of those tasks that a run waits for in vain.
-    deadlocked: Callable[[State, list[Task]], set[bytes]] | None = None
-    lines: Lines | None = None
-    steps: Steps | None = None
-    output: Output | None = None
+    status: Callable[[State, Task], OutputStatus]

@@ -15,12 +15,20 @@
     LEASED with a wanted cancellation --any end but completion--> CANCELLED.
 
 `move` is the only way to change a task's state; it keeps the counts true.
+
+A task's time to live (TTL) is a clock in cluster time that runs while the task waits, from its
+submit or its due time. It stands while the task runs. A task whose TTL has run out is never given
+to a worker: it expires with the next `Advance`, or when a claim meets it.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from taskq.limits import PRIORITY_MAX
+from taskq.machine.live.queue import Queue
+from taskq.machine.live.state import State
+from taskq.machine.records import keys
 from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
@@ -29,16 +37,13 @@ from taskq.machine.store.task import (
     EXPIRED,
     LEASED,
     NEW,
+    NO_TTL,
     READY,
     RETRYING,
     SCHEDULED,
     WAITING_STATES,
     Task,
 )
-
-if TYPE_CHECKING:
-    from taskq.machine.live.queue import Queue
-    from taskq.machine.live.state import State
 
 MOVES: dict[int, frozenset[int]] = {
     NEW: frozenset({SCHEDULED, READY}),
@@ -98,3 +103,47 @@ def move(state: State, task: Task, to: int) -> Queue:
     queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)
     return queue
+
+
+def make_ready(state: State, task: Task) -> None:
+    """Moves a task to READY and to its place: a new one at the end of its priority, or its own."""
+    queue = move(state, task, READY)
+    if not task.place:
+        state.sequence += 1
+        rank = PRIORITY_MAX - task.priority
+        if queue.ageing_ms:
+            rank = state.elapsed + rank * queue.ageing_ms
+        task.place = keys.place(rank, state.sequence)
+    state.readied.add(task.queue)
+    if task.line or (state.watches_all and state.flow.wants(state, task)):
+        state.flow.enter(state, task)
+    else:
+        place = task.place
+        state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
+        queue.window.push(place, task.id)
+        if place < queue.low:
+            queue.low = place
+    state.watch(task)  # a redrive or a debounce may have made its line
+
+
+def leave_ready(state: State, task: Task) -> None:
+    """Removes a task's place; its entry in the window is skipped when it comes up."""
+    if task.line:
+        state.flow.leave(state, task)
+    else:
+        state.tasks.delete_place(task, state.queues.of(task).window.prefix)
+
+
+def start_ttl(state: State, task: Task) -> None:
+    """The task waits from now on, so the clock of its TTL runs."""
+    if task.ttl_left == NO_TTL or task.ttl_deadline:
+        return
+    task.ttl_deadline = state.elapsed + task.ttl_left
+    state.indices[keys.TTL].add(task.ttl_deadline, task.id)
+
+
+def stop_ttl(state: State, task: Task) -> None:
+    """The task runs or ends, so the clock of its TTL stands."""
+    if task.ttl_deadline:
+        state.indices[keys.TTL].remove(task.ttl_deadline, task.id)
+        task.hold_ttl(state.elapsed)

@@ -25,7 +25,6 @@ from taskq.machine.store.task_index import EVERYTHING
 from taskq.machine.store.tasks import TaskStore
 from taskq.primitives.packing import pack_array
 
-SINCE_LEVEL: Final = 3
 # Rows with a name, in all and of one queue.
 ROW_COUNT_MAX = 5_000
 QUEUE_ROW_COUNT_MAX = 500
@@ -87,8 +86,11 @@ def counted_to(record: bytes | None) -> bytes | None:
 
 
 class TaskNames:
-    """See the module. `rows`: queue -> name -> row. `rests`: queue -> its rest. `counted_to`: tasks
-    with greater ids are not counted yet; None: all are."""
+    """Keeps the rows true while tasks move.
+
+    `rows`: queue -> name -> row. `rests`: queue -> the row of its tasks that have none by name.
+    `counted_to`: tasks with greater ids are not counted yet; None: all are.
+    """
 
     __slots__ = ("_changed", "_count", "_idle", "_last", "_view", "counted_to", "rests", "rows")
 
@@ -106,6 +108,11 @@ class TaskNames:
             self._enter(row)
             if not row.task_count:
                 self._retire(row)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every task is counted, and in a row that tells its queue."""
+        return self.counted_to is None and NO_QUEUE not in self.rests
 
     def moved(self, task: Task, origin: int, to: int, wall: int) -> None:
         """Counts a task out of a state and into another. It is called for every move."""

@@ -1,7 +1,7 @@
 """Queues: settings, counts, and the place from which ready tasks are read.
 
 At most 10,000, all in memory; the record of a queue that changed is written once per entry. From
-feature level 2 on a queue that nobody needs gives way to a new one (`spare_queues.py`).
+feature level 2 on a queue that nobody needs gives way to a new one (`SpareQueues`).
 `low` is a place below which no task is ready: after a restart in mid-drain the deleted keys in
 front of it are not walked. It depends only on what was applied: a claim takes the smallest place,
 so nothing is left below it.
@@ -12,23 +12,21 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import TYPE_CHECKING
 
+from taskq import levels
 from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, PutQueue, ResumeQueue
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN, WEBHOOK_QUEUE
-from taskq.machine.live.ready import ReadyWindow, Rooms
-from taskq.machine.live.spare_queues import SpareQueues
+from taskq.machine.live.ready import ReadyWindow, WindowBudget
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.machine.store.state_counts import StateCounts
+from taskq.machine.store.counters import StateCounts
 from taskq.machine.store.task import READY, Task
 from taskq.results import Done
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
 
-# The feature level from which on empty queues give way.
-GIVES_WAY_LEVEL = 2
 # What a queue's tasks are called that keep it from being deleted.
 _COUNTED = ("ready", "scheduled", "retrying", "leased", "dead")
 
@@ -46,7 +44,7 @@ class Queue:
     def __init__(
         self,
         view: View,
-        rooms: Rooms,
+        budget: WindowBudget,
         name: str,
         record: bytes | None,
         changed: dict[str, Queue],
@@ -76,7 +74,7 @@ class Queue:
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
             edge = keys.before(self.low)  # `low` itself is read
-        self.window = ReadyWindow(view, rooms, name, edge)
+        self.window = ReadyWindow(view, budget, name, edge)
         self._changed = changed
         if record is None:
             self.touch()
@@ -114,7 +112,7 @@ class Queue:
 
     @property
     def is_spare(self) -> bool:
-        """Whether it may give way to a new one; see `spare_queues.py`."""
+        """Whether it may give way to a new one; see `SpareQueues`."""
         tasks = self.by_state
         if tasks.waiting or tasks.leased or tasks.dead:
             return False
@@ -149,11 +147,11 @@ class Queue:
 class Queues:
     """All queues by name."""
 
-    __slots__ = ("_changed", "_last", "_names", "_rooms", "_view", "by_name", "spare")
+    __slots__ = ("_budget", "_changed", "_last", "_names", "_view", "by_name", "spare")
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._rooms = Rooms()
+        self._budget = WindowBudget()
         self._changed: dict[str, Queue] = {}
         self._names: list[str] = []  # sorted
         self.by_name: dict[str, Queue] = {}
@@ -166,7 +164,7 @@ class Queues:
         return len(self.by_name)
 
     def _add(self, name: str, record: bytes | None) -> Queue:
-        queue = Queue(self._view, self._rooms, name, record, self._changed, self.spare)
+        queue = Queue(self._view, self._budget, name, record, self._changed, self.spare)
         self.by_name[name] = queue
         self.spare.add(queue)
         insort(self._names, name)
@@ -205,7 +203,7 @@ class Queues:
         self.spare.remove(queue)
         del self._names[bisect_left(self._names, queue.name)]
         self._changed.pop(queue.name, None)
-        self._rooms.leave(queue.window)
+        self._budget.leave(queue.window)
         self._view.delete(keys.QUEUE + queue.name.encode())
 
     def save(self) -> None:
@@ -214,6 +212,47 @@ class Queues:
             self._view.put(keys.QUEUE + name.encode(), queue.encode())
             queue.is_changed = False
         self._changed.clear()
+
+
+class SpareQueues:
+    """Finds the first queue that may give way to a new one, without looking at all of them.
+
+    A spare queue is empty, is not paused, and has no settings of its own. Nothing is lost with it:
+    the next submit to it makes the same one again. The first by name goes, so that every node takes
+    the same one, also one that has just restarted.
+
+    This list has every queue that is spare, and maybe others, which are dropped when they are met.
+    Whoever makes a queue spare calls `add`.
+    """
+
+    __slots__ = ("_names", "_queues")
+
+    def __init__(self, queues: dict[str, Queue]) -> None:
+        self._queues = queues
+        self._names = sorted(queues)
+
+    def add(self, queue: Queue) -> None:
+        """The queue may be spare now."""
+        if not queue.is_listed:
+            queue.is_listed = True
+            insort(self._names, queue.name)
+
+    def remove(self, queue: Queue) -> None:
+        """The queue is gone."""
+        if queue.is_listed:
+            queue.is_listed = False
+            del self._names[bisect_left(self._names, queue.name)]
+
+    def first(self) -> Queue | None:
+        """The first spare queue by name, or None."""
+        for passed, name in enumerate(self._names):
+            queue = self._queues[name]
+            if queue.is_spare:
+                del self._names[:passed]
+                return queue
+            queue.is_listed = False
+        self._names.clear()
+        return None
 
 
 def no_queue(name: str) -> Refusal:
@@ -227,7 +266,7 @@ def ensure_queue(state: State, name: str) -> Queue | Refusal:
     queue = queues.find(name)
     if queue is not None:
         return queue
-    if len(queues.by_name) >= QUEUE_COUNT_MAX and state.runs(GIVES_WAY_LEVEL):
+    if len(queues.by_name) >= QUEUE_COUNT_MAX and state.runs(levels.QUEUES_GIVE_WAY):
         spare = queues.spare.first()
         if spare is not None:
             queues.remove(spare)
@@ -304,7 +343,7 @@ def _set_paused(state: State, name: str, *, paused: bool) -> Done | Refusal:
         return no_queue(name)
     queue.paused = paused
     if paused:
-        state.ask("paused", name)
+        state.flow.paused(state, name)
     queue.touch()
     state.queues.spare.add(queue)
     return Done()

@@ -7,22 +7,16 @@ the moment of becoming ready plus (255 - priority) * ageing_ms, so that nobody w
 
 `ReadyWindow` is a cache of the next ready tasks of one queue, refilled by `scan` from where it
 ended, so that deleted keys are not walked again. It may hold tasks that are no longer ready; who
-pops checks the task. `Rooms` keeps the windows of all queues together within bounds.
+pops checks the task. `WindowBudget` keeps the windows of all queues together within bounds.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from taskq.limits import PRIORITY_MAX
-from taskq.machine.live.moves import move
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
-from taskq.machine.store.task import READY, Task
-
-if TYPE_CHECKING:
-    from taskq.machine.live.state import State
 
 # Tasks read ahead at once by a queue that is claimed from: so many at first, twice as many with
 # each refill, and so many at most, which makes the scan cheap per task (about 0.3 MiB).
@@ -41,7 +35,7 @@ _LEFT_COUNT_MAX: Final = 128
 Place = tuple[bytes, bytes]
 
 
-class Rooms:
+class WindowBudget:
     """Shares out what windows may hold: a refill doubles its window's room, and where there is not
     enough for all, those that were not refilled for longest fall back to what they began with."""
 
@@ -82,13 +76,13 @@ class ReadyWindow:
     tasks come at the end and all leave at the start: those before `_start` have left."""
 
     __slots__ = (
-        *("_edge", "_ids", "_is_claimed_from", "_next", "_rooms", "_start", "_view"),
+        *("_edge", "_ids", "_is_claimed_from", "_next", "_budget", "_start", "_view"),
         *("prefix", "room"),
     )
 
-    def __init__(self, view: View, rooms: Rooms, queue: str, edge: bytes | None) -> None:
+    def __init__(self, view: View, budget: WindowBudget, queue: str, edge: bytes | None) -> None:
         self._view = view
-        self._rooms = rooms
+        self._budget = budget
         self.room = FIRST_COUNT
         self.prefix = keys.ready_prefix(queue)
         self._next: list[bytes] = []
@@ -110,7 +104,7 @@ class ReadyWindow:
             waiting.insert(position, place)
             self._ids.insert(position, task_id)
         if len(waiting) > 2 * self.room and self._edge is None and self._is_claimed_from:
-            self._rooms.grow(self, WHOLE_REFILLS * REFILL_COUNT)
+            self._budget.grow(self, WHOLE_REFILLS * REFILL_COUNT)
         if len(waiting) > 2 * self.room:
             self.shrink()
 
@@ -148,38 +142,9 @@ class ReadyWindow:
 
     def _refill(self, edge: bytes, ready_count: int) -> None:
         whole = WHOLE_REFILLS * REFILL_COUNT
-        self._rooms.grow(self, whole if 0 < ready_count < whole else REFILL_COUNT)
+        self._budget.grow(self, whole if 0 < ready_count < whole else REFILL_COUNT)
         found = self._view.scan(self.prefix, self.prefix + edge, self.room)
         size = len(self.prefix)
         self._next = [key[size:] for key, _ in found]
         self._ids = [task_id for _, task_id in found]
         self._edge = self._next[-1] if len(found) == self.room else None
-
-
-def make_ready(state: State, task: Task) -> None:
-    """Moves a task to READY and to its place: a new one at the end of its priority, or its own."""
-    queue = move(state, task, READY)
-    if not task.place:
-        state.sequence += 1
-        rank = PRIORITY_MAX - task.priority
-        if queue.ageing_ms:
-            rank = state.elapsed + rank * queue.ageing_ms
-        task.place = keys.place(rank, state.sequence)
-    state.readied.add(task.queue)
-    if task.line or (state.watches_all and state.lines.wants(state, task)):
-        state.lines.enter(state, task)
-    else:
-        place = task.place
-        state.tasks.add_place(task, queue.window.prefix, queue.by_state.ready)
-        queue.window.push(place, task.id)
-        if place < queue.low:
-            queue.low = place
-    state.tell("readied", task)
-
-
-def leave_ready(state: State, task: Task) -> None:
-    """Removes a task's place; its entry in the window is skipped when it comes up."""
-    if task.line:
-        state.lines.leave(state, task)
-    else:
-        state.tasks.delete_place(task, state.queues.of(task).window.prefix)

@@ -16,8 +16,10 @@ registered: that is remembered beside the state (`lapsed`), for the leader to re
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
+from taskq import levels
 from taskq.commands import Heartbeat, RegisterWorker
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import (
@@ -28,90 +30,25 @@ from taskq.limits import (
     SCRIPT_NAME_PREFIX,
     WORKER_COUNT_MAX,
 )
-from taskq.machine.live.serving import Serving
 from taskq.machine.records import keys
-from taskq.machine.records.deadline_heap import DeadlineHeap
-from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.due import DeadlineHeap
 from taskq.machine.records.view import View
-from taskq.machine.store.leases import Claim
+from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import shown
 from taskq.messages.actions import Stopping, StopWorker
 from taskq.results import HeartbeatReply, Registered
 
 if TYPE_CHECKING:
-    from taskq.machine.live.feature import Limit
+    from taskq.machine.live.scope import KeyScope
     from taskq.machine.live.state import State
-
-
-class Worker:
-    """One worker. `claim_floor`: claims below it are forgotten. By number, `claims`: those that may
-    be repeated; `holding`: those of which leases are left, `leased` in all."""
-
-    __slots__ = (
-        *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
-        *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
-        *("claims", "holding", "leased", "is_script"),
-    )
-
-    def __init__(self, worker_id: bytes, elapsed: int, wall: int) -> None:
-        self.id = worker_id
-        self.name = ""
-        self.concurrency = 1
-        self.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
-        self.seen_ms = elapsed
-        self.claim_floor = 1
-        self.cpu_permille = 0
-        self.memory_size = 0
-        self.registered_wall = wall
-        # It deregistered while it held more than one entry may release; `Advance` does the rest.
-        self.leaving = False
-        self.stopping = False
-        self.is_script = False
-        self.claims: dict[int, Claim] = {}
-        self.holding: dict[int, Claim] = {}
-        self.leased = 0
-
-    @property
-    def registered(self) -> bool:
-        """Whether it said anything of itself that a claim or heartbeat does not say."""
-        unsaid = ("", 1, HEARTBEAT_INTERVAL_MS_DEFAULT)
-        return (self.name, self.concurrency, self.interval_ms) != unsaid
-
-    @property
-    def deadline(self) -> int:
-        """When the worker counts as dead, in cluster time; a leaving one is due at once."""
-        if self.leaving:
-            return 0
-        return self.seen_ms + DEAD_WORKER_INTERVALS * self.interval_ms
-
-    def hold(self, claim: Claim) -> None:
-        """Takes in what a claim gave out."""
-        if claim.number >= self.claim_floor:
-            self.claims[claim.number] = claim
-        if claim.leases:
-            self.holding[claim.number] = claim
-            self.leased += len(claim.leases)
-
-    def encode(self) -> bytes:
-        """The worker's record."""
-        fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
-        usage = self.cpu_permille, self.memory_size
-        # From feature level 3 on.
-        newer = [self.stopping, self.is_script] if self.stopping or self.is_script else []
-        return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
-
-    def decode(self, record: bytes) -> Worker:
-        """Fills in the fields of a record."""
-        fields = unpack(record)
-        self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
-        self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
-        self.registered_wall, self.leaving = fields[7:9]
-        self.stopping, self.is_script = fields[9:] or (False, False)
-        return self
 
 
 # Registrations of dead workers that are remembered, some 300 bytes each. Most never come back.
 LAPSED_COUNT_MAX = 10_000
+
+# Pairs of a worker and a queue that are remembered, some 200 bytes each. Beyond them the workers
+# that were noted first are forgotten.
+PAIR_COUNT_MAX = 100_000
 
 
 class Workers:
@@ -121,25 +58,25 @@ class Workers:
     serve. Neither is part of the state: a restart forgets them, and `apply` never depends on them.
     """
 
-    __slots__ = ("_changed", "_deadlines", "_ids", "_view", "_workers", "lapsed", "serving")
+    __slots__ = ("_changed", "_deadlines", "_ids", "_view", "by_id", "lapsed", "serving")
 
     def __init__(self, view: View) -> None:
         self._view = view
-        self._workers: dict[bytes, Worker] = {}
+        self.by_id: dict[bytes, Worker] = {}
         for key, record in view.scan(keys.WORKER, None, WORKER_COUNT_MAX):
-            self._workers[key[1:]] = Worker(key[1:], 0, 0).decode(record)
-        self._ids = list(self._workers)  # sorted
+            self.by_id[key[1:]] = Worker(key[1:], 0, 0).decode(record)
+        self._ids = list(self.by_id)  # sorted
         self.lapsed: dict[bytes, list[RegisterWorker | StopWorker]] = {}
         self.serving = Serving()
         self._changed: dict[bytes, Worker] = {}
-        self._deadlines = DeadlineHeap(self._workers)
+        self._deadlines = DeadlineHeap(self.by_id)
 
     def __len__(self) -> int:
-        return len(self._workers)
+        return len(self.by_id)
 
     def find(self, worker_id: bytes) -> Worker | None:
         """The worker, or None."""
-        return self._workers.get(worker_id)
+        return self.by_id.get(worker_id)
 
     def ids(self) -> list[bytes]:
         """All ids, sorted. Not to be changed."""
@@ -155,12 +92,12 @@ class Workers:
         """The worker, made known if it is not, seen now. The caller calls `changed`.
 
         Refused: TOO_MANY_WORKERS."""
-        worker = self._workers.get(worker_id)
+        worker = self.by_id.get(worker_id)
         if worker is None:
-            if len(self._workers) >= WORKER_COUNT_MAX:
+            if len(self.by_id) >= WORKER_COUNT_MAX:
                 text = f"{WORKER_COUNT_MAX} workers are registered, which is the maximum"
                 return refuse(ErrorCode.TOO_MANY_WORKERS, text, 1_000)
-            worker = self._workers[worker_id] = Worker(worker_id, state.elapsed, state.wall)
+            worker = self.by_id[worker_id] = Worker(worker_id, state.elapsed, state.wall)
             insort(self._ids, worker_id)
             self._deadlines.push(worker.id, worker.deadline)
         worker.seen_ms = state.elapsed
@@ -168,7 +105,7 @@ class Workers:
 
     def touch(self, state: State, worker_id: bytes) -> None:
         """Notes that a known worker was in contact."""
-        worker = self._workers.get(worker_id)
+        worker = self.by_id.get(worker_id)
         if worker is not None and worker.seen_ms != state.elapsed:
             worker.seen_ms = state.elapsed
             self.changed(worker)
@@ -200,7 +137,7 @@ class Workers:
         assert not worker.leased, worker.leased
         for number in sorted(worker.claims):
             state.leases.drop(worker.claims[number])
-        del self._workers[worker.id], self._ids[bisect_left(self._ids, worker.id)]
+        del self.by_id[worker.id], self._ids[bisect_left(self._ids, worker.id)]
         self.serving.forget(worker.id)
         self._changed.pop(worker.id, None)
         self._view.delete(keys.WORKER + worker.id)
@@ -227,6 +164,56 @@ class Workers:
         return self._deadlines.first(until)
 
 
+class Serving:
+    """Which queues each worker serves, as its last claim said.
+
+    It is no part of the state, because claims that wait are in no log entry. The leader notes them.
+    After a restart or a change of leader it begins with nothing, and hears of a worker with its
+    next claim. `apply` never depends on it.
+    """
+
+    __slots__ = ("_pair_count", "_queues", "_workers")
+
+    def __init__(self) -> None:
+        self._queues: dict[bytes, list[str]] = {}
+        self._workers: dict[str, dict[bytes, None]] = {}
+        self._pair_count = 0
+
+    def __len__(self) -> int:
+        """How many workers have been heard."""
+        return len(self._queues)
+
+    def note(self, worker_id: bytes, queues: list[str]) -> None:
+        """A worker claims from these queues. Mostly it did so before."""
+        if self._queues.get(worker_id) == queues:
+            return
+        self.forget(worker_id)
+        self._queues[worker_id] = queues
+        self._pair_count += len(queues)
+        for queue in queues:
+            self._workers.setdefault(queue, {})[worker_id] = None
+        while self._pair_count > PAIR_COUNT_MAX:
+            self.forget(next(iter(self._queues)))
+
+    def forget(self, worker_id: bytes) -> None:
+        """The worker is gone."""
+        queues = self._queues.pop(worker_id, [])
+        self._pair_count -= len(queues)
+        for queue in set(queues):
+            workers = self._workers[queue]
+            del workers[worker_id]
+            if not workers:
+                del self._workers[queue]
+
+    def queues_of(self, worker_id: bytes) -> Sequence[str]:
+        """The queues in the order in which the worker looks into them; none if it is not heard."""
+        return self._queues.get(worker_id, ())
+
+    def workers_of(self, queue: str) -> Collection[bytes]:
+        """The workers that serve a queue."""
+        return self._workers.get(queue, ())
+
+
 def register_worker(state: State, command: RegisterWorker) -> Registered | Refusal:
     """Makes a worker known, or renews what is known of it."""
     worker = state.workers.contact(state, command.worker_id)
@@ -236,7 +223,7 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
     worker.is_script = (
-        state.runs(3)
+        state.runs(levels.SCRIPT_WORKERS)
         and worker.interval_ms == SCRIPT_INTERVAL_MS
         and worker.name.startswith(SCRIPT_NAME_PREFIX)
     )
@@ -282,7 +269,7 @@ def stop_worker(state: State, command: StopWorker) -> Stopping | Refusal:
     return Stopping(worker.leased)
 
 
-def by_own_worker(_state: State, command: StopWorker, scope: Limit) -> Refusal | None:
+def by_own_worker(_state: State, command: StopWorker, scope: KeyScope) -> Refusal | None:
     """The scope rule of `StopWorker`: a worker of others is answered as one that does not exist."""
     return None if scope.holds(command.worker_id) else _no_worker(command.worker_id)
 

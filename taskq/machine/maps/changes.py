@@ -15,11 +15,13 @@ import zlib
 from collections.abc import Callable
 from typing import Any
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import ANOTHER_BODY, SINCE_LEVEL
+from taskq.keyed_ids import ANOTHER_BODY
 from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
 from taskq.machine.live.state import State
-from taskq.machine.maps.memory import OVERHEAD_SIZE, Maps, Stored, place_of, size_of
+from taskq.machine.maps import legacy
+from taskq.machine.maps.memory import OVERHEAD_SIZE, Maps, StoredPair, place_of, size_of
 from taskq.machine.records.record import pack, unpack
 from taskq.messages.maps import (
     Added,
@@ -35,8 +37,6 @@ from taskq.registry import MESSAGE_OF
 from taskq.results import U63
 
 RETRY_AFTER_MS = 1_000
-# The feature level from which on a write that is refused evicts nothing.
-ALL_OR_NOTHING_LEVEL = 3
 # A write that adds no bytes still leaves a receipt. Receipts may pass the limit by this part of it.
 _RECEIPTS_DIVISOR = 16
 # What a receipt has at most beyond the place of its pair: the id of the change, the answer, and the
@@ -71,7 +71,7 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
             state.token += 1
             deadline = state.elapsed + max(state.settings.dedup_window_ms, 1)
             kept = [*reply, *_fingerprint(state, _lasting(state, command))]
-            maps.store(place, Stored(state.token, deadline, False, pack(*kept)))
+            maps.store(place, StoredPair(state.token, deadline, False, pack(*kept)))
         return reply
 
     return handle
@@ -80,13 +80,15 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
 def _lasting(state: State, command: Any) -> Any:
     """The part of a change that a repeat must have, too."""
     has_ttl = getattr(command, "ttl_ms", None) is not None
-    return command._replace(ttl_ms=0) if has_ttl and state.runs(4) else command
+    return (
+        command._replace(ttl_ms=0) if has_ttl and state.runs(levels.REPEAT_IGNORES_TTL) else command
+    )
 
 
 def _fingerprint(state: State, command: Any) -> list[int]:
     """What tells a repeat from another change, if the id is a UUIDv8, as that of an idempotency
     key is. With other ids the first change counts: Celery relies on that."""
-    is_checked = state.runs(SINCE_LEVEL) and command.change_id[6] >> 4 == 8
+    is_checked = state.runs(levels.KEYED_IDS) and command.change_id[6] >> 4 == 8
     return [zlib.crc32(pack(*command))] if is_checked else []
 
 
@@ -104,14 +106,14 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
         version = 0 if old is None else old.version
         if version != command.if_version:
             return KeyChanged(False, version)
-    pair = Stored(0, _deadline(state, command.ttl_ms), command.evictable, command.value)
+    pair = StoredPair(0, _deadline(state, command.ttl_ms), command.evictable, command.value)
     return _write(state, command.map, place, pair) or KeyChanged(True, state.token)
 
 
 def add_to_key(state: State, command: AddToKey) -> Added | Refusal:
     """Refused: WRONG_STATE, QUEUE_FULL."""
     place = place_of(command.map, command.key)
-    old = _living(state, place) or Stored(0, _deadline(state, command.ttl_ms), False, b"0")
+    old = _living(state, place) or StoredPair(0, _deadline(state, command.ttl_ms), False, b"0")
     if _NUMBER.fullmatch(old.value) is None:
         return refuse(ErrorCode.WRONG_STATE, "the value of the key is not an integer")
     total = int(old.value) + command.amount
@@ -144,7 +146,7 @@ def clear_map(state: State, command: ClearMap) -> Cleared:
     return Cleared(deleted, maps.count_of(command.map) > 0)
 
 
-def _living(state: State, place: bytes) -> Stored | None:
+def _living(state: State, place: bytes) -> StoredPair | None:
     pair = state.memory(Maps).find(place)
     return pair if pair is not None and pair.lives(state.elapsed) else None
 
@@ -153,10 +155,11 @@ def _deadline(state: State, ttl_ms: int | None) -> int:
     return 0 if ttl_ms is None else state.elapsed + ttl_ms
 
 
-def _write(state: State, name: str, place: bytes, pair: Stored) -> Refusal | None:
+def _write(state: State, name: str, place: bytes, pair: StoredPair) -> Refusal | None:
     """Stores a pair under the next version, if there is room or evictable pairs give way."""
     maps, size_max = state.memory(Maps), state.settings.retention_size_max
-    make_room = _make_room if state.runs(ALL_OR_NOTHING_LEVEL) else _evict_one_by_one
+    is_legacy = state.lacks(levels.REFUSED_WRITES_EVICT_NOTHING)
+    make_room = legacy.make_room if is_legacy else _make_room
     if not make_room(state, place, size_of(place, pair.value)):
         text = f"maps use {maps.size} bytes; the limit is {size_max} (retention_max_bytes)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
@@ -186,14 +189,3 @@ def _make_room(state: State, place: bytes, size: int) -> bool:
         excess = max(least, 1)
     state.spare_work -= min((excess - least) // OVERHEAD_SIZE, ADVANCE_LIMIT)
     return size <= size_max and maps.make_room(state.elapsed, place, least, excess)
-
-
-def _evict_one_by_one(state: State, _place: bytes, size: int) -> bool:
-    """As `_make_room` before its feature level: what it has evicted stays evicted."""
-    maps, size_max = state.memory(Maps), state.settings.retention_size_max
-    evicted = 0
-    while maps.size + size > size_max:
-        if size > size_max or evicted == ADVANCE_LIMIT or not maps.evict():
-            return False
-        evicted += 1
-    return True

@@ -33,7 +33,7 @@ EVICTED_COUNT_MAX = 16_384
 _SCAN_COUNT = 16
 
 
-class Stored(NamedTuple):
+class StoredPair(NamedTuple):
     """The record of a pair. `deadline` is in cluster time, 0 without a TTL."""
 
     version: int
@@ -94,22 +94,22 @@ class Maps:
         self._due = DueIndex(view, DUE, low), DueIndex(view, DUE_EVICTABLE, low_evictable)
         self._dirty = False
 
-    def find(self, place: bytes) -> Stored | None:
+    def find(self, place: bytes) -> StoredPair | None:
         """The pair at a place, whether it lives or not."""
         record = self._view.get(place)
-        return None if record is None else Stored(*unpack(record))
+        return None if record is None else StoredPair(*unpack(record))
 
-    def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, Stored]]:
+    def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, StoredPair]]:
         """Places and pairs in order, whether they live or not."""
         for place, record in pairs_of(self._view, prefix, after, _SCAN_COUNT):
-            yield place, Stored(*unpack(record))
+            yield place, StoredPair(*unpack(record))
 
     def count_of(self, name: str) -> int:
         """How many keys a map has."""
         record = self._view.get(HEAD + name.encode())
         return 0 if record is None else int(unpack(record)[0])
 
-    def store(self, place: bytes, pair: Stored) -> None:
+    def store(self, place: bytes, pair: StoredPair) -> None:
         """Stores a pair, instead of the one that may be there."""
         size, old = size_of(place, pair.value), self.find(place)
         if old is None:
@@ -122,7 +122,7 @@ class Maps:
         if pair.deadline:
             self._due[pair.evictable].add(pair.deadline, u64(pair.version), pack(place, size))
 
-    def remove(self, place: bytes, pair: Stored) -> None:
+    def remove(self, place: bytes, pair: StoredPair) -> None:
         """Removes a pair that is there."""
         self._drop_deadline(pair)
         self._view.delete(place)
@@ -171,7 +171,7 @@ class Maps:
             self._count(place, -1, -size)
         return len(taken)
 
-    def _drop_deadline(self, pair: Stored) -> None:
+    def _drop_deadline(self, pair: StoredPair) -> None:
         if pair.deadline:
             self._due[pair.evictable].remove(pair.deadline, u64(pair.version))
 

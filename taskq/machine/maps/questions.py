@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ENTRY_SIZE_MAX, LIST_SCAN_MAX
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import KeyScope, prefix_of
 from taskq.machine.live.state import State
 from taskq.machine.maps.memory import HEAD, Maps, place_of, size_of
-from taskq.machine.reads.name_ranges import prefix_of
 from taskq.machine.records.record import unpack
 from taskq.messages.maps import (
     FoundKeys,
@@ -24,7 +23,7 @@ from taskq.messages.maps import (
 ANSWER_SIZE_MAX = ENTRY_SIZE_MAX
 
 
-def get_keys(state: State, question: GetKeys, _limit: Limit | None = None) -> FoundKeys:
+def get_keys(state: State, question: GetKeys, _scope: KeyScope | None = None) -> FoundKeys:
     """The keys that live and are new enough."""
     pairs, size, looked_at = [], 0, 0
     for key in question.keys:
@@ -39,7 +38,7 @@ def get_keys(state: State, question: GetKeys, _limit: Limit | None = None) -> Fo
     return FoundKeys(pairs, looked_at, state.token, state.memory(Maps).count_of(question.map))
 
 
-def list_keys(state: State, question: ListKeys, _limit: Limit | None = None) -> KeyPage:
+def list_keys(state: State, question: ListKeys, _scope: KeyScope | None = None) -> KeyPage:
     """A page of the keys that live."""
     pairs: list[Pair] = []
     if not state.memory(Maps).count_of(question.map):
@@ -61,17 +60,17 @@ def list_keys(state: State, question: ListKeys, _limit: Limit | None = None) -> 
     return KeyPage(pairs, None)
 
 
-def list_maps(state: State, question: ListMaps, limit: Limit | None = None) -> MapPage | Refusal:
+def list_maps(state: State, question: ListMaps, scope: KeyScope | None = None) -> MapPage | Refusal:
     """A page of maps. Refused: PERMISSION_DENIED, if the page could only end with the name of a
     map that a limited key may not see."""
-    prefix = prefix_of(limit)
-    covers_all = limit is None or limit.pattern == prefix + "*"
+    prefix = prefix_of(scope)
+    covers_all = scope is None or scope.pattern == prefix + "*"
     count_max = question.limit + 1 if covers_all else LIST_SCAN_MAX
     after = HEAD + (question.after or "").encode()
     found = state.view.scan(HEAD + prefix.encode(), after, count_max)
     views = [MapView(key[1:].decode(), *unpack(record)) for key, record in found]
-    if limit is not None:
-        views = [view for view in views if limit.covers(view.map)]
+    if scope is not None:
+        views = [view for view in views if scope.covers(view.map)]
     if len(views) <= question.limit and len(found) < count_max:
         return MapPage(views, None)
     if not views:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from taskq.machine.output.memory import MARK, NAME, Head
+from taskq.machine.output.memory import MARK, NAME, OutputHead
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
@@ -27,7 +27,7 @@ UNFINISHED_COUNT_MAX: Final = 16
 _RECORDS_SIZE: Final = 60
 
 
-def label_of(view: View, head: Head, step: str) -> str:
+def label_of(view: View, head: OutputHead, step: str) -> str:
     """What readers know a step by. They discard pieces by that name, so it gets a number if a step
     before a restart has written under it."""
     if not (head.restart_count and step):
@@ -41,7 +41,7 @@ def label_of(view: View, head: Head, step: str) -> str:
     return label if record is None and view.get(_name_key(head, label)) is not None else step
 
 
-def begin_again(view: View, head: Head, step: str, token: int) -> bool:
+def begin_again(view: View, head: OutputHead, step: str, token: int) -> bool:
     """Adds a notice to the output if the step has pieces of another run than that of `token`.
     Returns whether it did."""
     name = _name_key(head, step)
@@ -57,7 +57,7 @@ def begin_again(view: View, head: Head, step: str, token: int) -> bool:
     return True
 
 
-def note_writer(view: View, head: Head, step: str, token: int) -> None:
+def note_writer(view: View, head: OutputHead, step: str, token: int) -> None:
     """The next piece of the output is of this step and run. `begin_again` has been called."""
     name = _name_key(head, step)
     record = view.get(name)
@@ -75,7 +75,9 @@ def note_writer(view: View, head: Head, step: str, token: int) -> None:
     head.mark_size += size_of(step)
 
 
-def marks_after(view: View, head: Head, after: int, count: int) -> Iterator[tuple[int, str, bool]]:
+def marks_after(
+    view: View, head: OutputHead, after: int, count: int
+) -> Iterator[tuple[int, str, bool]]:
     """At most `count` marks in order: the number, the step, and whether it began again there."""
     start = _mark_key(head, max(after, head.mark_low))
     for key, record in view.scan(head.prefix + MARK, start, min(count, head.mark_count)):
@@ -83,7 +85,7 @@ def marks_after(view: View, head: Head, after: int, count: int) -> Iterator[tupl
         yield keys.from_u64(key[-8:]), step, is_again
 
 
-def forget_oldest(view: View, head: Head, count: int) -> None:
+def forget_oldest(view: View, head: OutputHead, count: int) -> None:
     """Deletes the records of at most `count` steps."""
     for number, step, _ in marks_after(view, head, 0, count):
         view.delete(_mark_key(head, number))
@@ -98,9 +100,9 @@ def size_of(step: str) -> int:
     return _RECORDS_SIZE + 2 * len(step.encode())
 
 
-def _name_key(head: Head, step: str) -> bytes:
+def _name_key(head: OutputHead, step: str) -> bytes:
     return head.prefix + NAME + step.encode()
 
 
-def _mark_key(head: Head, number: int) -> bytes:
+def _mark_key(head: OutputHead, number: int) -> bytes:
     return head.prefix + MARK + keys.u64(number)

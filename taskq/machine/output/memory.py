@@ -34,7 +34,7 @@ _HEAD_SIZE: Final = 100
 _KEPT_COUNT: Final = 512
 
 
-class Head:
+class OutputHead:
     """What a task has beside the blocks of its rings and the marks of its steps."""
 
     def __init__(self, origin: int) -> None:
@@ -73,10 +73,10 @@ class Head:
         # fmt: on
 
     @staticmethod
-    def decode(record: bytes) -> Head:
+    def decode(record: bytes) -> OutputHead:
         """The head of a record."""
         origin, output, log, *rest = unpack(record)
-        head = Head(origin)
+        head = OutputHead(origin)
         head.output, head.log = Ring(head.output.prefix, output), Ring(head.log.prefix, log)
         # fmt: off
         (
@@ -97,20 +97,20 @@ class Outputs:
         self._view = view
         self.erasures = DueIndex(view, ERASURE, OutputCounts(view.get(keys.OUTPUT_COUNTS)).low)
         # By task id, the latest write last. Only of tasks that have not ended.
-        self.recent: dict[bytes, Head] = {}
+        self.recent: dict[bytes, OutputHead] = {}
 
-    def head_of(self, task: Task) -> Head:
+    def head_of(self, task: Task) -> OutputHead:
         """The head of a task; an empty one if it has none. Callers that change it must save it."""
         if not task.has_output:
-            return Head(0)
+            return OutputHead(0)
         head = self.recent.get(task.id)
         if head is not None:
             return head
         record = self._view.get(HEAD + task.id)
         assert record is not None, "a task without the head of its output"
-        return Head.decode(record)
+        return OutputHead.decode(record)
 
-    def save(self, state: State, task: Task, head: Head, phase: int = OPEN) -> None:
+    def save(self, state: State, task: Task, head: OutputHead, phase: int = OPEN) -> None:
         """Writes a head. `phase`: where its bytes count from now on."""
         write = self._view.put if head.counted else self._view.create
         self._count_out(state, task, head)
@@ -131,7 +131,7 @@ class Outputs:
             head.output.tail, head.log.tail = [], []
             self.erasures.add(state.elapsed, keys.u64(head.origin), head.encode())
 
-    def _count_out(self, state: State, task: Task, head: Head) -> None:
+    def _count_out(self, state: State, task: Task, head: OutputHead) -> None:
         self.recent.pop(task.id, None)
         state.output_counts.sizes[head.phase] -= head.counted
         state.output_counts.is_changed = True

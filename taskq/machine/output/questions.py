@@ -6,11 +6,11 @@ from typing import Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER, KIB, SKIPPED_TOKEN_COUNT
-from taskq.machine.live.feature import Limit, Told
+from taskq.machine.live.feature import OutputStatus
+from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.output.marks import marks_after
-from taskq.machine.output.memory import HEAD, Head, Outputs
-from taskq.machine.reads.name_ranges import covers
+from taskq.machine.output.memory import HEAD, OutputHead, Outputs
 from taskq.machine.store.task import COMPLETED, Task, no_task, shown
 from taskq.messages import output
 from taskq.messages.output import (
@@ -32,10 +32,10 @@ _PAGE_SIZE: Final = 512 * KIB
 MARK_COUNT = 500
 
 
-def read_output(state: State, question: ReadOutput, limit: Limit | None) -> OutputPage | Refusal:
+def read_output(state: State, question: ReadOutput, scope: KeyScope | None) -> OutputPage | Refusal:
     """Refused: NOT_FOUND, WRONG_STATE."""
     task = state.tasks.load(question.task_id)
-    if task is None or not covers(limit, task.queue):
+    if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
     head = state.memory(Outputs).head_of(task)
     origin = _origin(state, head)
@@ -56,13 +56,13 @@ def read_output(state: State, question: ReadOutput, limit: Limit | None) -> Outp
     return OutputPage(entries, after, origin, more, task.state, *progress, _content_type(task))
 
 
-def _origin(state: State, head: Head) -> int:
+def _origin(state: State, head: OutputHead) -> int:
     """The origin that readers get. A restore changes it, because the numbers of the entries that it
     has lost are given again."""
     return head.origin and head.origin + state.token // SKIPPED_TOKEN_COUNT * SKIPPED_TOKEN_COUNT
 
 
-def _why_foreign(head: Head, origin: int, question: ReadOutput) -> Refusal | None:
+def _why_foreign(head: OutputHead, origin: int, question: ReadOutput) -> Refusal | None:
     if question.origin not in (0, origin):
         why = "the cursor is of another task, an earlier one with this id, or predates a restore"
     elif question.after > head.output.last:
@@ -73,7 +73,7 @@ def _why_foreign(head: Head, origin: int, question: ReadOutput) -> Refusal | Non
     return refuse(ErrorCode.WRONG_STATE, text)
 
 
-def _missed(state: State, head: Head, after: int) -> tuple[list[Entry], int]:
+def _missed(state: State, head: OutputHead, after: int) -> tuple[list[Entry], int]:
     """What a reader must know of the entries that the ring has dropped, and how far that takes it:
     the steps that began again, and then the gap."""
     entries: list[Entry] = []
@@ -118,10 +118,10 @@ def continues(state: State, question: ReadOutput) -> bool:
     )
 
 
-def read_log(state: State, question: ReadLog, limit: Limit | None) -> LogPage | Refusal:
+def read_log(state: State, question: ReadLog, scope: KeyScope | None) -> LogPage | Refusal:
     """Refused: NOT_FOUND."""
     task = state.tasks.load(question.task_id)
-    if task is None or not covers(limit, task.queue):
+    if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
     if HIDE_ARGS_HEADER in task.headers:
         return LogPage([], None, 0, True)
@@ -137,10 +137,10 @@ def read_log(state: State, question: ReadLog, limit: Limit | None) -> LogPage | 
     return LogPage(lines, more, log.dropped, False, _content_type(task))
 
 
-def told(state: State, task: Task) -> Told:
-    """See `Output`."""
+def status_of(state: State, task: Task) -> OutputStatus:
+    """See `OutputHooks`."""
     head = state.memory(Outputs).head_of(task)
-    return Told(head.progress, head.progress_of, head.output.last > 0, head.log.last > 0)
+    return OutputStatus(head.progress, head.progress_of, head.output.last > 0, head.log.last > 0)
 
 
 def _content_type(task: Task) -> str:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from taskq import sealed
+from taskq import levels, sealed
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.output.marks import begin_again, label_of, note_writer
-from taskq.machine.output.memory import HEAD, Head, Outputs
+from taskq.machine.output.memory import HEAD, OutputHead, Outputs
 from taskq.machine.output.ring import Overhead
 from taskq.machine.rules.outcome import stale
 from taskq.machine.store.task import OPEN
@@ -47,7 +47,7 @@ def _write(state: State, write: Write) -> Done | Refusal:
     if lease is None:
         return stale(state, write.task_id)
     task, memory, view = state.leases.task_of(lease), state.memory(Outputs), state.view
-    head = memory.head_of(task) if task.has_output else Head(write.token)
+    head = memory.head_of(task) if task.has_output else OutputHead(write.token)
     expected = head.sequence + 1 if head.token == write.token else 1
     if write.sequence < expected:
         return Done()
@@ -80,7 +80,7 @@ def _write(state: State, write: Write) -> Done | Refusal:
     return Done()
 
 
-def _add_part(state: State, head: Head, part: Part) -> None:
+def _add_part(state: State, head: OutputHead, part: Part) -> None:
     view = state.view
     step = label_of(view, head, part.step)
     if part.again or step != head.step:
@@ -94,10 +94,10 @@ def _add_part(state: State, head: Head, part: Part) -> None:
 
 
 def _overhead(state: State) -> Overhead | None:
-    return sealed.overhead_of if state.runs(output.KEEPING_LEVEL) else None
+    return sealed.overhead_of if state.runs(levels.OUTPUT_BY_CLEAR_SIZE) else None
 
 
-def set_progress(head: Head, done: float | None, of: float | None) -> bool:
+def set_progress(head: OutputHead, done: float | None, of: float | None) -> bool:
     """Returns whether that is a change."""
     if (done, of) == (head.progress, head.progress_of):
         return False

@@ -42,7 +42,7 @@ def oldest_sequence(state: State, queue: Queue) -> int | None:
         return None
     prefix = queue.window.prefix
     place = keys.before(queue.low)
-    fronts = state.lines.fronts(state, queue.name)
+    fronts = state.flow.fronts(state, queue.name)
     oldest = min((keys.from_place(one[: keys.PLACE_SIZE])[1] for one in fronts), default=None)
     for _ in range(1 if queue.ageing_ms else _PRIORITY_COUNT):
         found = state.view.scan(prefix, prefix + place, 1)

@@ -17,10 +17,9 @@ from bisect import bisect_left
 from functools import cached_property
 
 from taskq.commands import ExplainQueues, ExplainTasks
-from taskq.machine.live.feature import Limit
 from taskq.machine.live.queue import Queue
+from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
-from taskq.machine.reads.name_ranges import covers
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.ending import last_line
@@ -52,32 +51,34 @@ DELAYED_SEEN_MAX = 200
 NOTHING = Cause(WaitCode.NONE.value)
 
 
-def explain_tasks(state: State, command: ExplainTasks, limit: Limit | None = None) -> Explained:
+def explain_tasks(state: State, command: ExplainTasks, scope: KeyScope | None = None) -> Explained:
     """Why tasks wait, in the order in which they were named."""
     tasks = [state.tasks.load(task_id) for task_id in command.task_ids]
-    known = [task if task and covers(limit, task.queue) else None for task in tasks]
-    return Explained(causes_of(state, known, limit, AHEAD_COUNT_MAX), state.wall)
+    known = [task if task and covers(scope, task.queue) else None for task in tasks]
+    return Explained(causes_of(state, known, scope, AHEAD_COUNT_MAX), state.wall)
 
 
-def explain_queues(state: State, command: ExplainQueues, limit: Limit | None = None) -> Explained:
+def explain_queues(
+    state: State, command: ExplainQueues, scope: KeyScope | None = None
+) -> Explained:
     """Why the next tasks of queues wait, in the order in which these were named."""
-    look = _Look(state, limit)
+    look = _Look(state, scope)
     causes = []
     for name in command.queues:
         queue = state.queues.find(name)
-        causes.append(_of_queue(look, queue) if queue and covers(limit, name) else NOTHING)
+        causes.append(_of_queue(look, queue) if queue and covers(scope, name) else NOTHING)
     return Explained(causes, state.wall)
 
 
 def causes_of(
-    state: State, tasks: list[Task | None], limit: Limit | None, ahead_max: int
+    state: State, tasks: list[Task | None], scope: KeyScope | None, ahead_max: int
 ) -> list[Cause]:
     """Of each task why it waits; `NOTHING` for those that have ended, or are none. Counts at most
     `ahead_max` ready tasks."""
-    look = _Look(state, limit)
+    look = _Look(state, scope)
     ready = [task for task in tasks if task is not None and task.state == READY]
     look.count_ahead(ready, ahead_max)
-    stuck = state.ask("deadlocked", list(filter(None, tasks))) or ()
+    stuck = state.flow.deadlocked(state, list(filter(None, tasks)))
     causes = [NOTHING if task is None else _of_task(look, task) for task in tasks]
     return [
         cause._replace(deadlock=True) if task is not None and task.id in stuck else cause
@@ -88,9 +89,9 @@ def causes_of(
 class _Look:
     """What the causes of one question have in common, and how much it has looked at."""
 
-    def __init__(self, state: State, limit: Limit | None) -> None:
+    def __init__(self, state: State, scope: KeyScope | None) -> None:
         self.state = state
-        self.limit = limit
+        self.scope = scope
         self._queues: dict[str, Cause] = {}
         self._ahead: dict[tuple[str, int], list[bytes]] = {}  # by queue and line
         self._workers_left = WORKERS_SEEN_MAX
@@ -119,7 +120,7 @@ class _Look:
     def _first_places(self, queue: Queue, line: int, until: bytes, count_max: int) -> list[bytes]:
         """The places of the first ready tasks of a queue or line: up to one, at most so many."""
         prefix = keys.ready_prefix(queue.name, line)
-        low = self.state.lines.front(self.state, line)[: keys.PLACE_SIZE] if line else queue.low
+        low = self.state.flow.front(self.state, line)[: keys.PLACE_SIZE] if line else queue.low
         places = [keys.before(low)]
         while len(places) <= count_max and places[-1] < until:
             count = min(_SCAN_COUNT, count_max + 1 - len(places))
@@ -140,7 +141,7 @@ class _Look:
         cause: Cause | None = self.state.ask("cause", task)
         if cause is None or cause.code != WaitCode.LIMIT_CLOSED:
             return cause
-        return cause if covers(self.limit, cause.held_by) else cause._replace(note="")
+        return cause if covers(self.scope, cause.held_by) else cause._replace(note="")
 
     def of_queue(self, queue: Queue) -> Cause:
         """Why a ready task of this queue is not running, whichever it is."""
@@ -215,7 +216,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
 
 def _running(look: _Look, task: Task) -> Cause:
     worker = look.state.workers.find(task.worker)
-    named = worker is not None and (look.limit is None or look.limit.holds(task.worker))
+    named = worker is not None and (look.scope is None or look.scope.holds(task.worker))
     return Cause(
         WaitCode.RUNNING.value,
         task.queue,
@@ -237,11 +238,11 @@ def _of_queue(look: _Look, queue: Queue) -> Cause:
     prefix = queue.window.prefix
     found = look.state.view.scan(prefix, prefix + keys.before(queue.low), 1)
     fronts = [key[len(prefix) :] + task_id for key, task_id in found]
-    fronts += look.state.lines.fronts(look.state, queue.name)
+    fronts += look.state.flow.fronts(look.state, queue.name)
     first = look.state.tasks.load(min(fronts)[keys.PLACE_SIZE :]) if fronts else None
     if first is None:
         return cause
-    if not queue.paused and not look.state.lines.startable_count(look.state, queue):
+    if not queue.paused and not look.state.flow.startable_count(look.state, queue):
         cause = look.held_back(first) or cause
     return cause._replace(since_wall_ms=first.submitted_wall, ready=queue.ready)
 

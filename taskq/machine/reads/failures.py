@@ -15,11 +15,9 @@ from itertools import islice
 
 from taskq.commands import ListFailures
 from taskq.limits import FAILURE_SCAN_MAX, MIB
-from taskq.machine.live import age
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import KeyScope, asked_queue, covers
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import last_error
-from taskq.machine.reads.name_ranges import asked_queue, covers
 from taskq.machine.reads.queries import has_dead
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -57,10 +55,12 @@ def split_error(line: str) -> tuple[str, str]:
     return kind, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
 
 
-def list_failures(state: State, command: ListFailures, limit: Limit | None = None) -> FailurePage:
+def list_failures(
+    state: State, command: ListFailures, scope: KeyScope | None = None
+) -> FailurePage:
     """A page of failures, grouped."""
-    queue = asked_queue(command.queue, limit)
-    page = _Page(state, command.since_wall_ms)
+    queue = asked_queue(command.queue, scope)
+    page = _Groups(state, command.since_wall_ms)
     after = command.after or _IN_RETRYING
     if after[:1] == _IN_RETRYING:
         wanted = RETRYING
@@ -74,7 +74,7 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
         for place, task in zip(places, tasks, strict=True):
             after = after[:1] + place
             page.count += 1
-            if task is None or not covers(limit, task.queue):
+            if task is None or not covers(scope, task.queue):
                 continue
             page.seen += 1
             if task.state == wanted and queue in (None, task.queue):
@@ -88,7 +88,7 @@ def list_failures(state: State, command: ListFailures, limit: Limit | None = Non
 
 def _dead(state: State, since_wall_ms: int, before: bytes) -> Iterator[bytes]:
     """The ends of the keys of tasks that died since then, the last first."""
-    since = max(age.now(state) - max(state.wall - since_wall_ms, 0), 0)
+    since = max(state.age_now() - max(state.wall - since_wall_ms, 0), 0)
     first = keys.DEAD + keys.u64(since)
     edge = keys.DEAD + before if before else None
     while found := state.view.scan_back(keys.DEAD, edge, HEADS_AT_ONCE):
@@ -104,7 +104,7 @@ def _by_heads(places: Iterator[bytes]) -> Iterator[list[bytes]]:
         yield some
 
 
-class _Page:
+class _Groups:
     """Groups, and how much was looked at for them."""
 
     def __init__(self, state: State, since_wall_ms: int) -> None:

@@ -1,6 +1,6 @@
 """Questions: what is known of tasks, queues, workers and counts. They change nothing.
 
-`limit` says of which queues and workers the asker may know; None: of all. What belongs to others is
+`scope` says of which queues and workers the asker may know; None: of all. What belongs to others is
 answered as what is not there.
 """
 
@@ -31,16 +31,16 @@ from taskq.limits import (
     WORKER_QUEUES_SHOWN,
     WORKER_TASKS_SHOWN,
 )
-from taskq.machine.live.feature import Limit, Told
+from taskq.machine.live.feature import OutputStatus
+from taskq.machine.live.scope import KeyScope, asked_queue, covered_names, covers
 from taskq.machine.live.state import State
-from taskq.machine.live.worker import Worker
 from taskq.machine.reads.causes import causes_of, due_wall_ms
-from taskq.machine.reads.name_ranges import asked_queue, covered_names, covers
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.outcome import unread_signals
 from taskq.machine.rules.removal import dead_size, finished_size
+from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import (
     CANCEL_STORED,
     COMPLETED,
@@ -52,7 +52,7 @@ from taskq.machine.store.task import (
     Task,
     no_task,
 )
-from taskq.machine.store.task_index import Kind, Wanted
+from taskq.machine.store.task_index import TaskKind, Wanted
 from taskq.results import (
     ONLY_SUSPENDED,
     Attempt,
@@ -84,37 +84,37 @@ _FIND_SCAN_COUNT, _FOUND_COUNT_MAX = 100, 10
 _VIEW_SIZE = 5_000
 # Tasks that are counted before a ready one, for a question about one task: programs repeat it.
 _AHEAD_COUNT_MAX = 100
-_NOTHING_TOLD = Told()
+_NO_OUTPUT = OutputStatus()
 
 
 def query_status(
-    state: State, command: QueryStatus, limit: Limit | None = None
+    state: State, command: QueryStatus, scope: KeyScope | None = None
 ) -> TaskView | Refusal:
     """All that is known of a task. Refused: NOT_FOUND."""
     task = state.tasks.load(command.task_id)
-    if task is None or not covers(limit, task.queue):
+    if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
     has_result = command.with_result and task.result_size >= 0
     return _view(state, task, state.tasks.result_of(task) if has_result else None)
 
 
 def describe_task(
-    state: State, command: DescribeTask, limit: Limit | None = None
+    state: State, command: DescribeTask, scope: KeyScope | None = None
 ) -> TaskDetails | Refusal:
     """All that is known of a task, but for its result. Refused: NOT_FOUND."""
     task = state.tasks.load(command.task_id)
-    if task is None or not covers(limit, task.queue):
+    if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
     hidden = HIDE_ARGS_HEADER in task.headers
     payload = shown_payload(state, task) if command.payload_size_max else None
     payload = payload and payload[: command.payload_size_max]
-    causes = causes_of(state, [task], limit, _AHEAD_COUNT_MAX)
+    causes = causes_of(state, [task], scope, _AHEAD_COUNT_MAX)
     terms = task.terms or NO_TERMS
     if hidden and terms.unique:  # it may be made of the arguments
         terms = terms._replace(unique="(hidden)")
     view = _view(state, task, None)
-    told = state.output.told(state, task) if task.has_output else _NOTHING_TOLD
-    links = task.parent or None, task.steps > 0, told.has_output, told.has_log
+    output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
+    links = task.parent or None, task.steps > 0, output.has_output, output.has_log
     return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms), *links)
 
 
@@ -127,7 +127,7 @@ def shown_payload(state: State, task: Task) -> bytes | None:
 
 def _view(state: State, task: Task, result: bytes | None) -> TaskView:
     due = due_wall_ms(state, task)
-    told = state.output.told(state, task) if task.has_output else _NOTHING_TOLD
+    output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
     # In the order of `TaskView`: with keywords a read costs a third more.
     return TaskView(
         task.id,
@@ -153,8 +153,8 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         result,
         _attempts(state, task),
         bool(task.steps & SUSPENDED),
-        told.progress,
-        told.progress_of,
+        output.progress,
+        output.progress_of,
         unread_signals(state, task),
     )
 
@@ -189,12 +189,12 @@ def _attempts(state: State, task: Task) -> list[Attempt]:
     return attempts
 
 
-def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> TaskPage:
+def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) -> TaskPage:
     """Tasks in the order of their ids, or with `newest` the greatest id first."""
-    wanted = Wanted(stored_state(command.state), asked_queue(command.queue, limit), command.name)
+    wanted = Wanted(stored_state(command.state), asked_queue(command.queue, scope), command.name)
     index = state.tasks.index
     if index is None or not index.complete:
-        return _look_through(state, command, wanted, limit)
+        return _look_through(state, command, wanted, scope)
     after = b"" if command.after is None else command.after
     if command.state == LEASED:
         found: Iterable[bytes] = _running(state, wanted, after, newest=command.newest)
@@ -211,7 +211,7 @@ def list_tasks(state: State, command: ListTasks, limit: Limit | None = None) -> 
             task = state.tasks.load(task_id)
             assert task is not None, "an index with a task that is not there"
             room, steps = room - task.head_size, steps - _PASSED_COUNT
-            if _is_listed(task, command, wanted, limit):
+            if _is_listed(task, command, wanted, scope):
                 page.add(task)
         if page.is_full or room < 0 or steps <= 0:
             return TaskPage(page.tasks, task_id)
@@ -223,25 +223,25 @@ def stored_state(asked: int | None) -> int | None:
     return SCHEDULED if asked == ONLY_SUSPENDED else asked
 
 
-def _is_listed(task: Task, command: ListTasks, wanted: Wanted, limit: Limit | None) -> bool:
+def _is_listed(task: Task, command: ListTasks, wanted: Wanted, scope: KeyScope | None) -> bool:
     if command.state == ONLY_SUSPENDED and not task.steps & SUSPENDED:
         return False
-    return wanted.fits(Kind(task.state, task.queue, task.name)) and covers(limit, task.queue)
+    return wanted.fits(TaskKind(task.state, task.queue, task.name)) and covers(scope, task.queue)
 
 
-def find_tasks(state: State, command: FindTasks, limit: Limit | None = None) -> FoundTasks:
+def find_tasks(state: State, command: FindTasks, scope: KeyScope | None = None) -> FoundTasks:
     """Tasks whose ids lie between two."""
     first = int.from_bytes(command.first)
     after = (first - 1).to_bytes(ID_SIZE) if first else b""
     ids: list[bytes] = []
-    wanted = Wanted(None, asked_queue(None, limit), None)
+    wanted = Wanted(None, asked_queue(None, scope), None)
     for count, task_id in enumerate(state.tasks.find(wanted, after, _FIND_SCAN_COUNT), 1):
         if task_id > command.last:
             return FoundTasks(ids, False)
         if len(ids) == _FOUND_COUNT_MAX:
             return FoundTasks(ids, True)
         task = state.tasks.load(task_id)
-        if task is not None and covers(limit, task.queue):
+        if task is not None and covers(scope, task.queue):
             ids.append(task_id)
         if count == _FIND_SCAN_COUNT:
             return FoundTasks(ids, True)
@@ -259,7 +259,7 @@ def _running(state: State, wanted: Wanted, after: bytes, *, newest: bool) -> Ite
 
 
 def _look_through(
-    state: State, command: ListTasks, wanted: Wanted, limit: Limit | None
+    state: State, command: ListTasks, wanted: Wanted, scope: KeyScope | None
 ) -> TaskPage:
     """Lists tasks by looking at all of them, while there is no complete index."""
     page, after, room = _Page(state, command.limit), command.after, _SCAN_SIZE_MAX
@@ -267,7 +267,7 @@ def _look_through(
         count = 0
         for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
             after, room, count = task.id, room - size, count + 1
-            if _is_listed(task, command, wanted, limit):
+            if _is_listed(task, command, wanted, scope):
                 page.add(task)
                 if page.is_full:
                     return TaskPage(page.tasks, after)
@@ -298,9 +298,9 @@ class _Page:
         return len(self.tasks) == self._count_max or self._room < 0
 
 
-def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> TaskPage:
+def list_dead(state: State, command: ListDead, scope: KeyScope | None = None) -> TaskPage:
     """Dead tasks, those that died first first."""
-    name = asked_queue(command.queue, limit)
+    name = asked_queue(command.queue, scope)
     if name is not None and not has_dead(state, name):
         return TaskPage([], None)
     page = _Page(state, command.limit)
@@ -309,7 +309,7 @@ def list_dead(state: State, command: ListDead, limit: Limit | None = None) -> Ta
         task = state.tasks.load(place[-ID_SIZE:])
         assert task is not None, "a retention index without a task"
         room -= task.head_size
-        if name in (None, task.queue) and covers(limit, task.queue):
+        if name in (None, task.queue) and covers(scope, task.queue):
             page.add(task)
         if page.is_full or room < 0 or count == LIST_SCAN_MAX:
             return TaskPage(page.tasks, place)
@@ -333,11 +333,11 @@ def _dead_after(state: State, after: bytes, count: int) -> Iterator[bytes]:
         after, count = found[-1], 2 * count
 
 
-def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -> QueuePage:
+def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None) -> QueuePage:
     """Queues in the order of their names."""
     # Names are ASCII: sorted as text and as bytes alike.
     after = "" if command.after is None else command.after.decode("utf-8", "replace")
-    names = list(islice(covered_names(state.queues.names(), after, limit), command.limit + 1))
+    names = list(islice(covered_names(state.queues.names(), after, scope), command.limit + 1))
     views = []
     for name in names[: command.limit]:
         queue = state.queues.by_name[name]
@@ -348,10 +348,10 @@ def list_queues(state: State, command: ListQueues, limit: Limit | None = None) -
     return QueuePage(views, views[-1].name.encode() if more else None)
 
 
-def list_workers(state: State, command: ListWorkers, limit: Limit | None = None) -> WorkerPage:
+def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = None) -> WorkerPage:
     """Workers in the order of their ids."""
     known = state.workers.ids()
-    start, stop = _workers_of(state, limit)
+    start, stop = _workers_of(state, scope)
     start = max(start, bisect_right(known, command.after or b""))
     hidden = set(state.workers.gateway_ids())
     ids = known[start : min(start + command.limit + 1 + len(hidden), stop)]
@@ -380,9 +380,9 @@ def list_workers(state: State, command: ListWorkers, limit: Limit | None = None)
     return WorkerPage(views, views[-1].worker_id if more else None)
 
 
-def _workers_of(state: State, limit: Limit | None) -> tuple[int, int]:
+def _workers_of(state: State, scope: KeyScope | None) -> tuple[int, int]:
     """Where the workers that the asker may know of begin and end among all."""
-    known, mark = state.workers.ids(), b"" if limit is None else limit.mark
+    known, mark = state.workers.ids(), b"" if scope is None else scope.mark
     return bisect_left(known, mark), bisect_right(known, mark.ljust(ID_SIZE, b"\xff"))
 
 
@@ -394,11 +394,11 @@ def _tasks_of(state: State, worker: Worker) -> list[WorkerTask]:
     return [WorkerTask(task.id, task.name, task.queue, task.started_wall) for task in tasks]
 
 
-def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
+def get_stats(state: State, _: GetStats, scope: KeyScope | None = None) -> Stats:
     """Counts; what concerns the node (id, leader, term, index) is filled in by the node. With a
-    `limit` only what is counted by queue and by worker; the rest is empty or 0."""
-    if limit is not None:
-        return _stats_of(state, limit)
+    `scope` only what is counted by queue and by worker; the rest is empty or 0."""
+    if scope is not None:
+        return _stats_of(state, scope)
     counters = state.counters
     counts = counters.states
     states = {s.name.lower(): counts[s.value] for s in TaskState}
@@ -412,8 +412,8 @@ def get_stats(state: State, _: GetStats, limit: Limit | None = None) -> Stats:
     return Stats(states, totals, *durations, *sizes, *known, "", "", 0, 0, *workflows)
 
 
-def _stats_of(state: State, limit: Limit) -> Stats:
-    names = covered_names(state.queues.names(), "", limit)
+def _stats_of(state: State, scope: KeyScope) -> Stats:
+    names = covered_names(state.queues.names(), "", scope)
     covered = [state.queues.by_name[name] for name in names]
     queues = [queue.counts for queue in covered]
     high, normal, low, scheduled, retrying, leased, dead = map(
@@ -427,7 +427,7 @@ def _stats_of(state: State, limit: Limit) -> Stats:
         TaskState.DEAD: dead,
     }
     named = {known.name.lower(): count for known, count in states.items()}
-    start, stop = _workers_of(state, limit)
+    start, stop = _workers_of(state, scope)
     known = (len(queues), stop - start, state.elapsed, state.wall)
     suspended = sum(queue.suspended for queue in covered)
     return Stats(named, {}, [], 0, 0, 0, 0, *known, "", "", 0, 0, suspended)

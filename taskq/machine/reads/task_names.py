@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from heapq import nsmallest
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import DURATION_BUCKETS_MS
-from taskq.machine.live.feature import Limit
-from taskq.machine.live.names import NO_QUEUE, SINCE_LEVEL, Row
+from taskq.machine.live.names import NO_QUEUE, Row
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.messages.actions import ListTaskNames, TaskNamePage, TaskNameView
 from taskq.results import TaskState
@@ -18,23 +19,23 @@ _NAME_COUNT_MAX = 500
 
 
 def list_task_names(
-    state: State, question: ListTaskNames, limit: Limit | None = None
+    state: State, question: ListTaskNames, scope: KeyScope | None = None
 ) -> TaskNamePage | Refusal:
     """A page of names. The work is bounded by the number of rows. Refused: UNKNOWN_MESSAGE."""
     names = state.names
     if names is None:
         text = (
-            f"ListTaskNames needs feature level {SINCE_LEVEL}, and the cluster is at level"
+            f"ListTaskNames needs feature level {levels.NAME_COUNTS}, and the cluster is at level"
             f" {state.level}: raise it with `taskq cluster upgrade`"
         )
         return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
 
     def is_wanted(queue: str) -> bool:
-        is_covered = limit is None or (queue != NO_QUEUE and limit.covers(queue))
+        is_covered = scope is None or (queue != NO_QUEUE and scope.covers(queue))
         return is_covered and question.queue in (None, queue)
 
     rows: dict[str, list[Row]] = {}
-    only = question.queue or (None if limit is None else limit.only)
+    only = question.queue or (None if scope is None else scope.only)
     for queue in filter(is_wanted, names.rows if only is None else [only]):
         for name, row in names.rows.get(queue, {}).items():
             if question.after is None or name > question.after:

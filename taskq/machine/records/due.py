@@ -1,17 +1,12 @@
-"""Deadlines of one key family, in the order of their keys: family + due (8 bytes) + rest.
-
-Used for schedules (both clocks), TTLs, retention and forgotten ids. `low` is a time before which
-no deadline is left; it is part of the state (`state.py` stores it), so that a restart does not
-walk the keys that were deleted in front of it. The next deadlines are a cache, a window like that
-of ready tasks: everything up to `_edge` is in `_heap` (None: everything there is), and what was
-removed meanwhile is in `_gone` until it comes up.
+"""Deadlines, the earliest first. A `DueIndex` has them in records, for things that are not in
+memory. A `DeadlineHeap` has those of things that are: leases and workers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from heapq import heappop, heappush
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping
+from heapq import heapify, heappop, heappush
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
@@ -32,7 +27,15 @@ class Due(NamedTuple):
 
 
 class DueIndex:
-    """See the module."""
+    """The deadlines of one family of keys, in the order of the keys: family + due (8 bytes) + rest.
+
+    `low` is a time before which no deadline is left. The owner stores it as part of the state, so
+    that a restart does not walk the keys that were deleted in front of it.
+
+    The next deadlines are cached in a window, like that of ready tasks. Everything up to `_edge` is
+    in `_heap`; an edge of None means everything there is. A deadline that was removed meanwhile is
+    in `_gone` until it comes up.
+    """
 
     __slots__ = ("_edge", "_family", "_gone", "_heap", "_view", "low")
 
@@ -131,3 +134,57 @@ class DueIndex:
             del live[REFILL_COUNT:]
             self._edge = live[-1][:2]
         self._heap = live
+
+
+class Timed(Protocol):
+    """What has a deadline, in cluster time."""
+
+    @property
+    def deadline(self) -> int: ...
+
+
+Key = TypeVar("Key", int, bytes)
+Item = TypeVar("Item", bound=Timed)
+
+
+class DeadlineHeap(Generic[Key, Item]):
+    """The deadlines of `items`, which the owner changes. Ties are in the order of the keys.
+
+    Entries of the heap may be too early. If a deadline is put off, as with every heartbeat, its
+    entry stays and is put right when it comes up. Whoever brings a deadline forward must `push`.
+    """
+
+    __slots__ = ("_heap", "_items")
+
+    def __init__(self, items: Mapping[Key, Item]) -> None:
+        self._items: Mapping[Key, Item] = items
+        self._heap: list[tuple[int, Key]] = []
+        self._rebuild()
+
+    def push(self, key: Key, deadline: int) -> None:
+        """An item was added, or its deadline may have come nearer."""
+        heappush(self._heap, (deadline, key))
+        # Entries of items that are gone, or pushed again and again, must not fill our memory.
+        if len(self._heap) > 64 + 4 * len(self._items):
+            self._rebuild()
+
+    def next(self) -> int:
+        """The earliest deadline, or NEVER."""
+        heap = self._heap
+        while heap:
+            when, key = heap[0]
+            item = self._items.get(key)
+            if item is not None and item.deadline == when:
+                return when
+            heappop(heap)
+            if item is not None and item.deadline > when:
+                heappush(heap, (item.deadline, key))
+        return NEVER
+
+    def first(self, until: int) -> Item | None:
+        """The item that is due first, if it is due not later than `until`. It stays."""
+        return None if self.next() > until else self._items[self._heap[0][1]]
+
+    def _rebuild(self) -> None:
+        self._heap = [(item.deadline, key) for key, item in self._items.items()]
+        heapify(self._heap)

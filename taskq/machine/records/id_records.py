@@ -1,11 +1,13 @@
-"""Records that hold task ids, one behind the other. A record without ids is deleted.
+"""Task ids: how the machine makes one, and records that hold them one behind the other.
 
-With another `size` the same functions work for longer items that end in an id.
+A record without ids is deleted. With another `size` the same functions work for longer items that
+end in an id.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from hashlib import sha256
 from struct import unpack as unpack_struct
 from typing import Final
 
@@ -16,6 +18,15 @@ ID_SIZE: Final = 16
 MOMENT_SIZE: Final = 6
 # A record of 32 KiB: rewriting it takes some 20 us.
 RECORD_COUNT_MAX = 2_048
+
+
+def made_id(wall: int, origin: bytes) -> bytes:
+    """The id of a task that the machine submits by itself. It must be the same on every node, so
+    it is a UUIDv7 of this wall time with a hash of time and origin in place of chance.
+    """
+    time = wall.to_bytes(6, "big")
+    lot = sha256(time + origin).digest()
+    return time + bytes((0x70 | lot[0] & 0x0F, lot[1], 0x80 | lot[2] & 0x3F)) + lot[3:10]
 
 
 def split_ids(record: bytes, size: int = ID_SIZE) -> tuple[bytes, ...]:

@@ -5,7 +5,7 @@ v                                  feature level, once it was raised, and the of
 h                                  when the log's wall time moved last, and by how much
 q <queue>                          queue: settings and counts
 t <id>                             task head                p <id>  payload      o <id>  result
-b <millisecond 6>                  heads of completed tasks, together (`bundle.py`)
+b <millisecond 6>                  heads of completed tasks, together (`bundles.py`)
 a <id> <attempt 4>                 one ended attempt        (p, o: what is large, or kept)
 r <queue> 00 <rank 8> <seq 8>      ready -> id              smallest key is claimed first
 s <due 8> <seq 8>                  due in cluster time -> id
@@ -14,7 +14,7 @@ u <queue> 00 <id>                  waits for its time       what a purge finds
 x <deadline 8> <id>                end of the TTL
 k <worker>                         worker
 c <worker> <claim number 8>        claim: its leases; while it has any, or may be repeated
-f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id>    dead (`age.py`)
+f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id>    dead (`age_time`)
 i <set 9> <place>                  ids of tasks by state, queue and name (`id_sets.py`)
 j <generation 8> <number 8>        ids of tasks that changed and are not in their sets yet
 l                                  up to which id older tasks are in those sets

@@ -28,7 +28,7 @@ def _ms_of(data: bytes) -> int:
 
 
 def is_timely(task_id: bytes, submitted_wall: int) -> bool:
-    """See the module."""
+    """Whether an id begins with a millisecond that is close to that of its submit."""
     made = _ms_of(task_id)
     return submitted_wall - EARLY_MS <= made <= submitted_wall + LATE_MS and made < _MS_MAX
 

@@ -14,7 +14,9 @@ _INSERT_COST: Final = 100
 
 
 class SortedKeys:
-    """See the module. While `is_kept`, the owner calls `add` for each key that may be new."""
+    """A sorted copy of the keys of some dictionaries, which is brought up to date only for a read.
+    While `is_kept`, the owner calls `add` for each key that may be new.
+    """
 
     __slots__ = ("_new", "_order", "is_kept")
 

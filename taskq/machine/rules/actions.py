@@ -129,7 +129,8 @@ def _delete(state: State, task: Task) -> SkippedTask | None:
     if task.state == DEAD:
         remove_dead(state, task)
     else:
-        state.tell("erased", task)
+        if state.watch(task):
+            state.flow.erased(state, task)
         remove_ended(state, task)
     return None
 

@@ -19,9 +19,8 @@ from taskq.machine.rules.ending import (
     record_attempt,
     return_to_place,
 )
-from taskq.machine.rules.outcome import end_lease
+from taskq.machine.rules.outcome import end_lease, fail_run
 from taskq.machine.rules.release import release_run
-from taskq.machine.rules.retry import fail_run
 from taskq.machine.rules.schedule import promote
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import DEAD, WAS_TAKEN, Task

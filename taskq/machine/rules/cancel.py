@@ -81,7 +81,7 @@ def purge_queue(state: State, command: PurgeQueue) -> Purged | Refusal:
     if ready:
         queue.took(ready[-1][0][len(prefix) :])
     ids = [task_id for _, task_id in ready]
-    ids += state.lines.ready_ids(state, command.queue, limit - len(ids))
+    ids += state.flow.ready_ids(state, command.queue, limit - len(ids))
     prefix = keys.waiting_prefix(command.queue)
     waiting = state.view.scan(prefix, None, limit - len(ids)) if len(ids) < limit else []
     ids += [key[len(prefix) :] for key, _ in waiting]

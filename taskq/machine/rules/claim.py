@@ -19,11 +19,9 @@ from taskq.limits import (
     LIMITS_HEADER,
     TASK_NAME_SIZE_MAX,
 )
-from taskq.machine.live.moves import move
+from taskq.machine.live.moves import leave_ready, move, stop_ttl
 from taskq.machine.live.queue import Queue
-from taskq.machine.live.ready import leave_ready
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import stop_ttl
 from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
 from taskq.machine.store.task import BEGUN, LEASED, READY, Task
@@ -108,23 +106,23 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
     expired_max = min(_EXPIRED_MAX, spare)
     aside_max = min(_SET_ASIDE_MAX, max(spare // _SET_ASIDE_WORK, 1))
     if state.watches_all:
-        state.spare_work -= state.lines.open_due(state, min(_OPENED_MAX, spare))
+        state.spare_work -= state.flow.open_due(state, min(_OPENED_MAX, spare))
     for name in command.queues:
         queue = state.queues.find(name)
         if queue is None or queue.paused:
             continue
         lease_ms = command.lease_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
         upcoming = queue.window.upcoming
-        has_lines = state.watches_all and state.lines.concerns(state, name)
+        has_lines = state.watches_all and state.flow.concerns(state, name)
         if claim.leases:
             claim.plain = False  # those of this queue may be longer or shorter
         while len(claim.leases) < count_max and expired_max and aside_max:
             task = _next(state, queue, upcoming, count_max - len(claim.leases))
             if has_lines:
                 plain = task
-                steps_aside = task is not None and state.lines.wants(state, task)
+                steps_aside = task is not None and state.flow.wants(state, task)
                 if not steps_aside and (task := _in_turn(state, queue, plain)) is not plain:
-                    steps_aside = task is not None and state.lines.wants(state, task)
+                    steps_aside = task is not None and state.flow.wants(state, task)
                 if steps_aside and task is not None:
                     _set_aside(state, task)
                     aside_max -= 1
@@ -163,13 +161,13 @@ def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | 
 def _set_aside(state: State, task: Task) -> None:
     """A task that was ready before it was blocked or held goes into a line that claims pass."""
     leave_ready(state, task)
-    state.lines.enter(state, task)
+    state.flow.enter(state, task)
     state.tasks.save(task)
 
 
 def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
     """The next task of a queue with lines. If that is not `plain`, `plain` is put back."""
-    task_id: bytes = state.lines.next_in_turn(state, queue.name, plain)
+    task_id: bytes = state.flow.next_in_turn(state, queue.name, plain)
     if not task_id:
         return plain
     if plain is not None:
@@ -182,7 +180,7 @@ def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
 def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
     stop_ttl(state, task)
     if task.line:
-        state.lines.take(state, task)
+        state.flow.take(state, task)
     else:
         leave_ready(state, task)
     move(state, task, LEASED)
@@ -194,7 +192,8 @@ def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
         deadline = min(deadline, run_deadline)
         claim.plain = False
     state.leases.begin(Lease(claim, state.token, task.id, lease_ms, deadline, run_deadline), task)
-    state.tell("started", task)
+    if state.watch(task):
+        state.flow.started(state, task)
     if task.has_output:
         state.output.started(state, task)
 

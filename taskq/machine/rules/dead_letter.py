@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from taskq.commands import DeleteDead, RedriveDead
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.age import died_at
+from taskq.machine.live.moves import make_ready, start_ttl
 from taskq.machine.live.queue import ensure_queue
-from taskq.machine.live.ready import make_ready
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
 from taskq.machine.rules.removal import leave_finished, remove_task
 from taskq.machine.store.task import DEAD, NO_TTL, Task, no_task, shown
@@ -47,7 +45,7 @@ def redrive(state: State, task: Task) -> Refusal | None:
     if refusal is not None:
         return refusal
     if task.state == DEAD:
-        state.indices[keys.DEAD].remove(died_at(state, task), task.id)
+        state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
     else:
         leave_finished(state, task)
         state.tasks.restore_payload(task)
@@ -73,7 +71,7 @@ def _delete(state: State, task_id: bytes) -> Done | Refusal:
 
 def remove_dead(state: State, task: Task) -> None:
     """Deletes a dead task."""
-    state.indices[keys.DEAD].remove(died_at(state, task), task.id)
+    state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
     remove_task(state, task)
     state.tasks.forgotten_ids.save()
 
@@ -85,3 +83,11 @@ def _dead(state: State, task_id: bytes) -> Task | Refusal:
     if task.state != DEAD:
         return refuse(ErrorCode.WRONG_STATE, f"task {shown(task_id)} is not dead")
     return task
+
+
+def _died_at(state: State, task: Task) -> int:
+    """The time in a dead task's key."""
+    since_level_2 = state.age_time(task.ended_ms, task.ended_wall)
+    if state.view.get(keys.DEAD + keys.u64(since_level_2) + task.id) is not None:
+        return since_level_2
+    return task.ended_wall  # it died at level 1

@@ -6,12 +6,10 @@ at once, unless the task has `keep_args`, or is dead and may be redriven.
 
 from __future__ import annotations
 
+from taskq import levels
 from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
-from taskq.machine.live import age
-from taskq.machine.live.moves import move
-from taskq.machine.live.ready import leave_ready, make_ready
+from taskq.machine.live.moves import leave_ready, make_ready, move, start_ttl, stop_ttl
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import start_ttl, stop_ttl
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
@@ -19,7 +17,6 @@ from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, READY, Tas
 
 # Of an error text, what the head keeps; the whole stands with the attempt.
 REASON_SIZE_MAX = 500
-_UNDO_LEVEL = 4
 
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
@@ -28,13 +25,14 @@ def finish(state: State, task: Task, to: int, reason: str, result: bytes | None 
     move(state, task, to)
     task.ended_wall, task.ended_ms, task.reason = state.wall, state.elapsed, reason
     if to == DEAD:
-        state.indices[keys.DEAD].add(age.now(state), task.id)
+        state.indices[keys.DEAD].add(state.age_now(), task.id)
         state.counters.dead += 1
     else:
         state.finished.add(task.id)
         state.tasks.release_payload(task)
     state.ended.append(task.id)
-    state.tell("ended", task)
+    if state.watch(task):
+        state.flow.ended(state, task)
     if task.steps or task.parent:
         state.steps.ended(state, task, result)
 
@@ -74,7 +72,7 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
     key has replaced it meanwhile, and returns whether it did. The caller saves it."""
     if task.terms is None or task.steps & BEGUN:  # a workflow is never left half done
         return False
-    successor: bytes | None = state.ask("replaced_by", task)
+    successor: bytes = state.flow.replaced_by(state, task)
     if successor:
         cancel_now(state, task, f"replaced by {shown(successor)}")
     return bool(successor)
@@ -83,7 +81,11 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
 def begin_if_workflow(state: State, task: Task) -> None:
     """A task whose run has failed or is lost is to be cancelled. If it has the name of a
     workflow, it counts as begun, so that it runs again and can undo its first step."""
-    if state.runs(_UNDO_LEVEL) and not task.steps & BEGUN and state.steps.is_workflow(state, task):
+    if (
+        state.runs(levels.UNDO_FIRST_RUN)
+        and not task.steps & BEGUN
+        and state.steps.is_workflow(state, task)
+    ):
         state.steps.begin(state, task)
 
 

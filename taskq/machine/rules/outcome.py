@@ -1,25 +1,42 @@
 """What a worker reports of a run: complete, fail, extend. Release has a file of its own.
 
 Named by (task id, token). The same again is answered the same; an older token is STALE_TOKEN.
+
+A failed run is followed by another one after a growing delay, or the task is dead. The delay before
+retry n is backoff_ms * 2^(n-1), at most backoff_max_ms, +-20 %. That jitter is computed from the
+task's id and attempt, so that every node computes the same.
 """
 
 from __future__ import annotations
 
 from typing import Any, Final
+from zlib import crc32
 
 from taskq.commands import Ack, ExtendLease, TaskResult, TaskResults
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.limits import ERROR_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX, backoff_delay_ms
+from taskq.machine.live.moves import start_ttl
 from taskq.machine.live.state import State
-from taskq.machine.rules.ending import begin_if_workflow, finish
-from taskq.machine.rules.retry import fail_run
+from taskq.machine.rules.ending import (
+    begin_if_workflow,
+    cancel_if_replaced,
+    cancel_now,
+    cut,
+    finish,
+    last_line,
+    record_attempt,
+)
+from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import (
+    BY_ELAPSED,
     COMPLETED,
+    DEAD,
     DID_COMPLETE,
     DID_FAIL,
     ENDED_WITH_SIGNALS,
     LEASED,
+    RETRYING,
     Task,
     no_task,
     shown,
@@ -84,6 +101,44 @@ def _fail(
     return reply_for(state, task)
 
 
+def fail_run(
+    state: State, task: Task, outcome: str, error: str, *, retry: bool, delay_ms: int | None = None
+) -> None:
+    """The run failed (outcome `failed` or `timeout`). The lease has ended; the caller saves.
+    `delay_ms`: the delay before a retry, in place of the backoff."""
+    error = cut(error, ERROR_SIZE_MAX)
+    record_failure(state, task, outcome, error)
+    if task.cancel_requested:
+        cancel_now(state, task, "cancelled while running")
+    elif not retry or task.retries >= task.max_retries:
+        finish(state, task, DEAD, last_line(error) or outcome)
+    elif not cancel_if_replaced(state, task):
+        task.retries += 1
+        task.place = b""  # at the end of its priority when it comes back
+        state.counters.retried += 1
+        if delay_ms is None:
+            delay_ms = retry_delay_ms(task)
+        wait_until(state, task, RETRYING, BY_ELAPSED, state.elapsed + delay_ms)
+        start_ttl(state, task)
+    # What a repeat of this outcome is answered with, whatever becomes of the task.
+    task.outcome_state = task.state
+
+
+def record_failure(state: State, task: Task, outcome: str, error: str) -> None:
+    """Counts and remembers a failed attempt of a task that still counts as leased."""
+    state.counters.failed += 1
+    state.queues.by_name[task.queue].failed += 1
+    if state.names is not None:
+        state.names.failed(task)
+    record_attempt(state, task, outcome, error)
+
+
+def retry_delay_ms(task: Task) -> int:
+    """Delay before retry number `task.retries` (from 1), in milliseconds of cluster time."""
+    lot = crc32(task.id + task.attempt.to_bytes(8, "big"))
+    return backoff_delay_ms(task.backoff_ms, task.backoff_max_ms, task.retries, lot)
+
+
 def reply_for(state: State, task: Task) -> OutcomeReply:
     """The answer to the command that has ended the task's last run."""
     return OutcomeReply(task.outcome_state, unread_signals(state, task))
@@ -105,7 +160,8 @@ def end_lease(state: State, task: Task, lease: Lease, how: int) -> None:
     assert task.token == lease.token, "two leases of one task"
     state.leases.remove(lease)
     task.outcome = how
-    state.tell("stopped", task)
+    if state.watch(task):
+        state.flow.stopped(state, task)
 
 
 def _complete(

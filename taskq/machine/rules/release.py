@@ -9,6 +9,7 @@ that it is the same number whichever workers they came from. Nothing but a redri
 
 from __future__ import annotations
 
+from taskq import levels
 from taskq.commands import Nack
 from taskq.errors import Refusal
 from taskq.limits import (
@@ -17,8 +18,8 @@ from taskq.limits import (
     UNKNOWN_RELEASES_MAX,
     UNKNOWN_TASK,
 )
+from taskq.machine.live.moves import start_ttl
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.ending import (
     cancel_if_replaced,
     cancel_now,
@@ -32,8 +33,6 @@ from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, Task
 from taskq.results import OutcomeReply
 from taskq.sealed import task_key_id
-
-_KEYS_SINCE_LEVEL = 3
 
 
 def nack(state: State, command: Nack) -> OutcomeReply | Refusal:
@@ -82,7 +81,7 @@ def _release_unknown(state: State, task: Task, lease: Lease, delay_ms: int) -> N
     state.counters.released += 1
     # Not `repr`, which depends on the version of Python: every node must write the same.
     text = f'{task.unknown_releases} times given back by workers that know no task "{task.name}"'
-    if (key_id := task_key_id(task.headers)) and state.runs(_KEYS_SINCE_LEVEL):
+    if (key_id := task_key_id(task.headers)) and state.runs(levels.KEY_IN_REASON):
         text += f", or lack an encryption key (it was submitted with {key_id})"
     reason = f"{UNKNOWN_TASK}: {text}"
     record_attempt(state, task, "unknown_task", reason)

@@ -5,10 +5,17 @@ from __future__ import annotations
 from functools import partial
 
 from taskq.commands import Retain
-from taskq.machine.live import age
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.store.task import BURIED, CANCELLED, COMPLETED, DEAD, FINISHED, RECORD_SIZE, Task
+from taskq.machine.store.task import (
+    CANCELLED,
+    COMPLETED,
+    DEAD,
+    DEAD_LETTER,
+    FINISHED,
+    RECORD_SIZE,
+    Task,
+)
 from taskq.results import Done
 
 
@@ -29,8 +36,8 @@ def remove_ended(state: State, task: Task) -> None:
 def leave_finished(state: State, task: Task) -> None:
     """Takes a completed, cancelled or expired task out of the order of retention."""
     # The second time is that of a task which ended at feature level 1.
-    times = (age.age_time(state, task.ended_ms, task.ended_wall), task.ended_wall)
-    is_found = any(state.finished.remove(task.id, ended, age.now(state)) for ended in times)
+    times = (state.age_time(task.ended_ms, task.ended_wall), task.ended_wall)
+    is_found = any(state.finished.remove(task.id, ended, state.age_now()) for ended in times)
     assert is_found, "an ended task that retention does not know"
 
 
@@ -54,7 +61,7 @@ def _count_out(state: State, task: Task) -> None:
     counters.removed += 1
     if state.names is not None:
         state.names.removed(task)
-    state.tell("removed", task)
+    state.watch(task)
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
     if task.has_output:
@@ -69,7 +76,7 @@ def finished_size(state: State) -> int:
 
 def dead_size(state: State) -> int:
     """Bytes of dead tasks, with their steps and output."""
-    output = state.output_counts.sizes[BURIED]
+    output = state.output_counts.sizes[DEAD_LETTER]
     return state.counters.dead_size + state.step_counts.dead_size + output
 
 
@@ -89,7 +96,7 @@ def retain(state: State, command: Retain) -> Done:
 
 
 def _drop_finished(state: State, limit: int) -> None:
-    settings, finished, now = state.settings, state.finished, age.now(state)
+    settings, finished, now = state.settings, state.finished, state.age_now()
     upcoming = finished.upcoming
     # One by one while bytes decide: no more is dropped than has to be.
     while limit > 0 and (excess := finished_size(state) - settings.retention_size_max) > 0:
@@ -104,7 +111,7 @@ def _drop_finished(state: State, limit: int) -> None:
 
 
 def _drop_dead(state: State, limit: int) -> None:
-    settings, now = state.settings, age.now(state)
+    settings, now = state.settings, state.age_now()
     while limit > 0:
         over = dead_size(state) > settings.dead_size_max
         until = now if over else now - settings.dead_retention_ms

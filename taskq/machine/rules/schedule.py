@@ -10,10 +10,9 @@ Such tasks have bounds of their own (`submit.py`).
 
 from __future__ import annotations
 
-from taskq.machine.live.moves import move
-from taskq.machine.live.ready import make_ready
+from taskq import levels
+from taskq.machine.live.moves import make_ready, move, start_ttl
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import start_ttl
 from taskq.machine.records import keys
 from taskq.machine.store.task import (
     BEGUN,
@@ -31,7 +30,8 @@ _FAR_MS = 30 * 60_000
 
 def is_far(state: State, delay_ms: int, at_wall_ms: int | None) -> bool:
     """Whether a task with this delay or date counts as delayed."""
-    return (delay_ms if at_wall_ms is None else at_wall_ms - state.wall) > _FAR_MS and state.runs(4)
+    ahead_ms = delay_ms if at_wall_ms is None else at_wall_ms - state.wall
+    return ahead_ms > _FAR_MS and state.runs(levels.DELAYED_BOUND)
 
 
 def wait_until(state: State, task: Task, to: int, clock: int, due_ms: int) -> None:

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from taskq import levels
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX, WEBHOOK_QUEUE
+from taskq.machine.live.moves import make_ready, start_ttl
 from taskq.machine.live.queue import Queue, ensure_queue
-from taskq.machine.live.ready import make_ready
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import start_ttl
 from taskq.machine.rules.schedule import is_far, wait_until
-from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Task
+from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Draft, Task
 from taskq.results import BatchReply, Submitted
 
 RETRY_AFTER_MS = 1_000
@@ -80,7 +79,8 @@ def count_submitted(state: State, task: Task) -> None:
     """The task exists from now on. The caller moves it to its first state and stores it."""
     task.submitted_wall = state.wall
     state.counters.submitted += 1
-    state.tell("submitted", task)
+    if state.watch(task):
+        state.flow.admitted(state, task)
 
 
 def why_invalid(state: State, draft: Draft) -> Refusal | None:
@@ -91,7 +91,8 @@ def why_invalid(state: State, draft: Draft) -> Refusal | None:
     if draft.delay_ms and draft.run_at_wall_ms is not None:
         text = "delay_ms and run_at_wall_ms: cannot be combined"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    if task.queue == WEBHOOK_QUEUE and state.runs(2):  # its tasks are signed when delivered
+    # The tasks of that queue are signed when they are delivered.
+    if task.queue == WEBHOOK_QUEUE and state.runs(levels.WEBHOOK_QUEUE_RESERVED):
         return refuse(ErrorCode.INVALID_REQUEST, f"queue: {WEBHOOK_QUEUE} is reserved")
     return why_too_large(state, task.payload_size, task.head_size)
 
@@ -135,7 +136,7 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
     queue = state.queues.find(name)
     if queue is None or not queue.max_waiting:
         return None
-    if queue.waiting - state.lines.held(state, name)[0] + count <= queue.max_waiting:
+    if queue.waiting - state.flow.held(state, name)[0] + count <= queue.max_waiting:
         return None
     text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
@@ -147,7 +148,7 @@ def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refu
     if delayed:
         return _why_no_delayed(state, count, size)
     settings, steps, counters = state.settings, state.step_counts, state.counters
-    held, held_size = state.lines.held(state, "") if steps.is_used else (0, 0)
+    held, held_size = state.flow.held(state, "") if steps.is_used else (0, 0)
     waiting = counters.by_state.waiting - steps.begun - counters.delayed - held
     excess = waiting + count - settings.queue_depth_threshold
     if excess > 0 and excess > _waiting_deliveries(state):
@@ -174,4 +175,4 @@ def _why_no_delayed(state: State, count: int, size: int) -> Refusal | None:
 def _waiting_deliveries(state: State) -> int:
     """From feature level 3 on, webhooks have bounds of their own and take no place from tasks."""
     queue = state.queues.find(WEBHOOK_QUEUE)
-    return queue.by_state.waiting if queue is not None and state.runs(3) else 0
+    return queue.by_state.waiting if queue is not None and state.runs(levels.RECEIVER_LANES) else 0

@@ -12,11 +12,11 @@ from taskq.cron.due_times import zone_of
 from taskq.cron.expression import Effort, expression_of
 from taskq.cron.schedules import canonical, timing_of
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.schedules.changes import invalid, not_found
-from taskq.machine.schedules.declaration import Declaration, load_app, puts_of, schedules_of
 from taskq.machine.schedules.memory import Schedules
+from taskq.machine.schedules.programs import Declaration, load_app, puts_of, schedules_of
 from taskq.messages.schedules import (
     DeclareRelease,
     DeclareSchedules,
@@ -72,37 +72,37 @@ def _check(
         raise ValueError("end: the schedule is never due between now and its end. Give a later end")
 
 
-def by_name(state: State, message: Any, limit: Limit) -> Refusal | None:
+def by_name(state: State, message: Any, scope: KeyScope) -> Refusal | None:
     """The rule of messages about a schedule that exists."""
     schedule = state.memory(Schedules).by_name.get(message.name)
-    return None if schedule and limit.covers(schedule.queue) else not_found(message.name)
+    return None if schedule and scope.covers(schedule.queue) else not_found(message.name)
 
 
-def by_filter(_: State, question: ListSchedules, limit: Limit) -> Refusal | None:
+def by_filter(_: State, question: ListSchedules, scope: KeyScope) -> Refusal | None:
     """A listing leaves out the schedules of other queues."""
-    return None if question.queue is None else _uncovered(question.queue, limit)
+    return None if question.queue is None else _uncovered(question.queue, scope)
 
 
-def by_put(state: State, command: PutSchedule, limit: Limit) -> Refusal | None:
+def by_put(state: State, command: PutSchedule, scope: KeyScope) -> Refusal | None:
     """The key must cover the schedule as it is, and as it will be."""
     known = state.memory(Schedules).by_name.get(command.name)
-    if known is not None and not limit.covers(known.queue):
+    if known is not None and not scope.covers(known.queue):
         return _in_use(command.name)
-    return _uncovered(command.queue, limit)
+    return _uncovered(command.queue, scope)
 
 
-def by_declaration(state: State, command: Declaration, limit: Limit) -> Refusal | None:
+def by_declaration(state: State, command: Declaration, scope: KeyScope) -> Refusal | None:
     """The key must cover all schedules of the app, old and new, and one of its known queues."""
     known = load_app(state, command.app)
-    if known is not None and known.queues and not any(map(limit.covers, known.queues)):
+    if known is not None and known.queues and not any(map(scope.covers, known.queues)):
         return _in_use(command.app)
-    if not all(limit.covers(one.queue) for one in schedules_of(state, command.app)):
+    if not all(scope.covers(one.queue) for one in schedules_of(state, command.app)):
         return _in_use(command.app)
-    return next(filter(None, (by_put(state, put, limit) for put in puts_of(command))), None)
+    return next(filter(None, (by_put(state, put, scope) for put in puts_of(command))), None)
 
 
-def _uncovered(queue: str, limit: Limit) -> Refusal | None:
-    if limit.covers(queue):
+def _uncovered(queue: str, scope: KeyScope) -> Refusal | None:
+    if scope.covers(queue):
         return None
     return refuse(ErrorCode.PERMISSION_DENIED, f"the key does not cover the queue {queue}")
 

@@ -5,22 +5,22 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 
+from taskq import levels
 from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import SINCE_LEVEL, keyed_id
-from taskq.machine.flow.submits.enqueue import enqueue_one
-from taskq.machine.flow.submits.repeats import task_behind
+from taskq.keyed_ids import keyed_id
+from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.flow.repeats import task_behind
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
-from taskq.machine.records.made_id import made_id
+from taskq.machine.records.id_records import made_id
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.cancel import cancel_task
 from taskq.machine.rules.submit import submit
 from taskq.machine.schedules.changes import TEMPLATE_FIELDS, not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
-from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import COMPLETED, shown
+from taskq.machine.store.task import COMPLETED, Draft, shown
 from taskq.messages.schedules import (
     DUE_HEADER,
     RECENT_COUNT,
@@ -158,7 +158,7 @@ def backfill_schedule(state: State, command: BackfillSchedule) -> BatchReply | R
 def _own_id(state: State, schedule: Schedule, task_id: bytes) -> bytes:
     """The id, or the keyed id in its place if a task of another queue has taken it. A run from
     before the schedule moved to its queue is still its own."""
-    if not state.runs(SINCE_LEVEL):
+    if state.lacks(levels.KEYED_IDS):
         return task_id
     own = keyed_id(f"/schedules/{schedule.name}", task_id)
     if state.tasks.knows(own):
@@ -175,7 +175,8 @@ def _submit(state: State, schedule: Schedule, task_id: bytes, due: int) -> Trigg
     )
     headers, terms = options["headers"], options.pop("terms")
     headers[SCHEDULE_HEADER], headers[DUE_HEADER] = schedule.name, _date_text(due)
-    if "debounce_ms" in terms and state.runs(3):  # or each due time could put the task off again
+    if "debounce_ms" in terms and state.runs(levels.SCHEDULE_DEBOUNCE_BOUNDED):
+        # Otherwise each due time could put the task off again.
         terms["debounce_max_ms"] = terms.get("debounce_max_ms") or terms["debounce_ms"]
     before = state.counters.submitted
     draft = Draft(list(SubmitTask(task_id, schedule.queue, schedule.task, **options)))

@@ -1,23 +1,39 @@
-"""What the cluster remembers of the code that declares schedules, from feature level 3 on.
+"""What the cluster remembers of the apps that have schedules in their code.
 
     app name --> programs --> releases, in the order in which they were deployed
                           --> for each schedule, the module and the release that declared it
 
-An app's name usually has one program. It has several if unrelated apps share the name.
+An app's name usually has one program. It has several if unrelated apps share the name. Programs
+came with feature level 3; before, an app's record has only the declaration that counts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
+from itertools import islice
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from taskq.cron.schedules import timing_of, timing_warnings
+from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.schedules.memory import APP, Schedule, Schedules
 from taskq.machine.schedules.versions import compare
-from taskq.messages.schedules import DeclareRelease
+from taskq.messages.schedules import (
+    WARNING_COUNT_MAX,
+    DeclareRelease,
+    DeclareSchedules,
+    PutSchedule,
+)
+
+# An app's record stays without schedules, so that older code cannot put them back.
+APP_COUNT_MAX = 10_000
+
+Declaration = DeclareSchedules | DeclareRelease
 
 # A release from before so many others is taken for a new one.
 RELEASE_COUNT_MAX = 50
@@ -27,6 +43,73 @@ WORKER_COUNT_MAX = 100
 MARK_COUNT_MAX = 6_000
 # The queues, and the modules with schedules, that are remembered of a release.
 PART_COUNT_MAX = 200
+
+
+class AppRecord(NamedTuple):
+    """The declaration that counts; see `DeclareSchedules`."""
+
+    version: str
+    written_wall_ms: int
+    queues: list[str]
+    names: list[str]  # some may have been deleted or taken over since
+    programs: list[Any] = []  # noqa: RUF012  # each an encoded `Program`
+
+
+def why_no_app(state: State, known: AppRecord | None, command: Declaration) -> Refusal | None:
+    """Refuses an app for which there is no room, or that has a schedule's name twice."""
+    if known is None and state.memory(Schedules).app_count >= APP_COUNT_MAX:
+        return refuse(ErrorCode.WRONG_STATE, f"at most {APP_COUNT_MAX} apps can have schedules")
+    if len({one.name for one in puts_of(command)}) < len(command.schedules):
+        return refuse(ErrorCode.INVALID_REQUEST, "schedules: two of them have the same name")
+    return None
+
+
+def warnings_of(state: State, puts: Iterable[PutSchedule]) -> list[str]:
+    """The warnings about the timings of declared schedules."""
+
+    def warnings(put: PutSchedule) -> Iterator[str]:
+        yield from timing_warnings(timing_of(put, 0))
+        if (put.end_wall_ms or state.wall) < state.wall:
+            yield "Its end has passed, so it is not due again. Remove it from the code."
+
+    found = (f"Schedule {put.name}: {text}" for put in puts for text in warnings(put))
+    return list(islice(found, WARNING_COUNT_MAX))
+
+
+def save_app(state: State, app: str, record: AppRecord, *, is_new: bool) -> None:
+    """Writes an app's record. Without programs it has the bytes of feature level 2."""
+    state.view.put(APP + app.encode(), pack(*(record if record.programs else record[:-1])))
+    state.memory(Schedules).app_count += is_new
+    state.memory(Schedules).save_counts()
+
+
+def puts_of(command: Declaration) -> list[PutSchedule]:
+    """Its schedules. They arrive as lists of fields."""
+    return [PutSchedule(*fields) for fields in command.schedules]
+
+
+def load_app(state: State, app: str) -> AppRecord | None:
+    """What an app declared last, or None."""
+    record = state.view.get(APP + app.encode())
+    return None if record is None else AppRecord(*unpack(record))
+
+
+def schedules_of(state: State, app: str) -> list[Schedule]:
+    """The schedules that belong to an app."""
+    known = load_app(state, app)
+    found = map(state.memory(Schedules).by_name.get, [] if known is None else known.names)
+    return [one for one in found if one is not None and one.app == app]
+
+
+def is_another_program(known: AppRecord, command: Declaration) -> bool:
+    """Whether the two have no queue in common."""
+    return bool(known.queues and command.queues) and set(known.queues).isdisjoint(command.queues)
+
+
+def is_taken(state: State, name: str, command: Declaration) -> bool:
+    """Whether a schedule of this name belongs to another app, or was made at run time."""
+    known = state.memory(Schedules).by_name.get(name)
+    return known is not None and known.app != command.app and not (command.force and known.app)
 
 
 class Release(NamedTuple):

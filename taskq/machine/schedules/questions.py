@@ -9,9 +9,8 @@ from itertools import islice
 from taskq.cron.expression import Effort
 from taskq.cron.schedules import timing_warnings
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.scope import BEHIND, KeyScope, asked_queue, covers, prefix_of
 from taskq.machine.live.state import State
-from taskq.machine.reads.name_ranges import BEHIND, asked_queue, covers, prefix_of
 from taskq.machine.records import keys
 from taskq.machine.schedules.changes import not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
@@ -30,11 +29,11 @@ LISTED_TIME_COUNT = 3
 STEPS_MAX = 16_000
 
 
-def list_schedules(state: State, command: ListSchedules, limit: Limit | None) -> SchedulePage:
+def list_schedules(state: State, command: ListSchedules, scope: KeyScope | None) -> SchedulePage:
     """Schedules in the order of their names."""
     after = (command.after or b"").decode("utf-8", "replace")
     count = min(command.limit, PAGE_COUNT_MAX)
-    names = _names_after(state.memory(Schedules), command.queue, after, limit, count + 1)
+    names = _names_after(state.memory(Schedules), command.queue, after, scope, count + 1)
     found = [state.memory(Schedules).by_name[name] for name in names[:count]]
     effort = Effort()
     views = [_view(state, one, _next_times(one, LISTED_TIME_COUNT, effort)) for one in found]
@@ -42,27 +41,27 @@ def list_schedules(state: State, command: ListSchedules, limit: Limit | None) ->
 
 
 def _names_after(
-    schedules: Schedules, queue: str | None, after: str, limit: Limit | None, count: int
+    schedules: Schedules, queue: str | None, after: str, scope: KeyScope | None, count: int
 ) -> list[str]:
     """The first `count` names of schedules of a queue, or of all that the asker may know of."""
     names, by_queue = schedules.names, schedules.by_queue
-    if queue is None and limit is None:
+    if queue is None and scope is None:
         start = bisect_right(names, after)
         return names[start : start + count]
-    queue = asked_queue(queue, limit)
-    first, last = (prefix_of(limit), prefix_of(limit) + BEHIND) if queue is None else (queue, queue)
+    queue = asked_queue(queue, scope)
+    first, last = (prefix_of(scope), prefix_of(scope) + BEHIND) if queue is None else (queue, queue)
     found: list[str] = []
     position = bisect_left(by_queue, (first, ""))
     while position < len(by_queue) and by_queue[position][0] <= last:
         one = by_queue[position][0]
         start = bisect_right(by_queue, (one, after), position)
         position = bisect_right(by_queue, (one, BEHIND), position)
-        if covers(limit, one):
+        if covers(scope, one):
             found += [name for _, name in by_queue[start : min(start + count, position)]]
     return nsmallest(count, found)
 
 
-def get_schedule(state: State, command: GetSchedule, _: Limit | None) -> ScheduleView | Refusal:
+def get_schedule(state: State, command: GetSchedule, _: KeyScope | None) -> ScheduleView | Refusal:
     """Refused: NOT_FOUND; WRONG_STATE if this node cannot compute the due times of a backfill."""
     schedule = state.memory(Schedules).by_name.get(command.name)
     if schedule is None:

@@ -15,20 +15,24 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
 from taskq.machine.live.state import State
 from taskq.machine.schedules.changes import changed, store, why_not
-from taskq.machine.schedules.declaration import (
+from taskq.machine.schedules.memory import Schedule, Schedules
+from taskq.machine.schedules.programs import (
     APP_COUNT_MAX,
     AppRecord,
+    Owner,
+    Program,
+    Standing,
     is_another_program,
     is_taken,
     load_app,
+    mark,
     puts_of,
+    release_id,
     save_app,
     schedules_of,
     warnings_of,
     why_no_app,
 )
-from taskq.machine.schedules.memory import Schedule, Schedules
-from taskq.machine.schedules.programs import Owner, Program, Standing, mark, release_id
 from taskq.messages.schedules import WARNING_COUNT_MAX, Declared, DeclareRelease, PutSchedule
 
 # Unrelated apps that share one name.

@@ -8,7 +8,7 @@ from typing import Final
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.keyed_ids import is_keyed
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
-from taskq.machine.flow.submits.enqueue import enqueue_one
+from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -16,10 +16,9 @@ from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
-from taskq.machine.steps.records import CHILD, OK, Head, Stored, child_key
+from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
 from taskq.machine.steps.waking import wake_if_reached
-from taskq.machine.store.draft import Draft
-from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Task, shown
+from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Draft, Task, shown
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
@@ -34,10 +33,10 @@ _OUTCOMES: Final = {
 _SHORT_ERROR_SIZE: Final = 200
 
 
-def add_child(state: State, parent: Task, head: Head, child: Child) -> None:
+def add_child(state: State, parent: Task, head: StepsHead, child: Child) -> None:
     """Submits a child and stores its step. If the child is refused, that is the step's result."""
     name, new = child.name, child.task
-    step = Stored(name, CHILD, head.last + 1, state.wall, child_id=new.id, child_name=new.name)
+    step = StoredStep(name, CHILD, head.last + 1, state.wall, child_id=new.id, child_name=new.name)
     refusal = _submit(state, parent, head, child)
     if refusal is not None:
         step = step._replace(
@@ -51,7 +50,7 @@ def add_child(state: State, parent: Task, head: Head, child: Child) -> None:
     state.memory(Workflows).add(state, head, step)
 
 
-def redrive_child(state: State, head: Head, child: Child, dropped: Stored) -> bool:
+def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredStep) -> bool:
     """A run asks again for a child whose death has killed the parent. If that is the same work, the
     dead task goes on under a new step. So its own steps are not repeated, and no dead letter stays
     for work that was done. Returns whether it does."""
@@ -65,12 +64,12 @@ def redrive_child(state: State, head: Head, child: Child, dropped: Stored) -> bo
     refusal = redrive(state, task)
     memory.wanted_child = b""
     if refusal is None:
-        step = Stored(child.name, CHILD, head.last + 1, state.wall, child_id=task.id)
+        step = StoredStep(child.name, CHILD, head.last + 1, state.wall, child_id=task.id)
         memory.add(state, head, step._replace(child_name=task.name))
     return refusal is None
 
 
-def _submit(state: State, parent: Task, head: Head, child: Child) -> Refusal | None:
+def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusal | None:
     new = child.task
     assert new.id is not None
     if child.invalid:
@@ -145,7 +144,7 @@ def store_ends(state: State) -> None:
         wake_if_reached(state, head)
 
 
-def _with_result(state: State, head: Head, step: Stored, end: ChildEnd) -> Stored:
+def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd) -> StoredStep:
     outcome, value, error = end.outcome, end.value, end.error
     size, room = len(value or b""), steps.STEPS_SIZE_MAX - head.size
     if size > steps.VALUE_SIZE_MAX or (size and size > room):

@@ -15,11 +15,12 @@ from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Final
 
+from taskq import levels
 from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import signal_keys
+from taskq.machine.steps import signals
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     ALL,
@@ -32,18 +33,16 @@ from taskq.machine.steps.records import (
     SIGNAL,
     SPARING,
     STEP,
-    Head,
-    Stored,
+    StepsHead,
+    StoredStep,
     step_key,
 )
-from taskq.machine.steps.unread import mark_read
+from taskq.machine.steps.signals import mark_read
 from taskq.machine.steps.waking import wake
 from taskq.machine.store.task import OPEN
 from taskq.messages.steps import (
-    BACKLOG_LEVEL,
     READ_NAME_COUNT_MAX,
     SEPARATOR,
-    SHIELD_LEVEL,
     SHIELDED_HEADER,
 )
 
@@ -74,7 +73,7 @@ def erase(state: State) -> None:
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
         for _ in range(min(head.key_high - head.key_low, max(memory.work_left, 1))):
-            signal_keys.delete_oldest(state, head)
+            signals.delete_oldest(state, head)
             memory.work_left -= 1
         if head.count or head.key_low < head.key_high:
             memory.erasures.add(due.when, head.id)
@@ -82,7 +81,7 @@ def erase(state: State) -> None:
             memory.delete_head(head)
 
 
-def _head_of(state: State, task_id: bytes) -> Head:
+def _head_of(state: State, task_id: bytes) -> StepsHead:
     memory = state.memory(Workflows)
     memory.work_left -= 1
     head = memory.find_head(state, task_id)
@@ -91,8 +90,8 @@ def _head_of(state: State, task_id: bytes) -> Head:
 
 
 def _next_steps(
-    memory: Workflows, head: Head, read: Collection[int] = ()
-) -> Iterator[tuple[int, Stored]]:
+    memory: Workflows, head: StepsHead, read: Collection[int] = ()
+) -> Iterator[tuple[int, StoredStep]]:
     """The steps after the cursor: at least one, and then as many as the entry has time for. Of kept
     signals, only those at the positions `read`. After the last of all the cursor is 0."""
     kept = sorted(one for one in read if head.cursor < one <= head.kept_to)
@@ -108,7 +107,7 @@ def _next_steps(
     head.cursor = 0
 
 
-def _sweep(state: State, head: Head) -> bool:
+def _sweep(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do."""
     if head.sweep and head.open_children:
         for _, step in _next_steps(state.memory(Workflows), head):
@@ -122,15 +121,19 @@ def _sweep(state: State, head: Head) -> bool:
     return True
 
 
-def _cancel_child(state: State, head: Head, step: Stored, sweep: int) -> None:
+def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -> None:
     child = None if step.outcome or step.child_id is None else state.tasks.load(step.child_id)
     if child is None or child.parent != head.id:
         return
-    if not (sweep == SPARING and SHIELDED_HEADER in child.headers and state.runs(SHIELD_LEVEL)):
+    if not (
+        sweep == SPARING
+        and SHIELDED_HEADER in child.headers
+        and state.runs(levels.SHIELDED_CHILDREN)
+    ):
         cancel(state, child, force=sweep == BY_FORCE)
 
 
-def _drop(state: State, head: Head) -> bool:
+def _drop(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do. After a restart, open children go on."""
     if not head.drop_from:
         return True
@@ -147,7 +150,7 @@ def _drop(state: State, head: Head) -> bool:
             is_front = False
             continue
         if is_signal:
-            signal_keys.remember(state, head, step.name)
+            signals.remember(state, head, step.name)
             _note_read(head, step)
         elif head.read_signals is None:
             _cancel_child(state, head, step, ALL)
@@ -157,13 +160,13 @@ def _drop(state: State, head: Head) -> bool:
     if head.cursor:
         return False
     head.drop_from, head.read_signals = 0, None
-    if state.runs(BACKLOG_LEVEL) and head.count == head.signal_count + bool(head.cancel):
+    if state.runs(levels.SIGNAL_BACKLOG) and head.count == head.signal_count + bool(head.cancel):
         _keep_backlog(state, head)
     wake(state, head)
     return True
 
 
-def count_unread(state: State, head: Head) -> None:
+def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
     if head.reads == KNOWN:
@@ -174,7 +177,7 @@ def count_unread(state: State, head: Head) -> None:
         state.memory(Workflows).add_chore(state, head)
 
 
-def _search(state: State, head: Head) -> bool:
+def _search(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do."""
     if head.reads != SEARCHING:
         return True
@@ -188,7 +191,7 @@ def _search(state: State, head: Head) -> bool:
     return True
 
 
-def _note_read(head: Head, signal: Stored) -> None:
+def _note_read(head: StepsHead, signal: StoredStep) -> None:
     """Lets workers drop the signal from their caches; see `load_steps`."""
     name = signal.name.partition(SEPARATOR)[0]
     head.read_to[name] = max(head.read_to.get(name, 0), signal.made)
@@ -196,7 +199,7 @@ def _note_read(head: Head, signal: Stored) -> None:
         head.read_to, head.read_since = {}, head.generation
 
 
-def _keep_backlog(state: State, head: Head) -> None:
+def _keep_backlog(state: State, head: StepsHead) -> None:
     """A drop has left nothing but signals and the cancel."""
     if not head.kept_to:
         head.read_to, head.read_since = {}, head.generation

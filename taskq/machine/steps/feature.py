@@ -1,24 +1,52 @@
-"""What workflows add to the machine."""
+"""What workflows add to the machine, and what happens to steps when their task moves."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.live.feature import Feature, Limit, Steps
+from taskq.machine.live.feature import Feature, StepHooks
+from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
-from taskq.machine.steps import hooks, questions, records, rewinding, runs, sending, unread, waking
-from taskq.machine.steps.children import store_ends
-from taskq.machine.steps.chores import do_chores, erase
+from taskq.machine.rules.cancel import BY_FORCE_REASON
+from taskq.machine.steps import questions, records, rewinding, runs, signals, waking
+from taskq.machine.steps.children import note_end, store_ends
+from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
 from taskq.machine.steps.room import look_for_room
+from taskq.machine.steps.runs import count_for_name
 from taskq.machine.steps.tally import StepTally
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, no_task
+from taskq.machine.store.counters import workflow_key
+from taskq.machine.store.task import (
+    BEGUN,
+    BY_ELAPSED,
+    BY_WALL,
+    CANCELLED,
+    COMPLETED,
+    DEAD,
+    EARLY,
+    ENDED_WITH_SIGNALS,
+    READY,
+    SCHEDULED,
+    SUSPENDED,
+    WAITING_STATES,
+    Task,
+    no_task,
+    phase_of,
+    shown,
+)
 from taskq.messages import steps
 
 _NOTHING_DUE: Final = NEVER, NEVER
+
+# A step that was dropped so many deaths ago, and has not run since, counts again.
+_FATAL_RUNS_MAX: Final = 100
+# How much longer the id of a deleted task is kept if its steps are still there.
+_KEPT_MS: Final = 10_000
 
 
 def _next_due(state: State) -> tuple[int, int]:
@@ -48,7 +76,7 @@ def _settle(state: State) -> None:
     memory.save(state)
 
 
-def _by_run(state: State, command: Any, scope: Limit) -> Refusal | None:
+def _by_run(state: State, command: Any, scope: KeyScope) -> Refusal | None:
     """The key must cover the task, and the queues of its children."""
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
@@ -60,12 +88,122 @@ def _by_run(state: State, command: Any, scope: Limit) -> Refusal | None:
     return None
 
 
+def _by_both_tasks(
+    state: State, message: steps.SendSignal | steps.FindReceiver, scope: KeyScope
+) -> Refusal | None:
+    """The key must cover the sender and the receiver."""
+    ids = (
+        [message.task_id, message.to]
+        if isinstance(message, steps.SendSignal)
+        else [message.task_id]
+    )
+    for task_id in ids:
+        task = state.tasks.load(task_id)
+        if task is None or not scope.covers(task.queue):
+            return no_task(task_id)
+    if isinstance(message, steps.FindReceiver) and not scope.covers(message.queue):
+        text = f"the key is limited to the queues {scope.pattern}, which does not include"
+        return refuse(ErrorCode.PERMISSION_DENIED, f"{text} {message.queue}")
+    return None
+
+
+def _moved(state: State, task: Task, origin: int, to: int) -> None:
+    """See `StepHooks`. Keeps the counts true, and ends a suspension."""
+    counts = state.step_counts
+    counts.is_changed = True
+    if task.steps & BEGUN:
+        sign = (to in WAITING_STATES) - (origin in WAITING_STATES)
+        counts.begun += sign
+        counts.begun_size += sign * task.size
+        if READY in (origin, to) and state.runs(levels.CAPS):
+            queue = state.queues.of(task)
+            queue.woken = max(0, queue.woken + (1 if to == READY else -1))
+    if task.steps & SUSPENDED:
+        sign = 1 if to == SCHEDULED else -1
+        counts.suspended += sign
+        state.queues.of(task).suspended += sign
+        if to != SCHEDULED:
+            task.steps &= ~SUSPENDED
+        if to == READY and state.watch(task):
+            state.flow.admitted(state, task)
+    if origin >= COMPLETED or to >= COMPLETED:
+        memory = state.memory(Workflows)
+        head = memory.head_of(state, task)
+        memory.set_phase(state, head, phase_of(to))
+        count_for_name(state, task, head, 0)
+
+
+def _ended(state: State, task: Task, result: bytes | None) -> None:
+    """See `StepHooks`. Children outlive a parent that completes or dies."""
+    if task.parent:
+        note_end(state, task, result)
+    if not task.steps:
+        return
+    memory = state.memory(Workflows)
+    head = memory.head_of(state, task)
+    head.wanted_told, head.note = 0, ""
+    if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
+        task.steps |= ENDED_WITH_SIGNALS
+        count_unread(state, head)
+    if task.state == CANCELLED:
+        memory.add_sweep(state, head, BY_FORCE if task.reason == BY_FORCE_REASON else ALL)
+    elif task.state == DEAD and head.marked_by == task.token > 0:
+        head.fatal_runs = [*head.fatal_runs, task.token][-_FATAL_RUNS_MAX:]
+        head.generation += 1
+
+
+def _removed(state: State, task: Task, known_until: int) -> None:
+    """See `StepHooks`. The id gets a record of its own, so that `keeps_id` is asked about it."""
+    memory = state.memory(Workflows)
+    head = memory.head_of(state, task)
+    memory.set_phase(state, head, ERASED)
+    state.tasks.forgotten_ids.add(task.id, max(known_until, state.elapsed), b"")
+    if not head.has_chore:
+        memory.erasures.add(state.elapsed, head.id)
+
+
+def _keeps_id(state: State, task_id: bytes) -> bool:
+    """A new task must not find the steps of an earlier one."""
+    memory = state.memory(Workflows)
+    is_idle = memory.erasures.next() == NEVER and memory.chores.next() == NEVER
+    if is_idle or memory.read_head(task_id) is None:
+        return False
+    state.tasks.forgotten_ids.due.add(state.elapsed + _KEPT_MS, task_id)
+    return True
+
+
+def _why_no_redrive(state: State, task: Task) -> Refusal | None:
+    """The parent has the end of its child, and redrives it if it is redriven itself."""
+    if task.id == state.memory(Workflows).wanted_child:
+        return None
+    parent = state.tasks.load(task.parent) if task.parent else None
+    if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
+        return None
+    advice = "redrive that instead" if parent.state == DEAD else "it has not ended"
+    text = f"task {shown(task.id)} is a child of task {shown(parent.id)}: {advice}"
+    return refuse(ErrorCode.WRONG_STATE, text)
+
+
+def _is_workflow(state: State, task: Task) -> bool:
+    """See `StepHooks`."""
+    return state.view.get(workflow_key(task.queue, task.name)) is not None
+
+
+def _can_wait(state: State, task: Task) -> bool:
+    """See `StepHooks`. A parent that is dead may be redriven, and then needs its children."""
+    head = state.memory(Workflows).read_head(task.id) if task.steps else None
+    if head is not None and head.phase != EARLY:
+        return False
+    parent = state.tasks.load(task.parent) if task.parent else None
+    return parent is None or parent.state == COMPLETED
+
+
 STEPS = Feature(
     handlers={
         steps.PutSteps: runs.put_steps,
         steps.Wait: runs.wait,
         steps.Signal: waking.signal,
-        steps.SendSignal: sending.send_signal,
+        steps.SendSignal: waking.send_signal,
         steps.Restart: rewinding.restart,
         steps.RedriveFrom: rewinding.redrive_from,
     },
@@ -73,13 +211,13 @@ STEPS = Feature(
         steps.ReadSteps: questions.read_steps,
         steps.LoadSteps: questions.load_steps,
         steps.FindKey: questions.find_key,
-        steps.FindReceiver: sending.find_receiver,
+        steps.FindReceiver: questions.find_receiver,
     },
     scope_rules={
         steps.PutSteps: _by_run,
         steps.Wait: _by_run,
-        steps.SendSignal: sending.by_both_tasks,
-        steps.FindReceiver: sending.by_both_tasks,
+        steps.SendSignal: _by_both_tasks,
+        steps.FindReceiver: _by_both_tasks,
     },
     memory=Workflows,
     growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom),
@@ -91,18 +229,18 @@ STEPS = Feature(
         *(*records.TIMERS.values(), records.ROOM, records.LOOK),
     ),
     tally=StepTally,
-    redrive=hooks.why_no_redrive,
-    keeps_id=hooks.keeps_id,
+    redrive=_why_no_redrive,
+    keeps_id=_keeps_id,
     cause=questions.why_suspended,
-    steps=Steps(
-        moved=hooks.moved,
-        ended=hooks.ended,
-        removed=hooks.removed,
+    steps=StepHooks(
+        moved=_moved,
+        ended=_ended,
+        removed=_removed,
         cancel=waking.store_cancel,
         begin=runs.begin_for_cancel,
-        unread=unread.count_of,
+        unread=signals.unread_count,
         run_now=waking.end_backoff,
-        is_workflow=hooks.is_workflow,
-        can_wait=hooks.can_wait,
+        is_workflow=_is_workflow,
+        can_wait=_can_wait,
     ),
 )

@@ -21,8 +21,8 @@ from taskq.machine.steps.records import (
     STEP,
     TIMER,
     TIMERS,
-    Head,
-    Stored,
+    StepsHead,
+    StoredStep,
     child_key,
     name_key,
     signal_read_by,
@@ -50,7 +50,9 @@ class ChildEnd(NamedTuple):
 
 
 class Workflows:
-    """See the module."""
+    """The only writer of heads and steps. Heads that an entry touches are cached until it ends, and
+    are then written once.
+    """
 
     def __init__(self, view: View) -> None:
         self.view = view
@@ -66,19 +68,19 @@ class Workflows:
         self.wanted_child = b""  # its parent redrives it just now
         self.has_new_chores = False
         self.work_left = WORK_MAX
-        self._heads: dict[bytes, Head] = {}
+        self._heads: dict[bytes, StepsHead] = {}
 
     # --- heads ---
 
-    def read_head(self, task_id: bytes) -> Head | None:
+    def read_head(self, task_id: bytes) -> StepsHead | None:
         """The head of a task's steps, or None. It must not be changed."""
         head = self._heads.get(task_id)
         if head is not None:
             return head
         record = self.view.get(HEAD + task_id)
-        return None if record is None else Head.decode(task_id, record)
+        return None if record is None else StepsHead.decode(task_id, record)
 
-    def find_head(self, state: State, task_id: bytes) -> Head | None:
+    def find_head(self, state: State, task_id: bytes) -> StepsHead | None:
         """The head, or None. It is written at the end of the entry."""
         head = self.read_head(task_id)
         if head is not None:
@@ -86,7 +88,7 @@ class Workflows:
             state.step_counts.is_changed = True
         return head
 
-    def head_of(self, state: State, task: Task) -> Head:
+    def head_of(self, state: State, task: Task) -> StepsHead:
         """As `find_head`. If the task has none yet it gets one, and the caller must save it."""
         if task.steps:
             head = self.find_head(state, task.id)
@@ -94,17 +96,17 @@ class Workflows:
             return head
         parent = self.read_head(task.parent) if task.parent else None
         depth = 0 if parent is None else parent.depth + 1
-        head = self._heads[task.id] = Head(task.id, state.token + 1, depth)
+        head = self._heads[task.id] = StepsHead(task.id, state.token + 1, depth)
         task.steps = HAS_STEPS
         state.step_counts.is_changed = True
         return head
 
-    def delete_head(self, head: Head) -> None:
+    def delete_head(self, head: StepsHead) -> None:
         """The last step of a deleted task is gone."""
         del self._heads[head.id]
         self.view.delete(HEAD + head.id)
 
-    def set_phase(self, state: State, head: Head, phase: int) -> None:
+    def set_phase(self, state: State, head: StepsHead, phase: int) -> None:
         """The bytes of a task's steps count towards another limit from now on."""
         state.step_counts.add_size(head.phase, -head.whole_size)
         state.step_counts.add_size(phase, head.whole_size)
@@ -129,12 +131,12 @@ class Workflows:
         found = self.view.get(key)
         return 0 if found is None else keys.from_u64(found[:8])
 
-    def step_at(self, task_id: bytes, position: int) -> Stored | None:
+    def step_at(self, task_id: bytes, position: int) -> StoredStep | None:
         """The step at a position, or None."""
         record = self.view.get(step_key(task_id, position))
-        return None if record is None else Stored(*unpack(record))
+        return None if record is None else StoredStep(*unpack(record))
 
-    def find(self, task_id: bytes, key: bytes) -> tuple[int, Stored] | None:
+    def find(self, task_id: bytes, key: bytes) -> tuple[int, StoredStep] | None:
         """The position and the step under the key of a name or child, or None."""
         position = self.position_at(key)
         if not position:
@@ -143,15 +145,15 @@ class Workflows:
         assert step is not None, "a name without its step"
         return position, step
 
-    def steps_after(self, head: Head, after: int) -> Iterator[tuple[int, Stored]]:
+    def steps_after(self, head: StepsHead, after: int) -> Iterator[tuple[int, StoredStep]]:
         """Positions and steps, in order."""
         after = max(after, head.low)
         if after < head.last:
             count = min(READ_COUNT, head.last - after + 1)
             for key, record in pairs_of(self.view, STEP + head.id, step_key(head.id, after), count):
-                yield keys.from_u64(key[-8:]), Stored(*unpack(record))
+                yield keys.from_u64(key[-8:]), StoredStep(*unpack(record))
 
-    def add(self, state: State, head: Head, step: Stored) -> None:
+    def add(self, state: State, head: StepsHead, step: StoredStep) -> None:
         """Stores a step with a new name, which was made at the next number."""
         head.last += 1
         assert step.made == head.last
@@ -165,7 +167,9 @@ class Workflows:
             head.open_children += 1
         _count_step(state.step_counts, head, step, 1)
 
-    def resolve(self, state: State, head: Head, step: Stored, resolved: Stored) -> None:
+    def resolve(
+        self, state: State, head: StepsHead, step: StoredStep, resolved: StoredStep
+    ) -> None:
         """Gives an open step its result, at the next number. A timer has left its index."""
         head.last += 1
         view, position = self.view, keys.u64(head.last)
@@ -177,7 +181,7 @@ class Workflows:
         head.size += growth
         state.step_counts.add_size(head.phase, growth)
 
-    def remove(self, state: State, head: Head, position: int, step: Stored) -> None:
+    def remove(self, state: State, head: StepsHead, position: int, step: StoredStep) -> None:
         """Deletes a step with all its keys."""
         if head.read_count:
             self._unmark(head, position, step)
@@ -188,7 +192,7 @@ class Workflows:
         self._close_child(head, step)
         _count_step(state.step_counts, head, step, -1)
 
-    def _unmark(self, head: Head, position: int, step: Stored) -> None:
+    def _unmark(self, head: StepsHead, position: int, step: StoredStep) -> None:
         """A signal no longer counts as read if it is deleted, or the wait that has read it."""
         if step.kind == SIGNAL:
             head.read_count -= len(self.view.get(name_key(head.id, step.name, SIGNAL)) or b"") > 8
@@ -199,14 +203,14 @@ class Workflows:
                 self.view.put(key, record[:8])
                 head.read_count -= 1
 
-    def _close_child(self, head: Head, step: Stored) -> None:
+    def _close_child(self, head: StepsHead, step: StoredStep) -> None:
         if not step.outcome and step.child_id is not None:
             self.view.delete(child_key(head.id, step.child_id))
             head.open_children -= 1
 
     # --- work for later ---
 
-    def add_chore(self, state: State, head: Head) -> None:
+    def add_chore(self, state: State, head: StepsHead) -> None:
         """The head has a new sweep or drop, which begins in this entry if there is time."""
         head.cursor = 0
         self.has_new_chores = True
@@ -214,14 +218,14 @@ class Workflows:
             head.has_chore = True
             self.chores.add(state.elapsed, head.id)
 
-    def add_sweep(self, state: State, head: Head, sweep: int) -> None:
+    def add_sweep(self, state: State, head: StepsHead, sweep: int) -> None:
         """The open children of a task are to be cancelled."""
         if head.open_children:
             head.sweep = max(head.sweep, sweep)
             self.add_chore(state, head)
 
 
-def _count_step(counts: StepCounts, head: Head, step: Stored, sign: int) -> None:
+def _count_step(counts: StepCounts, head: StepsHead, step: StoredStep, sign: int) -> None:
     size = sign * size_of(step)
     head.count += sign
     head.size += size

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from typing import Final
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
-from taskq.machine.flow.submits.unique import find_hold, key_in
-from taskq.machine.live.feature import Limit
+from taskq.machine.flow.unique import find_hold, key_in
+from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.reads.causes import due_wall_ms
-from taskq.machine.reads.name_ranges import covers
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import SIGNAL, TIMER, Head, Stored, child_key
+from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
-from taskq.machine.steps.unread import is_unread
+from taskq.machine.steps.signals import is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
-    BACKLOG_LEVEL,
     ROOM_NOTE,
     FindKey,
+    FindReceiver,
     KeyHolder,
     LoadSteps,
     ReadSteps,
@@ -40,19 +40,19 @@ _PAGE_SIZE: Final = 2 * MIB
 _OF_FUNCTIONS: Final = ("step", "child")
 
 
-def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPage | Refusal:
+def load_steps(state: State, question: LoadSteps, scope: KeyScope | None) -> StepPage | Refusal:
     """Refused: NOT_FOUND, STALE_TOKEN."""
     lease = state.leases.valid(question.task_id, question.token)
     if lease is None:
         return stale(state, question.task_id)
     task = state.leases.task_of(lease)
-    if not covers(limit, task.queue):
+    if not covers(scope, task.queue):
         return no_task(task.id)
     head = _head_of(state, task)
     is_same = (question.origin, question.generation) == (head.origin, head.generation)
     is_kept = not is_same and question.keeps_signals and _has_backlog(question, head)
     page = _page(state, task, head, question.after if is_same or is_kept else 0, LOAD_COUNT)
-    if head.signal_count and state.runs(BACKLOG_LEVEL):
+    if head.signal_count and state.runs(levels.SIGNAL_BACKLOG):
         read_to = head.read_to if is_kept else {}
         page = page._replace(signal_count=head.signal_count, read_to=read_to, kept=is_kept)
     page = page._replace(
@@ -70,7 +70,7 @@ def load_steps(state: State, question: LoadSteps, limit: Limit | None) -> StepPa
     return page
 
 
-def _count_stopping(state: State, head: Head) -> int:
+def _count_stopping(state: State, head: StepsHead) -> int:
     """How many open children were asked to stop and still run. A begun workflow is not among them:
     its cancel is a step, and no longer a mark on its lease.
 
@@ -86,16 +86,16 @@ def _count_stopping(state: State, head: Head) -> int:
     return max(count, 1) if head.sweep else count
 
 
-def _has_backlog(question: LoadSteps, head: Head) -> bool:
+def _has_backlog(question: LoadSteps, head: StepsHead) -> bool:
     """Whether only signals are left of what the reader has, and `read_to` tells which."""
     is_recent = question.origin == head.origin and question.generation >= head.read_since
     return is_recent and question.after <= head.kept_to and head.signal_count > 0
 
 
-def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPage | Refusal:
+def read_steps(state: State, question: ReadSteps, scope: KeyScope | None) -> StepPage | Refusal:
     """Refused: NOT_FOUND."""
     task = state.tasks.load(question.task_id)
-    if task is None or not covers(limit, task.queue):
+    if task is None or not covers(scope, task.queue):
         return no_task(question.task_id)
     head = _head_of(state, task)
     page = _page(state, task, head, question.after, min(question.limit, _SHOWN_COUNT))
@@ -104,7 +104,7 @@ def read_steps(state: State, question: ReadSteps, limit: Limit | None) -> StepPa
     for step in page.steps:
         value = None if hidden or step.value is None else step.value[: question.value_size_max]
         child = None if step.child_id is None else state.tasks.load(step.child_id)
-        if child is None or child.parent != task.id or not covers(limit, child.queue):
+        if child is None or child.parent != task.id or not covers(scope, child.queue):
             # Of a child that is gone, the encoding is taken to be its parent's.
             encoding = _content_type(task) if step.kind.endswith(_OF_FUNCTIONS) else ""
             shown.append(step._replace(value=value, content_type=encoding))
@@ -127,12 +127,12 @@ def _content_type(task: Task) -> str:
     return task.headers.get("content-type", "")
 
 
-def _head_of(state: State, task: Task) -> Head:
+def _head_of(state: State, task: Task) -> StepsHead:
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
-    return head or Head(task.id)
+    return head or StepsHead(task.id)
 
 
-def _page(state: State, task: Task, head: Head, after: int, count_max: int) -> StepPage:
+def _page(state: State, task: Task, head: StepsHead, after: int, count_max: int) -> StepPage:
     found: list[Step] = []
     room, more = _PAGE_SIZE, None
     for position, step in state.memory(Workflows).steps_after(head, after):
@@ -160,7 +160,7 @@ def _page(state: State, task: Task, head: Head, after: int, count_max: int) -> S
     )
 
 
-def _view(state: State, head: Head, position: int, step: Stored) -> Step:
+def _view(state: State, head: StepsHead, position: int, step: StoredStep) -> Step:
     # In the order of `Step`: with keywords a page costs a third more.
     return Step(
         step.name,
@@ -181,7 +181,7 @@ def _view(state: State, head: Head, position: int, step: Stored) -> Step:
     )
 
 
-def _due_wall_ms(state: State, step: Stored | None) -> int:
+def _due_wall_ms(state: State, step: StoredStep | None) -> int:
     if step is None or step.outcome or step.kind != TIMER:
         return 0
     if step.due_clock == BY_WALL:
@@ -189,14 +189,23 @@ def _due_wall_ms(state: State, step: Stored | None) -> int:
     return min(state.wall + max(step.due_ms - state.elapsed, 0), WALL_MS_MAX)
 
 
-def find_key(state: State, question: FindKey, limit: Limit | None) -> KeyHolder | Refusal:
+def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHolder | Refusal:
     """Refused: NOT_FOUND."""
     hold = find_hold(state, key_in(question.queue, question.unique))
-    if hold is None or hold.kept_until or not covers(limit, question.queue):
+    if hold is None or hold.kept_until or not covers(scope, question.queue):
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
     holder = state.tasks.load(hold.holder) if hold.successor else None
     return KeyHolder(hold.newest if holder is not None and is_stopping(holder) else hold.holder)
+
+
+def find_receiver(
+    state: State, question: FindReceiver, scope: KeyScope | None
+) -> KeyHolder | Refusal:
+    """Refused: STALE_TOKEN, NOT_FOUND."""
+    if state.leases.valid(question.task_id, question.token) is None:
+        return stale(state, question.task_id)
+    return find_key(state, FindKey(question.queue, question.unique), scope)
 
 
 def why_suspended(state: State, task: Task) -> Cause | None:

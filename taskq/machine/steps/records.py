@@ -46,8 +46,8 @@ STEP_SIZE: Final = 100
 # The same for the key of a dropped signal, with its two records.
 KEY_SIZE: Final = 80
 
-# `Head.reads`: whether all signals that waits have read are marked. They are not if the task had
-# signals below feature level 4. Then its steps are searched when it ends.
+# `StepsHead.reads`: whether all signals that waits have read are marked. They are not if the task
+# had signals below feature level 4. Then its steps are searched when it ends.
 UNKNOWN: Final = 0
 SEARCHING: Final = 1
 KNOWN: Final = 2
@@ -57,18 +57,18 @@ _WAITS: Final = (StepKind.WAIT.value, StepKind.FIRST.value)
 # So only its string is parsed. A character of a name takes at most 12 bytes.
 _READ: Final = re.compile(rb'\{ ?"signal" ?: ?("(?:[^"\\]|\\.){1,5000}") ?\}')
 
-# `Head.phase` is that of its task (`phase_of`), or this if the task is gone.
+# `StepsHead.phase` is that of its task (`phase_of`), or this if the task is gone.
 ERASED: Final = 3
 
-# `Head.sweep`: which open children are to be cancelled. SPARING: neither shielded ones, nor those
-# after the cancel point.
+# `StepsHead.sweep`: which open children are to be cancelled. SPARING: neither shielded ones, nor
+# those after the cancel point.
 NO_SWEEP: Final = 0
 SPARING: Final = 1
 ALL: Final = 2
 BY_FORCE: Final = 3
 
 
-class Stored(NamedTuple):
+class StoredStep(NamedTuple):
     """The record of a step."""
 
     name: str
@@ -87,13 +87,13 @@ class Stored(NamedTuple):
     marked_by: int = 0  # the token of a run that wants it dropped if the task dies
 
 
-def size_of(step: Stored) -> int:
+def size_of(step: StoredStep) -> int:
     """The bytes that a step is counted with."""
     texts = step.name + step.error_type + step.error + step.child_name
     return STEP_SIZE + len(texts.encode()) + len(step.value or b"")
 
 
-def signal_read_by(step: Stored) -> str:
+def signal_read_by(step: StoredStep) -> str:
     """The `name/key` of the signal that a step has read; empty if it has read none."""
     found = _READ.fullmatch(step.value) if step.value and step.kind in _WAITS else None
     try:
@@ -105,7 +105,7 @@ def signal_read_by(step: Stored) -> str:
 
 
 @mypyc_attr(acyclic=True)
-class Head:
+class StepsHead:
     """What a task has beside its steps."""
 
     def __init__(self, task_id: bytes, origin: int = 0, depth: int = 0) -> None:
@@ -144,7 +144,7 @@ class Head:
         self.read_since = 0
         self.counted = 0  # its part of `name_size`
         self.passed = 0  # see `StepPage.passed`
-        # From feature level 4 on, how many of the signals are marked as read (`unread.py`).
+        # From feature level 4 on, how many of the signals are marked as read (`signals.py`).
         self.read_count = 0
         self.reads = UNKNOWN
         # The keys of dropped signals have the numbers from `key_low` up to before `key_high`.
@@ -174,9 +174,9 @@ class Head:
         # fmt: on
 
     @staticmethod
-    def decode(task_id: bytes, record: bytes) -> Head:
+    def decode(task_id: bytes, record: bytes) -> StepsHead:
         """The head of a record."""
-        head = Head(task_id)
+        head = StepsHead(task_id)
         head.is_stored = True
         # fmt: off
         (
@@ -198,7 +198,7 @@ class Head:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         return head
 
-    def is_dropped(self, step: Stored) -> bool:
+    def is_dropped(self, step: StoredStep) -> bool:
         """Whether a step is only kept to be shown."""
         return step.marked_by in self.fatal_runs
 
@@ -228,6 +228,6 @@ def age_key(task_id: bytes, number: int) -> bytes:
     return HEAD + task_id + b"o" + keys.u64(number)
 
 
-def timer_rest(task_id: bytes, step: Stored) -> bytes:
+def timer_rest(task_id: bytes, step: StoredStep) -> bytes:
     """What follows the time in the key of a timer."""
     return task_id + keys.u64(step.made)

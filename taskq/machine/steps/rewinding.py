@@ -16,7 +16,7 @@ from taskq.machine.rules.ending import leave_waiting
 from taskq.machine.rules.outcome import repeated
 from taskq.machine.rules.submit import why_too_large
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import Head, name_key
+from taskq.machine.steps.records import StepsHead, name_key
 from taskq.machine.steps.runs import begin, end_run, why_no_workflow
 from taskq.machine.steps.waking import suspend
 from taskq.machine.store.task import (
@@ -108,7 +108,7 @@ def _first_made(state: State, task: Task, name: str) -> int:
     return min([step.made for step in found if step is not None], default=0)
 
 
-def _forget_cancel(state: State, task: Task, head: Head) -> None:
+def _forget_cancel(state: State, task: Task, head: StepsHead) -> None:
     memory = state.memory(Workflows)
     step = memory.step_at(head.id, head.cancel)
     assert step is not None, "a cancel without its step"
@@ -117,7 +117,7 @@ def _forget_cancel(state: State, task: Task, head: Head) -> None:
     task.steps &= ~CANCEL_STORED
 
 
-def _begin_drop(state: State, task: Task, head: Head, first: int) -> None:
+def _begin_drop(state: State, task: Task, head: StepsHead, first: int) -> None:
     head.generation += 1
     head.drop_from = min(head.drop_from or first, first)
     head.wanted_told, head.until, head.note = 0, 0, "its old steps to be dropped"

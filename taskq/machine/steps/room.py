@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from taskq.machine.flow.submits.room import Bound, why_passed
-from taskq.machine.flow.traffic import is_kept_back
+from taskq.machine.flow.lines.traffic import is_kept_back
+from taskq.machine.flow.room import Bound, why_passed
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -41,7 +41,7 @@ class _Parent(NamedTuple):
     children: int
     size: int  # of their payloads
     kept_until: int = 0  # cluster time; 0: it has not been woken
-    last: int = 0  # `Head.last` when it was woken
+    last: int = 0  # `StepsHead.last` when it was woken
 
 
 def wait_for_room(state: State, task: Task, bound: Bound, children: list[NewTask]) -> None:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow.submits.room import Bound, passed_bound, why_passed
+from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.room import Bound, passed_bound, why_passed
+from taskq.machine.flow.rules import follow_name
+from taskq.machine.live.moves import stop_ttl
 from taskq.machine.live.state import State
-from taskq.machine.live.ttl import stop_ttl
-from taskq.machine.records.record import pack
+from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.ending import (
     cancel_now,
     cut,
@@ -16,10 +19,8 @@ from taskq.machine.rules.ending import (
     record_attempt,
     return_to_place,
 )
-from taskq.machine.rules.outcome import end_lease, repeated, reply_for, stale
-from taskq.machine.rules.retry import record_failure
+from taskq.machine.rules.outcome import end_lease, record_failure, repeated, reply_for, stale
 from taskq.machine.steps.children import add_child, redrive_child
-from taskq.machine.steps.hooks import count_for_name
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -29,15 +30,15 @@ from taskq.machine.steps.records import (
     SPARING,
     STEP_SIZE,
     TIMER,
-    Head,
-    Stored,
+    StepsHead,
+    StoredStep,
     name_key,
     size_of,
     step_key,
     timer_rest,
 )
 from taskq.machine.steps.room import wait_for_room
-from taskq.machine.steps.unread import mark_read
+from taskq.machine.steps.signals import mark_read
 from taskq.machine.steps.waking import back_off, is_reached, open_timer, store_cancel, suspend
 from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.leases import Lease
@@ -82,7 +83,7 @@ class _Wanted:
         # Name -> the number of its result, 0 if it is open. New results get theirs later.
         self.numbers: dict[str, int] = {}
         # Dropped steps whose names are used again.
-        self.replaced: list[tuple[int, Stored]] = []
+        self.replaced: list[tuple[int, StoredStep]] = []
         lists: Any = command  # its records are lists, as they came
         self.results = [StepResult(*one) for one in lists.results if self._is_new(one[0])]
         self.children = [
@@ -120,15 +121,16 @@ def put_steps(state: State, command: PutSteps) -> StepsStored | Refusal:
     if refusal is not None:
         return refusal
     is_news = count_in(command) == len(wanted.results) == 1 and wanted.results[0].kind == _WORKFLOW
-    if is_news and state.runs(4):
+    if is_news and state.runs(levels.WORKFLOW_ANNOUNCED):
         _learn_name(state, task)
         return StepsStored(0, 0, 0, 0, 0, retries_left(task), [0])
     is_first = not task.steps & BEGUN
     head = _store(state, task, wanted)
-    has_progress = any(one.kind != StepKind.NOTE or not state.runs(4) for one in wanted.results)
+    counts_notes = state.lacks(levels.NOTES_ARE_NO_PROGRESS)
+    has_progress = any(one.kind != StepKind.NOTE or counts_notes for one in wanted.results)
     if (has_progress and _reset_failures(task)) or is_first:
         state.tasks.save_progress(task)
-    if wanted.results and state.runs(4):
+    if wanted.results and state.runs(levels.RESULTS_END_WAITED):
         head.waited_wall = 0  # the steps now tell how far the task has come
     for name in command.drops:
         _mark(state, head, name, command.token)
@@ -145,13 +147,13 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_WAIT)
     task = state.leases.task_of(lease)
-    command, backoffs = _take_out(state, command, StepKind.BACKOFF.value, steps.BACKOFF_LEVEL)
-    command, passed = _take_out(state, command, StepKind.PASSED.value, steps.PASSED_LEVEL)
+    command, backoffs = _take_out(state, command, StepKind.BACKOFF.value, levels.STEP_BACKOFF)
+    command, passed = _take_out(state, command, StepKind.PASSED.value, levels.PASSED_STEPS)
     wanted = _Wanted(state, task, command)
     refusal = _why_refused(task, wanted, count_in(command))
     if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
         refusal = why_passed(state, bound)
-        if state.runs(4) and not command.cancelled:
+        if state.runs(levels.PARENTS_WAIT_FOR_ROOM) and not command.cancelled:
             wait_for_room(state, task, bound, [child.task for child in wanted.children])
             wanted.children, wanted.timers, refusal = [], [], None  # the next run makes them again
             command = without_children(command, 0)
@@ -194,7 +196,7 @@ def _take_out(state: State, command: Wait, kind: str, level: int) -> tuple[Wait,
     """The wait without its results of a kind that is no step from this level on, and those."""
     results: Any = command.results  # lists, as they came
     found = [StepResult(*one) for one in results if _has_kind(one, kind)]
-    if not found or not state.runs(level):
+    if not found or state.lacks(level):
         return command, []
     return command._replace(results=[one for one in results if not _has_kind(one, kind)]), found
 
@@ -247,7 +249,7 @@ def _lacks_room(state: State, task: Task, wanted: _Wanted) -> Bound | None:
     they are shielded."""
     head, children = wanted.head, [child.task for child in wanted.children]
     is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
-    if is_cancelled and state.runs(4):
+    if is_cancelled and state.runs(levels.PARENTS_WAIT_FOR_ROOM):
         children = [one for one in children if steps.SHIELDED_HEADER in one.headers]
     return passed_bound(state, children) if children else None
 
@@ -294,7 +296,7 @@ def _why_too_large(wanted: _Wanted) -> Refusal | None:
     return refuse(ErrorCode.RESULT_TOO_LARGE, text)
 
 
-def begin(state: State, task: Task) -> Head:
+def begin(state: State, task: Task) -> StepsHead:
     """The head of a running task that is a workflow from now on. The caller saves the task."""
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
@@ -322,8 +324,20 @@ def _learn_name(state: State, task: Task) -> None:
             counts.is_changed = True
 
 
+def count_for_name(state: State, task: Task, head: StepsHead, size: int) -> None:
+    """A workflow takes so many bytes of its name's share from now on; see `Flow.holds`."""
+    if size == head.counted or state.lacks(levels.HELD_WORKFLOWS):
+        return
+    key = workflow_key(task.queue, task.name)
+    if (record := state.view.get(key)) is not None:
+        state.view.put(key, pack(sum(unpack(record)) + size - head.counted))
+        head.counted = size
+        if (flow := state.memory(Flow)).name_share:
+            follow_name(flow, task.name, task.queue)
+
+
 def begin_for_cancel(state: State, task: Task) -> None:
-    """See `Steps`."""
+    """See `StepHooks`."""
     if task.state != LEASED:
         state.memory(Workflows).head_of(state, task)
         stop_ttl(state, task)
@@ -335,7 +349,7 @@ def begin_for_cancel(state: State, task: Task) -> None:
     begin(state, task)
 
 
-def _store(state: State, task: Task, wanted: _Wanted) -> Head:
+def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
     memory, head = state.memory(Workflows), begin(state, task)
     for position, step in wanted.replaced:
         memory.remove(state, head, position, step)
@@ -356,10 +370,10 @@ def _store(state: State, task: Task, wanted: _Wanted) -> Head:
     return head
 
 
-def _add_result(state: State, head: Head, result: StepResult) -> int:
+def _add_result(state: State, head: StepsHead, result: StepResult) -> int:
     """Returns its number."""
     memory, number = state.memory(Workflows), head.last + 1
-    step = Stored(
+    step = StoredStep(
         result.name,
         result.kind,
         number,
@@ -371,7 +385,7 @@ def _add_result(state: State, head: Head, result: StepResult) -> int:
         cut(result.error, steps.ERROR_SIZE_MAX),
     )
     memory.add(state, head, step)
-    if head.signal_count and state.runs(steps.UNREAD_LEVEL):
+    if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         mark_read(state, head, step)
     if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
         head.cancel_point = number
@@ -383,19 +397,19 @@ def _add_result(state: State, head: Head, result: StepResult) -> int:
     return number
 
 
-def _add_timer(state: State, head: Head, timer: Timer) -> None:
+def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
     clock, now, due = BY_ELAPSED, state.elapsed, state.elapsed + timer.delay_ms
     if timer.at_wall_ms is not None:
         clock, now, due = BY_WALL, state.wall, timer.at_wall_ms
-    step = Stored(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
+    step = StoredStep(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
     if due <= now:
         step = step._replace(outcome=OK, ended_wall=state.wall)
         head.told += 1
     state.memory(Workflows).add(state, head, step)
 
 
-def _mark(state: State, head: Head, name: str, token: int) -> None:
-    """The step is dropped if this run kills the task (`hooks.py`). So both happen in one entry,
+def _mark(state: State, head: StepsHead, name: str, token: int) -> None:
+    """The step is dropped if this run kills the task (`feature.py`). So both happen in one entry,
     however many steps were marked."""
     found = state.memory(Workflows).find(head.id, name_key(head.id, name))
     if found is not None and found[1].outcome and not head.is_dropped(found[1]):

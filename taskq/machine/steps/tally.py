@@ -19,8 +19,8 @@ from taskq.machine.steps.records import (
     STEP,
     TIMER,
     TIMERS,
-    Head,
-    Stored,
+    StepsHead,
+    StoredStep,
     age_key,
     child_key,
     dropped_key,
@@ -58,9 +58,9 @@ class StepTally:
         """The next record."""
         family, left = key[:1], self._left
         if family == STEP:
-            self._take_step(key[1 : 1 + ID_SIZE], key[1 + ID_SIZE :], Stored(*unpack(record)))
+            self._take_step(key[1 : 1 + ID_SIZE], key[1 + ID_SIZE :], StoredStep(*unpack(record)))
         elif family == HEAD and len(key) == 1 + ID_SIZE:
-            self._take_head(Head.decode(key[1:], record))
+            self._take_head(StepsHead.decode(key[1:], record))
         elif family == HEAD:
             self._take_name(key[1 : 1 + ID_SIZE], key, record)
         elif family in (CHORE, ERASURE):
@@ -89,7 +89,7 @@ class StepTally:
             left["the names of steps do not match the steps"] -= hash(key + record[:8])
             left[_NO_READS] -= _weighed(task_id, (len(record) > 8,))
 
-    def _take_head(self, head: Head) -> None:
+    def _take_head(self, head: StepsHead) -> None:
         left = self._left
         sums = (head.count, head.size, head.signal_count, head.signal_size, head.open_children)
         left["the steps do not match their heads"] += _weighed(head.id, sums)
@@ -104,7 +104,7 @@ class StepTally:
             told = head.id, OPEN if head.phase == EARLY else head.phase, head.cancel > 0
             left["the heads of steps do not match their tasks"] -= hash(told)
 
-    def _take_step(self, task_id: bytes, position: bytes, step: Stored) -> None:
+    def _take_step(self, task_id: bytes, position: bytes, step: StoredStep) -> None:
         left, named = self._left, hash(name_key(task_id, step.name, step.kind) + position)
         is_signal, is_open_child = step.kind == SIGNAL, False
         if not step.outcome and step.kind == TIMER:

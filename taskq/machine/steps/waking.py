@@ -6,10 +6,13 @@ LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> REA
 
 from __future__ import annotations
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.machine.flow.lines.traffic import let_go
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.rules.outcome import stale
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
 from taskq.machine.steps.memory import Workflows
@@ -21,13 +24,13 @@ from taskq.machine.steps.records import (
     SIGNAL,
     SPARING,
     TIMER,
-    Head,
-    Stored,
+    StepsHead,
+    StoredStep,
     name_key,
     size_of,
     timer_rest,
 )
-from taskq.machine.steps.signal_keys import was_dropped
+from taskq.machine.steps.signals import was_dropped
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
@@ -37,6 +40,7 @@ from taskq.machine.store.task import (
     EARLY,
     LEASED,
     NO_DUE,
+    OPEN,
     RETRYING,
     SCHEDULED,
     SUSPENDED,
@@ -45,18 +49,24 @@ from taskq.machine.store.task import (
     shown,
 )
 from taskq.messages import steps
-from taskq.messages.steps import SEPARATOR, Signal, Signalled
+from taskq.messages.steps import (
+    SEPARATOR,
+    SendSignal,
+    Signal,
+    Signalled,
+)
 from taskq.results import TaskState
 
 
 def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
     """A task that neither runs nor is ready any more is suspended. The caller saves it."""
-    state.tell("suspended", task)
+    if state.watch(task):
+        state.flow.suspended(state, task)
     task.steps |= SUSPENDED
     wait_until(state, task, SCHEDULED, BY_ELAPSED if pause_ms else NO_DUE, state.elapsed + pause_ms)
 
 
-def back_off(state: State, task: Task, timer: Stored, pause_ms: int) -> None:
+def back_off(state: State, task: Task, timer: StoredStep, pause_ms: int) -> None:
     """A task whose run has ended with a wait is retrying until the timer of a step's retry. The
     caller saves it."""
     clock, due_ms = timer.due_clock, timer.due_ms
@@ -71,14 +81,14 @@ def is_backing_off(task: Task) -> bool:
     return task.state == RETRYING and task.outcome == DID_WAIT
 
 
-def open_timer(state: State, head: Head) -> Stored | None:
+def open_timer(state: State, head: StepsHead) -> StoredStep | None:
     """The timer that ends the last wait at the latest, if it has no result yet."""
     step = state.memory(Workflows).step_at(head.id, head.until) if head.until else None
     return step if step is not None and step.kind == TIMER and not step.outcome else None
 
 
 def end_backoff(state: State, task: Task) -> None:
-    """See `Steps`. Its next run would otherwise only wait for the timer again."""
+    """See `StepHooks`. Its next run would otherwise only wait for the timer again."""
     if not is_backing_off(task):
         return
     memory = state.memory(Workflows)
@@ -89,20 +99,20 @@ def end_backoff(state: State, task: Task) -> None:
     head.wanted_told = 0
 
 
-def is_reached(head: Head) -> bool:
+def is_reached(head: StepsHead) -> bool:
     """Whether the task waits for a count that is reached."""
     if not head.wanted_told:
         return False
     return head.told >= head.wanted_told or 0 < head.wanted_ended <= head.ended
 
 
-def wake_if_reached(state: State, head: Head) -> None:
+def wake_if_reached(state: State, head: StepsHead) -> None:
     """A count has grown."""
     if is_reached(head):
         wake(state, head)
 
 
-def wake(state: State, head: Head) -> None:
+def wake(state: State, head: StepsHead) -> None:
     """Makes a task ready if it waits for its steps. The caller must not hold a copy of the task."""
     head.wanted_told = 0
     task = state.tasks.load(head.id)
@@ -132,16 +142,16 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
     if head is not None and _knows_signal(state, head, name):
         return Signalled(task.id, known=True)
     made = 1 if head is None else head.last + 1
-    step = Stored(name, SIGNAL, made, state.wall, OK, state.wall, command.value)
+    step = StoredStep(name, SIGNAL, made, state.wall, OK, state.wall, command.value)
     if (refusal := _why_no_signal(task, head, step)) is not None:
         return refusal
     is_first = head is None
     head = memory.head_of(state, task)
     if is_first:
-        if state.runs(4):
+        if state.runs(levels.HELD_WORKFLOWS):
             head.phase = EARLY
         save_task(state, task)
-    if not head.signal_count and head.reads != SEARCHING and state.runs(steps.UNREAD_LEVEL):
+    if not head.signal_count and head.reads != SEARCHING and state.runs(levels.UNREAD_SIGNALS):
         head.reads = KNOWN
     memory.add(state, head, step)
     head.told += 1
@@ -150,12 +160,31 @@ def signal(state: State, command: Signal) -> Signalled | Refusal:
     return Signalled(task.id, known=False)
 
 
-def _knows_signal(state: State, head: Head, name: str) -> bool:
+def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
+    """A signal from a running task. A worker's key may send one only while it holds a lease, and
+    only to the queues in which it could make children. Refused: STALE_TOKEN, and as `signal`.
+    """
+    lease = state.leases.valid(command.task_id, command.token)
+    if lease is None:
+        return stale(state, command.task_id)
+    answer = signal(state, Signal(command.to, command.name, command.key, command.value))
+    memory = state.memory(Workflows)
+    head = memory.read_head(command.to)
+    if head and head.phase == EARLY and state.steps.is_workflow(state, state.leases.task_of(lease)):
+        # The sender may wait for an answer, so the receiver is not held at `steps_max_bytes`.
+        receiver = state.tasks.load(command.to)
+        assert receiver is not None, "signals without their task"
+        memory.set_phase(state, memory.head_of(state, receiver), OPEN)
+        let_go(state, receiver)
+    return answer
+
+
+def _knows_signal(state: State, head: StepsHead, name: str) -> bool:
     is_kept = state.view.get(name_key(head.id, name, SIGNAL)) is not None
     return is_kept or was_dropped(state, head, name)
 
 
-def _why_no_signal(task: Task, head: Head | None, step: Stored) -> Refusal | None:
+def _why_no_signal(task: Task, head: StepsHead | None, step: StoredStep) -> Refusal | None:
     if task.state >= COMPLETED:
         text = f"task {shown(task.id)} is {TaskState(task.state).name.lower()}: it takes no signals"
         return refuse(ErrorCode.WRONG_STATE, text)
@@ -181,7 +210,7 @@ def store_cancel(state: State, task: Task) -> None:
         return
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
-    memory.add(state, head, Stored("", CANCEL, head.last + 1, state.wall, OK, state.wall))
+    memory.add(state, head, StoredStep("", CANCEL, head.last + 1, state.wall, OK, state.wall))
     head.cancel, head.wanted_told = head.last, 0
     head.told += 1
     memory.add_sweep(state, head, SPARING)
@@ -208,7 +237,7 @@ def fire_timers(state: State, limit: int) -> int:
     return count
 
 
-def _fire(state: State, head: Head, timer: Stored) -> None:
+def _fire(state: State, head: StepsHead, timer: StoredStep) -> None:
     """Gives a timer that has left its index its result."""
     fired = timer._replace(outcome=OK, ended_wall=state.wall)
     state.memory(Workflows).resolve(state, head, timer, fired)

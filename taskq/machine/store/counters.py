@@ -1,4 +1,4 @@
-"""Counts over the whole cluster: tasks by state, cumulative totals, run times, sizes.
+"""Counts over the whole cluster: of tasks, of workflows and of output.
 
 Part of the replicated state, so that they survive restarts and failover; written once per entry.
 `submitted` = sum of `states` + `removed`, always (`check`).
@@ -13,8 +13,20 @@ from taskq.limits import DURATION_BUCKETS_MS
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
-from taskq.machine.store.state_counts import StateCounts
-from taskq.machine.store.task import BURIED, EARLY, FINISHED, OPEN
+from taskq.machine.store.task import (
+    CANCELLED,
+    COMPLETED,
+    DEAD,
+    DEAD_LETTER,
+    EARLY,
+    FINISHED,
+    LEASED,
+    NEW,
+    OPEN,
+    READY,
+    RETRYING,
+    SCHEDULED,
+)
 
 # Cumulative counts, in the order of the record; append only.
 TOTALS = (
@@ -24,7 +36,7 @@ TOTALS = (
 
 
 class Counters:
-    """See the module. Every total is an attribute of its name."""
+    """Tasks by state, their sizes and run times, and an attribute for each of `TOTALS`."""
 
     __slots__ = (
         *("by_state", "durations", "duration_sum_ms", "waiting_size", "finished_size"),
@@ -113,6 +125,69 @@ class Counters:
         assert min(self.waiting_size, self.finished_size, self.dead_size) >= 0
 
 
+class StateCounts:
+    """How many tasks are in each state: of one queue, or of the whole cluster.
+
+    Each state is an attribute, because in a list compiled code would make an object of each count.
+    `new` counts down by one for each task that was submitted.
+    """
+
+    __slots__ = (
+        *("new", "scheduled", "ready", "leased", "retrying", "completed", "dead", "cancelled"),
+        "expired",
+    )
+
+    def __init__(self) -> None:
+        self.new = self.scheduled = self.ready = self.leased = self.retrying = 0
+        self.completed = self.dead = self.cancelled = self.expired = 0
+
+    def add(self, state: int, count: int) -> None:
+        """`count` may be negative."""
+        if state == READY:
+            self.ready += count
+        elif state == LEASED:
+            self.leased += count
+        elif state == NEW:
+            self.new += count
+        elif state == COMPLETED:
+            self.completed += count
+        elif state == SCHEDULED:
+            self.scheduled += count
+        elif state == RETRYING:
+            self.retrying += count
+        elif state == DEAD:
+            self.dead += count
+        elif state == CANCELLED:
+            self.cancelled += count
+        else:
+            self.expired += count
+
+    def shift(self, origin: int, to: int) -> None:
+        """Counts a task out of a state and into another. The moves of every task come first."""
+        if to == READY and origin == NEW:
+            self.new -= 1
+            self.ready += 1
+        elif to == LEASED and origin == READY:
+            self.ready -= 1
+            self.leased += 1
+        elif to == COMPLETED and origin == LEASED:
+            self.leased -= 1
+            self.completed += 1
+        else:
+            self.add(origin, -1)
+            self.add(to, 1)
+
+    @property
+    def waiting(self) -> int:
+        """Tasks that wait for a worker or for their time."""
+        return self.scheduled + self.ready + self.retrying
+
+    def as_list(self) -> list[int]:
+        """The counts at the numbers of their states; 0 for NEW."""
+        open_ones = [0, self.scheduled, self.ready, self.leased, self.retrying]
+        return [*open_ones, self.completed, self.dead, self.cancelled, self.expired]
+
+
 def workflow_key(queue: str, name: str) -> bytes:
     """The key that says that tasks of this name have had steps in this queue."""
     return keys.STEP_COUNTS + queue.encode() + b"\0" + name.encode()
@@ -178,7 +253,7 @@ class StepCounts:
             self.open_size += size
         elif phase == FINISHED:
             self.finished_size += size
-        elif phase == BURIED:
+        elif phase == DEAD_LETTER:
             self.dead_size += size
 
     def totals(self) -> dict[str, int]:

@@ -24,8 +24,8 @@ _MOMENT_COUNT = 4
 
 
 class Finished:
-    """See the module. `_next` are the first records: (place, ids). `_edge`: the place up to which
-    they were read; None: they are all there is."""
+    """A queue of the ids of ended tasks, whose front is cached. `_next` are the first records:
+    (place, ids). `_edge`: the place up to which they were read; None: they are all there is."""
 
     __slots__ = ("_cut", "_edge", "_ended", "_next", "_thinned", "_view", "count", "low")
 

@@ -10,18 +10,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from taskq import levels
 from taskq.machine.records import id_records, keys
 from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.id_records import MOMENT_SIZE, by_moment, position_of, split_ids
 from taskq.machine.records.view import View
 
-_TOGETHER_LEVEL: Final = 2
 # Ids of one record `y`. Some thousand records may be in memory.
 TOGETHER_COUNT: Final = 32
 
 
 class ForgottenIds:
-    """See the module."""
+    """Keeps ids without a task until they are `due`, each with a note if it needs one."""
 
     def __init__(self, view: View, due: DueIndex) -> None:
         self._view = view
@@ -36,7 +36,7 @@ class ForgottenIds:
 
     def follow_level(self, level: int) -> None:
         """The cluster is at this feature level."""
-        self._may_share = level >= _TOGETHER_LEVEL
+        self._may_share = level >= levels.IDS_FORGOTTEN_TOGETHER
 
     def has(self, task_id: bytes) -> bool:
         """Whether the id has a record."""

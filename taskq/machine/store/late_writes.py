@@ -13,16 +13,15 @@ compare their writes cannot have these records:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
+from taskq import levels
 from taskq.machine.records.view import View
-
-HELD_BACK_LEVEL: Final = 2
-_PARTS_LEVEL: Final = 3
 
 
 class LateWrites:
-    """See the module. `may_wait`: whether records may be held back now."""
+    """Writes records that may be held back, and gives the digest what the feature level wants of
+    them. `may_wait`: whether records may be held back now.
+    """
 
     __slots__ = ("_compares_parts", "_parts", "_view_asks", "are_compared", "may_wait", "view")
 
@@ -36,9 +35,9 @@ class LateWrites:
 
     def follow_level(self, level: int) -> None:
         """The cluster is at this feature level."""
-        self.are_compared = level < HELD_BACK_LEVEL
+        self.are_compared = level < levels.LATE_WRITES
         self.may_wait = self._view_asks and not self.are_compared
-        self._compares_parts = level >= _PARTS_LEVEL
+        self._compares_parts = level >= levels.PARTS_IN_DIGEST
 
     def compare(self, part: bytes) -> None:
         """Adds a part of a record to the digest, whether the record is held back or not."""

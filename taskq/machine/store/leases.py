@@ -1,4 +1,4 @@
-"""Leases: who runs a task until when, under which token.
+"""Leases: which worker runs a task until when, under which token.
 
     claim --> lease --heartbeat, extend--> longer --complete, fail, release, expiry, death--> gone
 
@@ -13,11 +13,13 @@ view needs them (`late_writes.py`).
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from heapq import nsmallest
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from taskq.limits import DEAD_WORKER_INTERVALS, HEARTBEAT_INTERVAL_MS_DEFAULT
 from taskq.machine.records import keys
-from taskq.machine.records.deadline_heap import DeadlineHeap
+from taskq.machine.records.due import DeadlineHeap
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.sorted_keys import SortedKeys
@@ -25,13 +27,76 @@ from taskq.machine.records.view import pairs_of
 from taskq.machine.store.late_writes import LateWrites
 from taskq.machine.store.task import LEASED, RUNNING, Task
 
-if TYPE_CHECKING:
-    from taskq.machine.live.worker import Worker, Workers
-
 # Records of claims read at once; one of a thousand leases has 20 KiB.
 _SCAN_COUNT = 500
 # If more claims than these have changed, their records are written: it takes a few milliseconds.
 HELD_BACK_COUNT_MAX = 2_048
+
+
+class Worker:
+    """A worker, with the claims that it holds. `live/worker.py` has the rules of its life."""
+
+    __slots__ = (
+        *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
+        *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
+        *("claims", "holding", "leased", "is_script"),
+    )
+
+    def __init__(self, worker_id: bytes, elapsed: int, wall: int) -> None:
+        self.id = worker_id
+        self.name = ""
+        self.concurrency = 1
+        self.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
+        self.seen_ms = elapsed
+        self.claim_floor = 1  # claims with a lower number are forgotten
+        self.cpu_permille = 0
+        self.memory_size = 0
+        self.registered_wall = wall
+        # It deregistered while it held more than one entry may release; `Advance` does the rest.
+        self.leaving = False
+        self.stopping = False
+        self.is_script = False
+        self.claims: dict[int, Claim] = {}  # by number, those that may be repeated
+        self.holding: dict[int, Claim] = {}  # by number, those of which leases are left
+        self.leased = 0  # the leases of all of them
+
+    @property
+    def registered(self) -> bool:
+        """Whether it said anything of itself that a claim or heartbeat does not say."""
+        unsaid = ("", 1, HEARTBEAT_INTERVAL_MS_DEFAULT)
+        return (self.name, self.concurrency, self.interval_ms) != unsaid
+
+    @property
+    def deadline(self) -> int:
+        """When the worker counts as dead, in cluster time; a leaving one is due at once."""
+        if self.leaving:
+            return 0
+        return self.seen_ms + DEAD_WORKER_INTERVALS * self.interval_ms
+
+    def hold(self, claim: Claim) -> None:
+        """Takes in what a claim gave out."""
+        if claim.number >= self.claim_floor:
+            self.claims[claim.number] = claim
+        if claim.leases:
+            self.holding[claim.number] = claim
+            self.leased += len(claim.leases)
+
+    def encode(self) -> bytes:
+        """The worker's record."""
+        fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
+        usage = self.cpu_permille, self.memory_size
+        # From feature level 3 on.
+        newer = [self.stopping, self.is_script] if self.stopping or self.is_script else []
+        return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
+
+    def decode(self, record: bytes) -> Worker:
+        """Fills in the fields of a record."""
+        fields = unpack(record)
+        self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
+        self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
+        self.registered_wall, self.leaving = fields[7:9]
+        self.stopping, self.is_script = fields[9:] or (False, False)
+        return self
 
 
 class Claim:
@@ -164,7 +229,7 @@ class Leases:
 
     __slots__ = ("_changed", "_deadlines", "_holding", "_order", "_writes", "by_task", "by_token")
 
-    def __init__(self, writes: LateWrites, workers: Workers) -> None:
+    def __init__(self, writes: LateWrites, workers: Mapping[bytes, Worker]) -> None:
         self._writes = writes
         self.by_token: dict[int, Lease] = {}
         self.by_task: dict[bytes, Lease] = {}
@@ -172,7 +237,7 @@ class Leases:
         self._changed: dict[Claim, None] = {}  # in the order of the changes
         self._holding: dict[int, Claim] = {}  # claims with leases, by their `first_token`
         for key, record in pairs_of(writes.view, keys.CLAIM, None, _SCAN_COUNT):
-            worker = workers.find(key[1:17])
+            worker = workers.get(key[1:17])
             assert worker is not None, "a claim of an unknown worker"
             claim = Claim.decode(worker, keys.from_u64(key[17:]), record)
             for token, lease in claim.leases.items():

@@ -3,6 +3,8 @@
 A head is written when a task is submitted, waits again, or ends; never when it is claimed. While a
 task is leased its head stays as it was, READY, and what has changed is in its lease
 (`leases.py`). `tasks.py` gives the task as it is.
+
+A `Draft` is the task that a submit asks for, before anything is decided.
 """
 
 from __future__ import annotations
@@ -11,7 +13,9 @@ from typing import Any, Final
 
 import msgpack
 
+from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.fields import SHORT_COUNT
 from taskq.limits import (
     BACKOFF_MAX_MS_DEFAULT,
     BACKOFF_MS_DEFAULT,
@@ -64,7 +68,7 @@ ENDED_WITH_SIGNALS: Final = 16  # only then may its status have unread ones
 # Towards which limit the bytes of a task's steps and output count (`phase_of`).
 OPEN: Final = 0
 FINISHED: Final = 1
-BURIED: Final = 2
+DEAD_LETTER: Final = 2
 EARLY: Final = 4  # as OPEN, for the signals of a workflow that may yet be held (feature level 4)
 
 # Which clock `due_ms` belongs to.
@@ -118,7 +122,7 @@ class Task:
     due_clock: int
     due_ms: int
     due_sequence: int  # first in, first out among tasks due at the same moment
-    place: bytes  # in the queue, see `ready.py`; empty: gets a new one when it becomes ready
+    place: bytes  # in the queue, see `live/ready.py`; empty: gets a new one when it becomes ready
     ttl_left: int  # NO_TTL, or what was left when its clock last stopped
     ttl_deadline: int  # 0: the TTL's clock stands
     timeout_ms: int  # 0: none
@@ -245,7 +249,7 @@ class Task:
 
 def phase_of(task_state: int) -> int:
     """The phase of a task in this state."""
-    return OPEN if task_state < COMPLETED else BURIED if task_state == DEAD else FINISHED
+    return OPEN if task_state < COMPLETED else DEAD_LETTER if task_state == DEAD else FINISHED
 
 
 def shown(task_id: bytes) -> str:
@@ -267,3 +271,60 @@ def read_heads(view: View, ids: list[bytes]) -> dict[bytes, Task]:
         for position, record in enumerate(records)
         if record is not None
     }
+
+
+_DEFAULTS: Final[list[Any]] = list(SubmitTask(None, ""))
+# The members of a batch are lists, and making a `SubmitTask` of each would slow every submit.
+_at = SubmitTask._fields.index
+_ID: Final[int] = _at("id")
+_QUEUE: Final[int] = _at("queue")
+_NAME: Final[int] = _at("name")
+_PAYLOAD: Final[int] = _at("payload")
+_PRIORITY: Final[int] = _at("priority")
+_DELAY: Final[int] = _at("delay_ms")
+_RUN_AT: Final[int] = _at("run_at_wall_ms")
+_TTL: Final[int] = _at("ttl_ms")
+_TIMEOUT: Final[int] = _at("timeout_ms")
+_RETRIES: Final[int] = _at("max_retries")
+_BACKOFF: Final[int] = _at("backoff_ms")
+_BACKOFF_MAX: Final[int] = _at("backoff_max_ms")
+_HEADERS: Final[int] = _at("headers")
+_KEEP_RESULT: Final[int] = _at("keep_result")
+_SHORT_COUNT: Final[int] = SHORT_COUNT  # compiled code looks other modules' names up each time
+
+
+@mypyc_attr(acyclic=True)
+class Draft:
+    """A submit: its task, which is in no state yet, and what the head does not keep."""
+
+    __slots__ = ("delay_ms", "is_past_caps", "payload", "run_at_wall_ms", "task")
+
+    def __init__(self, fields: list[Any]) -> None:
+        """`fields`: those of a `SubmitTask`; the last may be missing, and more may follow."""
+        if len(fields) != _SHORT_COUNT and len(fields) < len(_DEFAULTS):
+            fields = fields + _DEFAULTS[len(fields) :]
+        task_id: bytes | None = fields[_ID]
+        task = self.task = Task(b"" if task_id is None else task_id)
+        task.queue, task.name = fields[_QUEUE], fields[_NAME]
+        self.payload: bytes = fields[_PAYLOAD]
+        self.delay_ms = 0
+        self.is_past_caps = False
+        self.run_at_wall_ms: int | None = None
+        task.payload_size = len(self.payload)
+        # Texts can be large, and stay as long as the record.
+        task.head_size = RECORD_SIZE + len(task.queue) + len(task.name.encode())
+        if len(fields) > _SHORT_COUNT:
+            self._take_options(fields)
+
+    def _take_options(self, fields: list[Any]) -> None:
+        task = self.task
+        self.delay_ms, self.run_at_wall_ms = fields[_DELAY], fields[_RUN_AT]
+        task.priority, task.max_retries = fields[_PRIORITY], fields[_RETRIES]
+        task.backoff_ms, task.backoff_max_ms = fields[_BACKOFF], fields[_BACKOFF_MAX]
+        task.keep_result = fields[_KEEP_RESULT]
+        task.ttl_left = NO_TTL if fields[_TTL] is None else fields[_TTL]
+        task.timeout_ms = 0 if fields[_TIMEOUT] is None else fields[_TIMEOUT]
+        if fields[_HEADERS]:
+            task.headers = fields[_HEADERS]
+            for key, value in task.headers.items():
+                task.head_size += len(key.encode()) + len(value.encode())

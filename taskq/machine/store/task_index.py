@@ -46,8 +46,6 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.timeline import Timeline
 
-# The feature level from which on a state has an index.
-SINCE_LEVEL = 2
 # Tasks that are moved to their sets together. Twice as many are in memory, 100 bytes for each.
 GENERATION_COUNT = 8_192
 # Greater than every id: all tasks are in the index.
@@ -67,7 +65,7 @@ _STATES = tuple(sorted({*_INDEXED_AS} - {NEW}))
 _NOTE_SIZE = ID_SIZE + 1
 
 
-class Kind(NamedTuple):
+class TaskKind(NamedTuple):
     """What a task is listed by. Compiled code would copy a plain tuple for each task."""
 
     state: int
@@ -82,7 +80,7 @@ class Wanted(NamedTuple):
     queue: str | None
     name: str | None
 
-    def fits(self, kind: Kind) -> bool:
+    def fits(self, kind: TaskKind) -> bool:
         """Whether a task of this kind is asked for."""
         return (
             (self.state is None or self.state == kind.state)
@@ -92,7 +90,7 @@ class Wanted(NamedTuple):
 
 
 EVERYTHING = Wanted(None, None, None)
-_shared_kind = lru_cache(maxsize=64)(Kind)
+_shared_kind = lru_cache(maxsize=64)(TaskKind)
 
 
 @lru_cache(maxsize=1_024)
@@ -103,12 +101,12 @@ def _set_name(state: int, queue: str | None, name: str | None) -> bytes:
     return bytes((state,)) + blake2b(b"\0".join(words), digest_size=SET_SIZE - 1).digest()
 
 
-def sets_of(kind: Kind) -> tuple[bytes, ...]:
+def sets_of(kind: TaskKind) -> tuple[bytes, ...]:
     """All sets that have a task of this kind: one for each question that could ask for it."""
     return tuple([_set_name(kind[0], one.queue, one.name) for one in _questions_for(kind)])
 
 
-def _questions_for(kind: Kind) -> list[Wanted]:
+def _questions_for(kind: TaskKind) -> list[Wanted]:
     state, queue, name = kind
     return [
         Wanted(state, None, None),
@@ -127,7 +125,7 @@ class Generation:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.kinds: dict[bytes, Kind] = {}
+        self.kinds: dict[bytes, TaskKind] = {}
         self.origins: dict[bytes, int] = {}
         self.positions: dict[bytes, bytes] = {}
         self.records = 0
@@ -149,8 +147,9 @@ class Generation:
 
 
 class TaskIndex:
-    """See the module. `built_to`: tasks up to this id are in the index. `timeline`: None below
-    feature level 3.
+    """Notes the moves of tasks, files them in their sets later, and answers from both.
+
+    `built_to`: tasks up to this id are in the index. `timeline`: None below feature level 3.
 
     `submitted` and `completed` are called once for every task there is: each line of theirs counts.
     """
@@ -167,12 +166,12 @@ class TaskIndex:
         self._last = Generation(0)
         self._kinds = self._now.kinds
         # What the last new and the last completed task were: mostly the next is the same.
-        self._usual = Kind(NEW, "", "")
-        self._done = Kind(COMPLETED, "", "")
+        self._usual = TaskKind(NEW, "", "")
+        self._done = TaskKind(COMPLETED, "", "")
         self._fresh: list[bytes] = []  # notes of this entry on new tasks
         self._changed: list[bytes] = []  # notes of this entry on tasks that are in the sets
-        self._gone: dict[Kind, list[bytes]] = {}  # removed in this entry, as the sets have them
-        self._gone_positions: dict[Kind, list[bytes]] = {}  # the same for the timeline
+        self._gone: dict[TaskKind, list[bytes]] = {}  # removed in this entry, as the sets have them
+        self._gone_positions: dict[TaskKind, list[bytes]] = {}  # the same for the timeline
         self.timeline: Timeline | None = None
         self.built_to = b""
         self.complete = False  # whether all tasks are in the index: until then it answers nothing
@@ -222,7 +221,7 @@ class TaskIndex:
         """A new task is in its first state."""
         task_id, kind = task.id, self._usual
         if task.name != kind.name or task.queue != kind.queue or to != kind.state:
-            kind = self._usual = Kind(to, task.queue, task.name)
+            kind = self._usual = TaskKind(to, task.queue, task.name)
         task.name = kind.name  # many tasks in memory share one text
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
@@ -233,14 +232,14 @@ class TaskIndex:
         """A running task is completed."""
         kind = self._done
         if task.name != kind.name or task.queue != kind.queue:
-            kind = self._done = Kind(COMPLETED, task.queue, task.name)
+            kind = self._done = TaskKind(COMPLETED, task.queue, task.name)
         self._move(task, READY, kind)
 
     def moved(self, task: Task, origin: int, to: int) -> None:
         """A task goes from one state to another in any other way. Claims need not be told."""
-        self._move(task, _INDEXED_AS[origin], Kind(_INDEXED_AS[to], task.queue, task.name))
+        self._move(task, _INDEXED_AS[origin], TaskKind(_INDEXED_AS[to], task.queue, task.name))
 
-    def _move(self, task: Task, origin: int, kind: Kind) -> None:
+    def _move(self, task: Task, origin: int, kind: TaskKind) -> None:
         """Notes what a task is now; `origin`: what it was before."""
         task_id = task.id
         if task_id in self._kinds:
@@ -302,16 +301,16 @@ class TaskIndex:
 
     def _file(self, generation: Generation) -> None:
         """Brings the sets up to date for the tasks of a generation."""
-        gone: dict[Kind, list[bytes]] = {}
-        added: dict[Kind, list[bytes]] = {}
+        gone: dict[TaskKind, list[bytes]] = {}
+        added: dict[TaskKind, list[bytes]] = {}
         kinds, origins = generation.kinds, generation.origins
         for task_id, origin in origins.items():
             kind = kinds[task_id]
             if origin == kind[0]:
                 del kinds[task_id]
             else:
-                gone.setdefault(Kind(origin, kind.queue, kind.name), []).append(task_id)
-        known: Kind | None = None
+                gone.setdefault(TaskKind(origin, kind.queue, kind.name), []).append(task_id)
+        known: TaskKind | None = None
         ids: list[bytes] = []
         for task_id, kind in kinds.items():
             if kind is not known:
@@ -331,7 +330,7 @@ class TaskIndex:
     def _change(
         self,
         act: Callable[[View, bytes, Places, Layout], None],
-        kinds: dict[Kind, list[bytes]],
+        kinds: dict[TaskKind, list[bytes]],
         layout: Layout,
     ) -> None:
         """Adds tasks to all sets of their kind, or removes them; each record is written once.
@@ -351,7 +350,7 @@ class TaskIndex:
         """Adds at most `limit` tasks that were there before the index."""
         if self.complete:
             return
-        added: dict[Kind, list[bytes]] = {}
+        added: dict[TaskKind, list[bytes]] = {}
         size = 0
         while size < _BUILD_SIZE_MAX:
             count = min(limit, _BUILD_COUNT)
@@ -381,7 +380,7 @@ class TaskIndex:
             id_sets.ids_after(self._view, one, timeline.built_to) for one in _sets_for(EVERYTHING)
         ]
         ids = list(islice(merge(*sets), count + 1))
-        added: dict[Kind, list[bytes]] = {}
+        added: dict[TaskKind, list[bytes]] = {}
         timely: list[bytes] = []
         size = done = 0
         while done < min(count, len(ids)) and size < _BUILD_SIZE_MAX:
@@ -393,7 +392,7 @@ class TaskIndex:
             if is_timely(task_id, task.submitted_wall):
                 timely.append(task_id)
             else:
-                kind = Kind(origin, task.queue, task.name)
+                kind = TaskKind(origin, task.queue, task.name)
                 added.setdefault(kind, []).append(position_of(task_id, task.submitted_wall))
         if done == len(ids):
             timeline.built_to = None
@@ -445,7 +444,7 @@ class TaskIndex:
         rest = filter(lambda one: one[-ID_SIZE:] not in placed, filed)
         return merge(map(timely_position, ids), reversed(others), rest, reverse=True)
 
-    def _noted(self, fits: Callable[[Kind], bool]) -> list[bytes]:
+    def _noted(self, fits: Callable[[TaskKind], bool]) -> list[bytes]:
         """The ids of the noted tasks that are wanted, sorted. It reads two generations, however
         many tasks there are."""
         found: list[bytes] = []
@@ -463,8 +462,8 @@ class TaskIndex:
 
 
 def _positions_of(
-    kinds: dict[Kind, list[bytes]], positions: dict[bytes, bytes], timeline: Timeline
-) -> dict[Kind, list[bytes]]:
+    kinds: dict[TaskKind, list[bytes]], positions: dict[bytes, bytes], timeline: Timeline
+) -> dict[TaskKind, list[bytes]]:
     """Of ids by their kind, the positions that belong into the timeline."""
     if not positions:
         return {}
@@ -479,6 +478,6 @@ def _sets_for(wanted: Wanted) -> list[bytes]:
     return [_set_name(state, wanted.queue, wanted.name) for state in states]
 
 
-def kind_of(task: Task) -> Kind:
+def kind_of(task: Task) -> TaskKind:
     """What a task is listed by."""
     return _shared_kind(_INDEXED_AS[task.state], task.queue, task.name)

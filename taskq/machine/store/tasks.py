@@ -9,10 +9,11 @@ of its task. A caller that changes a task must save it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from heapq import merge
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from taskq import levels
 from taskq.limits import ATTEMPT_HISTORY_MAX, KIB
 from taskq.machine.records import keys
 from taskq.machine.records.due import DueIndex
@@ -22,14 +23,11 @@ from taskq.machine.store import tag_index, timeline
 from taskq.machine.store.bundles import Bundles
 from taskq.machine.store.forgotten_ids import ForgottenIds
 from taskq.machine.store.late_writes import LateWrites
-from taskq.machine.store.leases import Leases
+from taskq.machine.store.leases import Leases, Worker
 from taskq.machine.store.task import COMPLETED, DEAD, HEADS_AT_ONCE, LEASED, READY, Task, read_heads
-from taskq.machine.store.task_index import SINCE_LEVEL, Kind, TaskIndex, Wanted
+from taskq.machine.store.task_index import TaskIndex, TaskKind, Wanted
 from taskq.machine.store.young import YoungTasks
 from taskq.terms import NO_TERMS, Terms
-
-if TYPE_CHECKING:
-    from taskq.machine.live.worker import Workers
 
 # A payload or result up to here stands in the head, so that most tasks have one record.
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB
@@ -46,9 +44,9 @@ def has_payload_record(task: Task) -> bool:
 
 
 class TaskStore:
-    """See the module. `index`: None at feature level 1."""
+    """The one way to a task, wherever it is kept. `index`: None at feature level 1."""
 
-    def __init__(self, view: View, workers: Workers, forget_due: DueIndex) -> None:
+    def __init__(self, view: View, workers: Mapping[bytes, Worker], forget_due: DueIndex) -> None:
         self._view = view
         self._late = LateWrites(view, self._write_out)
         self._young = YoungTasks(self._late)
@@ -63,9 +61,9 @@ class TaskStore:
         """Begins what a feature level brings. The first call loads it."""
         self._late.follow_level(level)
         self.forgotten_ids.follow_level(level)
-        if self.index is None and level >= SINCE_LEVEL:
+        if self.index is None and level >= levels.TASK_INDEX:
             self.index = TaskIndex(self._view, self._bundles)
-        if self.index is not None and self.index.timeline is None and level >= timeline.SINCE_LEVEL:
+        if self.index is not None and self.index.timeline is None and level >= levels.TIMELINE:
             self.index.timeline = timeline.Timeline(self._view)
             if self._is_loaded:
                 self.index.build_timeline(0, self.load)
@@ -186,7 +184,7 @@ class TaskStore:
             return wanted.state == LEASED
         if lease.task is None:
             return wanted.state == READY
-        return not wanted.fits(Kind(LEASED, lease.task.queue, lease.task.name))
+        return not wanted.fits(TaskKind(LEASED, lease.task.queue, lease.task.name))
 
     def payload_of(self, task: Task) -> bytes:
         """The payload of a task that has not ended, is dead, or `keeps_payload`."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import takewhile
-from typing import Any, Final
+from typing import Any
 
 from taskq.machine.records import id_sets, keys
 from taskq.machine.records.id_sets import POSITIONS
@@ -19,12 +19,11 @@ from taskq.machine.records.position import timely_end
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
 
-SINCE_LEVEL: Final = 3
-
 
 class Timeline:
-    """See the module. `built_to`: tasks up to this id are in the twins; None: all are.
+    """Reads the twins of the sets, and knows how far they are built.
 
+    `built_to`: tasks up to this id are in the twins; None: all are.
     All timely ids of the sets are between `_least` and `_greatest`. So a walk need not pass random
     or counted ids."""
 

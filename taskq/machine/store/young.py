@@ -23,7 +23,7 @@ HEAD_SIZE_MAX: Final = 2_048
 
 
 class YoungTasks:
-    """See the module. All heads and all places of ready tasks are written through it."""
+    """Writes all heads and all places of ready tasks, and holds those of young tasks back."""
 
     def __init__(self, writes: LateWrites) -> None:
         self._writes, self._view = writes, writes.view

@@ -13,10 +13,10 @@ from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavai
 from taskq.functions.context import state_of
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry
+from taskq.levels import PASSED_STEPS
 from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     COMMAND_COUNT_MAX,
-    PASSED_LEVEL,
     Child,
     LoadSteps,
     PutSteps,
@@ -155,7 +155,7 @@ class Exchange:
         if self.pending:
             last = self.pending.pop()
             wait = wait._replace(results=last.results, children=last.children, timers=last.timers)
-        is_known = self.page is not None and self.page.level >= PASSED_LEVEL
+        is_known = self.page is not None and self.page.level >= PASSED_STEPS
         if self.passed and is_known and len(wait.results) < COMMAND_COUNT_MAX:
             passed = StepResult(_PASSED, _PASSED, self.passed.to_bytes(8, "big"))
             wait = wait._replace(results=[*wait.results, passed])

@@ -20,7 +20,7 @@ from taskq.machine.machine import Machine
 from taskq.machine.records import keys
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
-from taskq.machine.rules import ending, retry
+from taskq.machine.rules import ending, outcome
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF
 from tests.unit.machine.script import Script
@@ -195,6 +195,7 @@ def test_claiming_and_releasing_for_ever_does_not_fill_the_memory() -> None:
     assert len(machine._state.queues.by_name["q"].window._next) < 10
 
 
+@pytest.mark.pure
 def test_an_error_text_is_cut_before_anything_else_is_done_with_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -206,7 +207,7 @@ def test_an_error_text_is_cut_before_anything_else_is_done_with_it(
         sizes.append(len(error))
         return ending.last_line(error)
 
-    monkeypatch.setattr(retry, "last_line", last_line)
+    monkeypatch.setattr(outcome, "last_line", last_line)
     error = "\n" * 1_000_000 + "at last\n"
     result = commands.TaskResult(b"a" + bytes(15), 1, False, None, error)
     script.machine.apply(encode_entry(script.elapsed, script.wall, [result]))

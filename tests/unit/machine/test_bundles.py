@@ -12,7 +12,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.id_records import position_of
 from taskq.machine.records.view import MemoryView
 from taskq.machine.store import bundles
-from taskq.machine.store.bundle import Bundle
+from taskq.machine.store.bundles import Bundle
 from taskq.machine.store.task import COMPLETED, RECORD_SIZE, Task
 from taskq.results import Claimed
 from taskq.terms import NO_TERMS

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from taskq import commands
 from taskq.limits import EXPLAIN_COUNT_MAX
-from taskq.machine.live.serving import PAIR_COUNT_MAX, Serving
+from taskq.machine.live.worker import PAIR_COUNT_MAX, Serving
 from taskq.machine.machine import Machine
 from taskq.machine.reads.causes import AHEAD_COUNT_MAX
 from tests.unit.machine.test_bounds import WORKER, CountingView, apply, fill, task_id

@@ -1,4 +1,4 @@
-"""A new feature hears of the moves of tasks, and has memory and causes, by its form alone."""
+"""A new feature has memory, causes and a part in each entry by its `Feature` alone."""
 
 import pytest
 
@@ -9,12 +9,10 @@ from taskq.machine.live.feature import Feature
 from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
-from taskq.messages.flow import Enqueue, NewTask
 from taskq.results import Cause
 from tests.unit.machine.whole import check_whole
 
 ID = b"i" * 16
-MOVES = ("submitted", "readied", "started", "stopped", "ended", "removed")
 LIFE = [
     c.ClaimTask(b"w" * 16, 1, 1, ["q"]),
     c.Nack(ID, 1),
@@ -22,22 +20,11 @@ LIFE = [
     c.Ack(ID, 2),
     c.Retain(),
 ]
-HEARD = ["submitted", *["readied", "started", "stopped"] * 2, "ended", "removed"]
 
 
 class Diary:
     def __init__(self, view):
-        self.moves = []
-
-
-def noting(move):
-    def note(state, task):
-        assert task.id == ID
-        if move == "started":
-            assert state.tasks.load(ID) is task
-        state.memory(Diary).moves.append(move)
-
-    return note
+        self.ended = []
 
 
 @pytest.fixture
@@ -45,7 +32,7 @@ def run(monkeypatch):
     """Applies commands, an entry each, to a machine with one more feature."""
 
     def run(*commands, **form):
-        feature = Feature({}, {}, {}, Diary, (), **{move: noting(move) for move in MOVES}, **form)
+        feature = Feature({}, {}, {}, Diary, (), object, **form)
         monkeypatch.setattr(machine_module, "FEATURES", (feature, *FEATURES))
         machine = Machine(MemoryView())
         for command in (c.RaiseLevel(3), c.Configure({"retention_ms": 0}), *commands):
@@ -55,16 +42,12 @@ def run(monkeypatch):
     return run
 
 
-def test_it_hears_of_a_task_with_terms(run):
-    machine = run(Enqueue([NewTask(ID, "q", terms={"unique": "k"})]), *LIFE)
-    assert machine.state.memory(Diary).moves == HEARD
+def test_it_sees_the_tasks_that_an_entry_has_ended(run):
+    def settle(state):
+        state.memory(Diary).ended += state.ended
 
-
-@pytest.mark.parametrize(("watches", "heard"), [(True, HEARD), (False, [])])
-def test_it_hears_of_a_plain_task_while_it_watches_all(run, watches, heard):
-    submit = c.SubmitTask(ID, "q", ttl_ms=1_000)
-    machine = run(submit, *LIFE, watches_all=lambda state: watches)
-    assert machine.state.memory(Diary).moves == heard
+    machine = run(c.SubmitTask(ID, "q"), *LIFE, settle=settle)
+    assert machine.state.memory(Diary).ended == [ID]
 
 
 def test_it_says_why_a_task_waits(run):
@@ -80,7 +63,7 @@ def test_it_does_not_load_without_its_families():
 @pytest.mark.parametrize("family", [b"t", FEATURES[0].families[0], b"", b"##"])
 def test_it_does_not_load_with_a_family_that_is_taken_or_malformed(family):
     with pytest.raises(ValueError, match="declared once"):
-        families_of((*FEATURES, Feature({}, {}, {}, Diary, (family,))))
+        families_of((*FEATURES, Feature({}, {}, {}, Diary, (family,), object)))
 
 
 def test_an_undeclared_key_fails_the_check_that_all_scripts_and_models_run(run):

@@ -42,8 +42,8 @@ def test_each_window_gives_the_smallest_place_of_its_queue(
     low = dict.fromkeys(QUEUES, (0, 0))
     limits = {"FIRST_COUNT": first, "REFILL_COUNT": refill, "TOTAL_COUNT": total}
     with patch.multiple(ready, **limits):
-        rooms = ready.Rooms()
-        windows = {queue: ready.ReadyWindow(view, rooms, queue, None) for queue in QUEUES}
+        budget = ready.WindowBudget()
+        windows = {queue: ready.ReadyWindow(view, budget, queue, None) for queue in QUEUES}
         for verb, queue, value in script:
             window, mine, prefix = windows[queue], waiting[queue], keys.ready_prefix(queue)
             if verb == "push" and value not in mine:
@@ -65,19 +65,19 @@ def test_each_window_gives_the_smallest_place_of_its_queue(
                 mine.remove(gone)
                 view.delete(prefix + keys.place(*gone))
             elif verb == "delete" and not mine:  # the queue, and it is made anew
-                rooms.leave(window)
-                windows[queue] = ready.ReadyWindow(view, rooms, queue, None)
+                budget.leave(window)
+                windows[queue] = ready.ReadyWindow(view, budget, queue, None)
                 low[queue] = (0, 0)
             elif verb == "rebuild":  # as a restart does with all
-                rooms = ready.Rooms()
+                budget = ready.WindowBudget()
                 windows = {
-                    one: ready.ReadyWindow(view, rooms, one, keys.before(keys.place(*low[one])))
+                    one: ready.ReadyWindow(view, budget, one, keys.before(keys.place(*low[one])))
                     for one in QUEUES
                 }
             held = {one: len(window._next) for one, window in windows.items()}
             assert all(count <= 2 * windows[one].room for one, count in held.items())
             grown = sum(window.room - first for window in windows.values())
-            assert rooms._total == grown
+            assert budget._total == grown
             whole = ready.WHOLE_REFILLS * refill
             assert grown <= max(total, whole - first), "one window may always grow"
         for queue, window in windows.items():

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from taskq import commands
+from taskq import commands, levels
 from taskq.machine.machine import Machine
 from taskq.machine.records import id_records
 from taskq.machine.records.entry import encode_entry
@@ -18,7 +18,7 @@ from taskq.results import TaskState
 from tests.unit.machine.test_bounds import CountingView
 from tests.unit.machine.whole import check_whole
 
-LEVEL = task_index.SINCE_LEVEL
+LEVEL = levels.TASK_INDEX
 WORKER = b"w" * 16
 SHAPES: dict[str, Callable[[int, Random], bytes]] = {
     "in order": lambda n, _: n.to_bytes(16, "big"),

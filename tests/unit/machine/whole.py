@@ -11,12 +11,12 @@ from typing import Any
 from taskq.limits import ATTEMPT_HISTORY_MAX, HIDE_ARGS_HEADER, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.account import Account
 from taskq.machine.features import FAMILIES
-from taskq.machine.live.level import load_level
+from taskq.machine.live.state import load_level
 from taskq.machine.records import keys
 from taskq.machine.records.position import is_timely, position_of
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import MemoryView
-from taskq.machine.store.bundle import Bundle
+from taskq.machine.store.bundles import Bundle
 from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,

@@ -9,8 +9,7 @@ import pytest
 from cluster.config.load import load_config
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import check_cron
-from taskq.cron.misreadings import cron_warnings
-from taskq.cron.schedules import canonical, put_warnings
+from taskq.cron.schedules import canonical, cron_warnings, put_warnings
 from taskq.machine.schedules.memory import Schedules
 from taskq.messages.schedules import PutSchedule
 from taskq.text.duration import duration_warning, parse_duration

@@ -13,12 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import groupby, islice, repeat, takewhile
+from operator import methodcaller
 
 from taskq.limits import LIST_SCAN_MAX
-from taskq.machine.live.feature import Limit
+from taskq.machine.live.names import TaskNames
+from taskq.machine.live.scope import KeyScope, asked_queue, covers, prefix_of
 from taskq.machine.live.state import State
-from taskq.machine.reads.name_ranges import asked_queue
-from taskq.machine.reads.search.census import Counts, census, queues_with_tasks
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import EARLY_MS, LATE_MS, POSITION_SIZE, position_of, start_of
 from taskq.machine.store.task import DEAD, EXPIRED, LEASED, READY, RETRYING, SCHEDULED
@@ -36,19 +36,27 @@ _SORTED_SHARE = 4
 # A position or an id, and the queue of its task if the index tells it.
 Candidate = tuple[bytes, str | None]
 
+_ALL_STATES = tuple(range(SCHEDULED, EXPIRED + 1))
+
+# Tasks by state, at its number.
+Counts = list[int]
+
 
 class Plan:
-    """See the module. `states`: those that the filter allows. `known_count`: how many tasks have
-    such a state, the queue and the name, if the state knows it. `total`: about how many tasks the
-    search examines. `by_tag`: the candidates are the tasks with the tag."""
+    """Chooses the index for a filter, and reads the `candidates` from it.
 
-    def __init__(self, state: State, wanted: Filter, limit: Limit | None) -> None:
+    `states`: those that the filter allows. `known_count`: how many tasks have such a state, the
+    queue and the name, if the state knows it. `total`: about how many tasks the search examines.
+    `by_tag`: the candidates are the tasks with the tag.
+    """
+
+    def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
         self._state = state
         self._wanted = wanted
-        self._limit = limit
-        self._queue = asked_queue(wanted.queue, limit)
+        self._scope = scope
+        self._queue = asked_queue(wanted.queue, scope)
         self.states = _states_of(wanted)
-        self._census = census(state, self._queue, wanted.name, limit)
+        self._census = _census(state, self._queue, wanted.name, scope)
         self.total = self.known_count = _count(self._census, self.states)
         self._queues = self._queues_to_read()
         self._sets_have_order = state.tasks.knows_order
@@ -57,9 +65,9 @@ class Plan:
 
     def _queues_to_read(self) -> list[str | None]:
         """None stands for all."""
-        if self._queue is not None or self._limit is None:
+        if self._queue is not None or self._scope is None:
             return [self._queue]
-        queues = queues_with_tasks(self._state, self._limit)
+        queues = _queues_with_tasks(self._state, self._scope)
         return [None] if queues is None or len(queues) > _MERGED_COUNT_MAX else [*queues]
 
     def _tags_to_read(self, tag: str) -> list[tuple[str, str | None]] | None:
@@ -75,13 +83,13 @@ class Plan:
 
     def _prefers_tag(self) -> bool:
         """Also sets `total` if it does."""
-        if self._limit is not None and self._queues == [None]:
+        if self._scope is not None and self._queues == [None]:
             self.total = None  # it would count the tasks of others
             return True
         most = LIST_SCAN_MAX // 2
         count = sum(1 for _ in islice(self._tagged(b""), most))
         if count == most and self._sets_have_order and self.known_count is not None:
-            in_all = _count(census(self._state, self._queue, None, self._limit), _ALL_STATES)
+            in_all = _count(_census(self._state, self._queue, None, self._scope), _ALL_STATES)
             if self.known_count * _NARROW_SHARE < (in_all or 0):
                 return False
         self.total = count if count < most else None
@@ -129,7 +137,7 @@ class Plan:
         return sorted((one for one in positions if not before or one < before), reverse=True)
 
     def _is_in_sight(self, queue: str) -> bool:
-        return self._queue in (None, queue) and (self._limit is None or self._limit.covers(queue))
+        return self._queue in (None, queue) and (self._scope is None or self._scope.covers(queue))
 
     def _by_id(self, before: bytes) -> Iterable[bytes]:
         if self.states == (LEASED,):
@@ -149,9 +157,6 @@ class Plan:
         return sets if len(sets) <= _MERGED_COUNT_MAX else [*sets_of(None)]
 
 
-_ALL_STATES = tuple(range(SCHEDULED, EXPIRED + 1))
-
-
 def _states_of(wanted: Filter) -> tuple[int, ...]:
     by_failure = wanted.error is not None or wanted.message is not None
     states = (RETRYING, DEAD) if by_failure else _ALL_STATES
@@ -160,3 +165,54 @@ def _states_of(wanted: Filter) -> tuple[int, ...]:
 
 def _count(counts: dict[str | None, Counts] | None, states: tuple[int, ...]) -> int | None:
     return None if counts is None else sum(of[one] for of in counts.values() for one in states)
+
+
+def _census(
+    state: State, queue: str | None, name: str | None, scope: KeyScope | None
+) -> dict[str | None, Counts] | None:
+    """Counts the tasks of a queue and a name, where these are given, that the asker may know of. It
+    uses the counts that the state keeps, and reads no task. They are by queue, or under None if all
+    queues count. Returns None if the state does not know them all.
+    """
+    if queue is None and name is None and scope is None:
+        return {None: state.counters.states}
+    names = state.names
+    if names is None or not names.is_complete:
+        return None
+    if queue is None and scope is None:
+        rows = filter(None, map(methodcaller("get", name), names.rows.values()))
+        return None if names.rests else {None: _sum([row.states for row in rows])}
+    found: dict[str | None, Counts] = {}
+    for one in _queues(names, scope) if queue is None else [queue]:
+        counts = _of_queue(names, one, name) if covers(scope, one) else _sum([])
+        if counts is None:
+            return None
+        found[one] = counts
+    return found
+
+
+def _queues_with_tasks(state: State, scope: KeyScope) -> list[str] | None:
+    """The queues that the asker may know of, also deleted ones whose tasks are still kept. None if
+    the state does not know them all."""
+    names = state.names
+    if names is None or not names.is_complete:
+        return None
+    return _queues(names, scope)
+
+
+def _queues(names: TaskNames, scope: KeyScope | None) -> list[str]:
+    alike = filter(methodcaller("startswith", prefix_of(scope)), names.rows.keys() | names.rests)
+    return sorted(queue for queue in alike if covers(scope, queue))
+
+
+def _of_queue(names: TaskNames, queue: str, name: str | None) -> Counts | None:
+    rows, rest = names.rows.get(queue, {}), names.rests.get(queue)
+    if name is None:
+        return _sum([row.states for row in (*rows.values(), rest) if row is not None])
+    if name in rows:
+        return rows[name].states
+    return _sum([]) if rest is None else None
+
+
+def _sum(counts: Iterable[Counts]) -> Counts:
+    return list(map(sum, zip([0] * (EXPIRED + 1), *counts, strict=True)))

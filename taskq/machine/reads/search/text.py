@@ -16,8 +16,7 @@ import msgpack
 
 from taskq.limits import KIB
 from taskq.messages.search import SEARCHED_SIZE_MAX
-from taskq.text.call import written_call
-from taskq.text.celery_call import CELERY_ID_HEADER, celery_body, celery_call
+from taskq.text.call import CELERY_ID_HEADER, celery_body, celery_call, written_call
 
 # A backslash that begins no escape of JSON.
 _STRAY = re.compile(r'\\(?![/"bfnrt]|u[0-9a-fA-F]{4})')

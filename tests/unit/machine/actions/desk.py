@@ -2,7 +2,7 @@
 
 from taskq import commands
 from taskq.errors import Refusal
-from taskq.machine.selection import Selection
+from taskq.machine.selection import TaskSelection
 from taskq.messages.actions import ActOnIds, ActOnTasks, ListTaskNames
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
@@ -11,7 +11,7 @@ from tests.unit.machine.flow.twins import Twins
 class Desk(Twins):
     def act(self, action, *ids, meanwhile=lambda: None, **fields):
         """One request. `meanwhile` happens after the leader has selected the tasks."""
-        selection = Selection(ActOnTasks(action, list(ids), **fields), self.machine.ask, None)
+        selection = TaskSelection(ActOnTasks(action, list(ids), **fields), self.machine.ask, None)
         while isinstance(step := selection.step(self.machine), ActOnIds):
             meanwhile()
             selection.add(self.do(step))

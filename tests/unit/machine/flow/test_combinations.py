@@ -59,8 +59,8 @@ def test_the_lives_of_workflows_meet_every_case():
 @pytest.mark.parametrize(
     ("module", "name", "value"),
     [
-        pytest.param("flow.submits.unique", "BEGUN", 0, id="a debounce renews a workflow"),
-        pytest.param("flow.submits.conflicts", "CANCEL_STORED", 0, id="a cancelled one is joined"),
+        pytest.param("flow.unique", "BEGUN", 0, id="a debounce renews a workflow"),
+        pytest.param("flow.unique", "CANCEL_STORED", 0, id="a cancelled one is joined"),
         pytest.param("rules.ending", "BEGUN", 0, id="a successor ends a workflow"),
         pytest.param("steps.runs", "NO_TTL", 100, id="its TTL runs"),
     ],

@@ -3,7 +3,7 @@
 import pytest
 
 from taskq import commands
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.records.due import NEVER
 from taskq.messages import flow
 from taskq.messages.schedules import PutSchedule

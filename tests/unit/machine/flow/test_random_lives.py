@@ -5,8 +5,8 @@ import random
 import pytest
 
 from taskq import commands
-from taskq.machine.flow import memory
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines import memory
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.messages.actions import Action, ActOnIds
@@ -147,6 +147,7 @@ def test_a_life(seed, level, monkeypatch):
     twins.wait(30_000)
     assert [key for key in twins.view.values if key[:1] in b"FJKr"] == [b"F"]
     left = twins.machine.state.memory(Flow)
-    assert not any([left.limits, left.bands, left.lanes, left.lines, left.named, left.lines_of])
+    assert not any([left.limits, left.bands, left.lanes, left.lines, left.lines_of])
+    assert not left.line_by_name
     assert not any([left.task_names, left.lane_names, left.idle, left.asking, left.waits.count])
     assert not any([left.lane_rates.held, left.rates_due.at])

@@ -6,7 +6,7 @@ import pytest
 
 from taskq.commands import CancelTask, Configure, GetStats, RedriveDead, Retain, SubmitTask
 from taskq.limits import WEBHOOK_QUEUE
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.store.task import shown
 from taskq.messages.flow import BlockTasks, Enqueue, RetryAfter, UnblockTasks
 from taskq.messages.schedules import BackfillSchedule, PutSchedule, TriggerSchedule

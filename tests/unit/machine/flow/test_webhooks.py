@@ -6,9 +6,9 @@ import pytest
 
 from taskq.commands import CancelTask, Configure, GetStats, ListDead, RaiseLevel, RedriveDead
 from taskq.limits import RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
-from taskq.machine.flow.memory import Flow
-from taskq.machine.flow.submits import webhooks
-from taskq.machine.flow.submits.webhooks import receiver_of
+from taskq.machine.flow import webhooks
+from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.webhooks import receiver_of
 from taskq.results import TaskState
 from tests.unit.machine.flow.twins import Twins
 

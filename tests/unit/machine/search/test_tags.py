@@ -77,8 +77,9 @@ def test_tags_below_their_level_are_refused_with_the_remedy():
 def test_flow_control_hears_nothing_of_a_task_with_only_tags(cluster):
     cluster.submit(tags=["t"], terms=KEEP)
     heard = []
-    for move in ("started", "stopped", "ended"):
-        cluster.machine.state.hooks[move].append(lambda _, task: heard.append(task))
+    hooks = dict.fromkeys(("started", "stopped", "ended"), lambda _, task: heard.append(task))
+    state = cluster.machine.state
+    state.flow = state.flow._replace(**hooks)
     cluster.run()
     assert not heard
 

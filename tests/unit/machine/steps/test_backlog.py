@@ -5,7 +5,8 @@ import random
 import pytest
 
 from taskq import commands
-from taskq.messages.steps import BACKLOG_LEVEL, RedriveFrom, Restart, Signal
+from taskq.levels import SIGNAL_BACKLOG
+from taskq.messages.steps import RedriveFrom, Restart, Signal
 from taskq.workflows.runs.history import History
 from tests.unit.machine.steps.runs import Runs
 
@@ -68,8 +69,8 @@ def test_caches_agree_with_a_fresh_read(seed, monkeypatch):
             runs.do(commands.TaskResult(*run[:2], False, None, "", False))
             runs.do(RedriveFrom(run.task_id, pick(["", f"step {turn}"])))
         if turn == 8:
-            runs.level = BACKLOG_LEVEL
-            runs.do(commands.RaiseLevel(BACKLOG_LEVEL))
+            runs.level = SIGNAL_BACKLOG
+            runs.do(commands.RaiseLevel(SIGNAL_BACKLOG))
         runs.settle()
         run = runs.run()
         assert f"step {turn}" not in runs.steps(run.task_id)

@@ -9,7 +9,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.steps import memory
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import KNOWN, signal_read_by
-from taskq.machine.steps.unread import is_unread
+from taskq.machine.steps.signals import is_unread
 from taskq.machine.steps.waking import is_backing_off, is_reached
 from taskq.machine.store.task import COMPLETED, SUSPENDED
 from taskq.messages import flow, steps

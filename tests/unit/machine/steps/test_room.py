@@ -7,7 +7,7 @@ import pytest
 from taskq import commands
 from taskq.client.terms import past_caps
 from taskq.commands import PutQueue
-from taskq.machine.flow.memory import Flow
+from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.steps.records import LOOK, ROOM
 from taskq.machine.store.counters import name_size
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, NoteWait, PutLimit, UnblockTasks

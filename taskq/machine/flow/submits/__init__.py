@@ -1,1 +1,0 @@
-"""Submits with terms: unique keys, conflicts, debounce and webhooks."""

@@ -1,0 +1,93 @@
+"""What a task remembers of its signals: which it has read, and the keys of those that are gone.
+
+A signal is read for as long as the result of a wait names it. That result puts its position behind
+the signal's own, in the record of the signal's name. `Workflows.remove` takes the mark away. So the
+signals that a task leaves unread can be shown.
+
+A restart drops the signals that were read. Their keys are kept, so that a repeat counts only once:
+
+    dropped --> kept with the task, up to a number --> known for the repeat window --> forgotten
+
+Below feature level 4, a task keeps none. Only hashes are stored, which have the form of an id.
+"""
+
+from __future__ import annotations
+
+from taskq import levels
+from taskq.keyed_ids import keyed_id
+from taskq.machine.live.state import State
+from taskq.machine.records import keys
+from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import (
+    KEY_SIZE,
+    KNOWN,
+    SIGNAL,
+    StepsHead,
+    StoredStep,
+    age_key,
+    dropped_key,
+    name_key,
+    signal_read_by,
+)
+from taskq.machine.store.task import COMPLETED, Task
+from taskq.messages import steps
+
+
+def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
+    """Marks the signal that a result has read, if there is one."""
+    if name := signal_read_by(result):
+        key = name_key(head.id, name, SIGNAL)
+        if (record := state.view.get(key)) is not None:
+            state.view.put(key, record[:8] + keys.u64(result.made))
+            head.read_count += len(record) == 8
+
+
+def is_unread(state: State, head: StepsHead, name: str) -> bool:
+    """Whether it is known that no wait has read the signal `name/key`."""
+    return head.reads == KNOWN and len(state.view.get(name_key(head.id, name, SIGNAL)) or b"") == 8
+
+
+def unread_count(state: State, task: Task) -> int:
+    """See `StepHooks`."""
+    head = state.memory(Workflows).read_head(task.id) if task.state >= COMPLETED else None
+    return head.signal_count - head.read_count if head is not None and head.reads == KNOWN else 0
+
+
+def was_dropped(state: State, head: StepsHead, name: str) -> bool:
+    """Whether the task is known to have had the signal `name/key`."""
+    if not head.generation:
+        return False
+    digest = _digest(head, name)
+    if head.key_high and state.view.get(dropped_key(head.id, digest)) is not None:
+        return True
+    return state.tasks.forgotten_ids.has(digest)
+
+
+def remember(state: State, head: StepsHead, name: str) -> None:
+    """The signal `name/key` is dropped."""
+    digest = _digest(head, name)
+    if state.runs(levels.UNREAD_SIGNALS):
+        state.view.create(dropped_key(head.id, digest), b"")
+        state.view.create(age_key(head.id, head.key_high), digest)
+        head.key_high += 1
+        state.step_counts.add_size(head.phase, KEY_SIZE)
+        if head.key_high - head.key_low <= steps.SIGNAL_KEY_COUNT_MAX:
+            return
+        digest = delete_oldest(state, head)
+    if not state.tasks.knows(digest):
+        state.tasks.forgotten_ids.add(digest, state.window_end(state.elapsed), b"")
+
+
+def delete_oldest(state: State, head: StepsHead) -> bytes:
+    """Deletes the oldest key that a task keeps. Returns its hash."""
+    digest = state.view.get(age_key(head.id, head.key_low))
+    assert digest is not None, "a head without the keys of its signals"
+    state.view.delete(age_key(head.id, head.key_low))
+    state.view.delete(dropped_key(head.id, digest))
+    head.key_low += 1
+    state.step_counts.add_size(head.phase, -KEY_SIZE)
+    return digest
+
+
+def _digest(head: StepsHead, name: str) -> bytes:
+    return keyed_id(name, head.id + keys.u64(head.origin))
