@@ -251,7 +251,7 @@ class CloseLimit(NamedTuple):
 
 
 @route("GET /v1/limits", "List limits and how much of them is used")
-@message(0x39, Sort.READ, role=Role.PRODUCER, reply=LimitPage, scope=By.FEATURE)
+@message(0x39, Sort.READ, role=Role.PRODUCER, reply=LimitPage, scope=By.FEATURE, listing=True)
 class ListLimits(NamedTuple):
     """Limits in the order of their names."""
 
@@ -295,7 +295,7 @@ class WeighLane(NamedTuple):
 
 
 @route("GET /v1/lanes", "List lanes")
-@message(0x3B, Sort.READ, role=Role.PRODUCER, reply=LanePage, scope=By.FEATURE)
+@message(0x3B, Sort.READ, role=Role.PRODUCER, reply=LanePage, scope=By.FEATURE, listing=True)
 class ListLanes(NamedTuple):
     """Lanes that have tasks, of one queue (nil: of all, and lanes that only have a weight)."""
 
@@ -363,7 +363,7 @@ class UnblockTasks(NamedTuple):
 
 
 @route("GET /v1/blocks", "List blocks")
-@message(0x3E, Sort.READ, role=Role.PRODUCER, reply=BlockPage, scope=By.FEATURE)
+@message(0x3E, Sort.READ, role=Role.PRODUCER, reply=BlockPage, scope=By.FEATURE, listing=True)
 class ListBlocks(NamedTuple):
     """Blocks in the order of their names and lanes."""
 

@@ -196,7 +196,7 @@ class GetKeys(NamedTuple):
 
 
 @route("GET /v1/maps/{map}/keys", "List keys with their values")
-@message(0x2D, Sort.READ, role=Role.PRODUCER, reply=KeyPage, scope=By.FEATURE)
+@message(0x2D, Sort.READ, role=Role.PRODUCER, reply=KeyPage, scope=By.FEATURE, listing=True)
 class ListKeys(NamedTuple):
     """Keys of a map with their values, in order. With `wait_ms` the answer waits until it has
     one."""
@@ -210,7 +210,7 @@ class ListKeys(NamedTuple):
 
 
 @route("GET /v1/maps", "List maps by name")
-@message(0x2E, Sort.READ, role=Role.PRODUCER, reply=MapPage, scope=By.FEATURE)
+@message(0x2E, Sort.READ, role=Role.PRODUCER, reply=MapPage, scope=By.FEATURE, listing=True)
 class ListMaps(NamedTuple):
     """Maps in the order of their names."""
 

@@ -351,7 +351,7 @@ def older_form(command: DeclareRelease) -> DeclareSchedules:
 
 
 @route("GET /v1/schedules", "List schedules by name")
-@message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage, scope=By.FEATURE)
+@message(0x4B, Sort.READ, role=Role.PRODUCER, reply=SchedulePage, scope=By.FEATURE, listing=True)
 class ListSchedules(NamedTuple):
     """Schedules in the order of their names, at most 100, each with its next three due times."""
 
@@ -362,7 +362,7 @@ class ListSchedules(NamedTuple):
 
 
 @route("GET /v1/schedules/{name}", "Show a schedule and its due times")
-@message(0x4C, Sort.READ, role=Role.PRODUCER, reply=ScheduleView, scope=By.FEATURE)
+@message(0x4C, Sort.READ, role=Role.PRODUCER, reply=ScheduleView, scope=By.FEATURE, listing=True)
 class GetSchedule(NamedTuple):
     """A schedule with its next due times, or with earlier ones for a backfill."""
 

@@ -139,8 +139,6 @@ def _by_runs(state: State, command: flow.NoteWait, scope: KeyScope) -> Refusal |
     return no_task(command.task_id)
 
 
-_LISTINGS = (flow.ListLimits, flow.ListLanes, flow.ListBlocks)
-
 FLOW = Feature(
     handlers={
         flow.Enqueue: enqueue,
@@ -166,10 +164,9 @@ FLOW = Feature(
         flow.PauseRun: _by_task,
         flow.NoteWait: _by_runs,
         **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _by_name),
-        **dict.fromkeys(_LISTINGS, _any_key),
+        **dict.fromkeys((flow.ListLimits, flow.ListLanes, flow.ListBlocks), _any_key),
     },
     memory=Flow,
-    listings=_LISTINGS,
     next_due=_next_due,
     advance=_advance,
     settle=_settle,

@@ -1,4 +1,4 @@
-"""What a feature adds to the machine. The core imports no feature, and knows them only so.
+"""What a feature adds to the machine. The core imports no feature, and calls only this.
 
 Flow control, schedules, maps, steps and output each have a folder, whose `feature.py` fills in a
 `Feature`. `features.py` lists them. Three of them have fields in the head of a task, so the core
@@ -33,6 +33,8 @@ class Feature(NamedTuple):
 
     - The leader packs commands into entries by their `weight` in the registry. It must cover all
       tasks, steps and keys that the handler touches (`growth/test_weights.py` in the unit tests).
+    - A question that reads many records has `listing=True` there, so that a round of the node's
+      loop answers only one.
     - Work that grows with the state is done in pieces. The leader proposes an `Advance` only when
       `next_due` says so, so what is left over must be due again at once.
     - If records stay with an ended task, `finished_size` and `dead_size` in `rules/removal.py` must
@@ -61,8 +63,6 @@ class Feature(NamedTuple):
     awaited: Mapping[type, Callable[[State, Any], list[bytes]]] = {}
     # Commands that are refused while the disk is nearly full.
     growing: tuple[type, ...] = ()
-    # Questions that read many records: a round of the loop answers one.
-    listings: tuple[type, ...] = ()
 
     # When `advance` is due next: (cluster time, wall time), `NEVER` if it is not.
     next_due: Callable[[State], tuple[int, int]] | None = None
@@ -200,4 +200,5 @@ class OutputHooks(NamedTuple):
     moved: Callable[[State, Task, int], None]
     # The task is deleted.
     removed: Callable[[State, Task], None]
+    # For questions about the task.
     status: Callable[[State, Task], OutputStatus]

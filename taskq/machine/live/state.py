@@ -228,9 +228,8 @@ class State:
 
 def configure(state: State, command: Configure) -> Done:
     """Takes over the leader's settings. Names that this version does not know are left alone."""
-    known = [
-        one.name for one in fields(Settings) if state.runs(_SINCE.get(one.name, levels.LEVEL_FIRST))
-    ]
+    names = [one.name for one in fields(Settings)]
+    known = [name for name in names if name not in _SINCE or state.runs(_SINCE[name])]
     changed = {name: value for name, value in command.settings.items() if name in known}
     state.settings = replace(state.settings, **changed)
     values = state.settings.as_map()

@@ -91,7 +91,6 @@ MAPS = Feature(
     memory=Maps,
     awaited={GetKeys: awaited, ListKeys: awaited},
     growing=(SetKey, AddToKey),
-    listings=(ListKeys, ListMaps),
     next_due=lambda state: (state.memory(Maps).next_deadline(), NEVER),
     # Half of an entry's work at most: a wave of TTLs must not hold back tasks that are due.
     advance=lambda state, limit: state.memory(Maps).expire(state.elapsed, (limit + 1) // 2),

@@ -35,7 +35,7 @@ _PREFIX_SIZE = 9
 
 
 def _started(state: State, task: Task) -> None:
-    """See `OutputHooks`. A workflow goes on after its stored steps, so it keeps their pieces and
+    """A workflow goes on after its stored steps, so it keeps their pieces and
     its progress."""
     head = state.memory(Outputs).head_of(task)
     is_reset = not task.steps & BEGUN and set_progress(head, None, None)
@@ -47,7 +47,7 @@ def _started(state: State, task: Task) -> None:
 
 
 def _step_ended(state: State, task: Task, step: str) -> None:
-    """See `OutputHooks`. The step may have run again without writing anything."""
+    """The step may have run again without writing anything."""
     head = state.memory(Outputs).head_of(task)
     step = label_of(state.view, head, step)
     if step in head.unfinished:  # its pieces are of this run
@@ -58,14 +58,14 @@ def _step_ended(state: State, task: Task, step: str) -> None:
 
 
 def _rewound(state: State, task: Task) -> None:
-    """See `OutputHooks`."""
+    """A workflow that runs again from an earlier step loses its progress."""
     head = state.memory(Outputs).head_of(task)
     if set_progress(head, None, None):
         _publish(state, task, head)
 
 
 def _restarted(state: State, task: Task) -> None:
-    """See `OutputHooks`. No step runs again: those that follow are others, whatever their names."""
+    """No step runs again: those that follow are others, whatever their names."""
     if state.runs(levels.OUTPUT_OUTLASTS_RESTART):
         head = state.memory(Outputs).head_of(task)
         head.restart_count += 1
@@ -80,14 +80,14 @@ def _publish(state: State, task: Task, head: OutputHead) -> None:
 
 
 def _moved(state: State, task: Task, to: int) -> None:
-    """See `OutputHooks`."""
+    """The bytes of the output count towards the limit of the task's next state."""
     if phase_of(to) != phase_of(task.state):
         memory = state.memory(Outputs)
         memory.save(state, task, memory.head_of(task), phase_of(to))
 
 
 def _removed(state: State, task: Task) -> None:
-    """See `OutputHooks`."""
+    """The head of the output goes with its task. `_erase` deletes the rest later."""
     state.memory(Outputs).delete(state, task)
 
 

@@ -93,7 +93,7 @@ def _missed(state: State, head: OutputHead, after: int) -> tuple[list[Entry], in
 
 
 def awaited(state: State, question: ReadOutput) -> list[bytes]:
-    """See `Feature.awaited`."""
+    """What must be written or end before a reader has something new; empty if it has now."""
     task = state.tasks.load(question.task_id)
     if task is None or task.state >= COMPLETED:
         return []
@@ -138,7 +138,7 @@ def read_log(state: State, question: ReadLog, scope: KeyScope | None) -> LogPage
 
 
 def status_of(state: State, task: Task) -> OutputStatus:
-    """See `OutputHooks`."""
+    """The progress of a task, and whether it has written pieces or lines."""
     head = state.memory(Outputs).head_of(task)
     return OutputStatus(head.progress, head.progress_of, head.output.last > 0, head.log.last > 0)
 

@@ -61,7 +61,7 @@ def _count_out(state: State, task: Task) -> None:
     counters.removed += 1
     if state.names is not None:
         state.names.removed(task)
-    state.watch(task)
+    state.watch(task)  # no hook, but every node must begin to watch at the same moment
     if task.steps:
         state.steps.removed(state, task, state.window_end(task.ended_ms))
     if task.has_output:

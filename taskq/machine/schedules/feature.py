@@ -75,7 +75,6 @@ SCHEDULES = Feature(
     },
     memory=memory.Schedules,
     growing=(schedules.PutSchedule, *_SUBMITS, *_DECLARATIONS),
-    listings=(schedules.ListSchedules, schedules.GetSchedule),
     settle=firing.wake_waiting,
     families=(memory.SCHEDULE, memory.TEMPLATE, memory.APP),
     tally=_ScheduleTally,

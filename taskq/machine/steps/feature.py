@@ -92,11 +92,9 @@ def _by_both_tasks(
     state: State, message: steps.SendSignal | steps.FindReceiver, scope: KeyScope
 ) -> Refusal | None:
     """The key must cover the sender and the receiver."""
-    ids = (
-        [message.task_id, message.to]
-        if isinstance(message, steps.SendSignal)
-        else [message.task_id]
-    )
+    ids = [message.task_id]
+    if isinstance(message, steps.SendSignal):
+        ids.append(message.to)
     for task_id in ids:
         task = state.tasks.load(task_id)
         if task is None or not scope.covers(task.queue):
@@ -108,7 +106,7 @@ def _by_both_tasks(
 
 
 def _moved(state: State, task: Task, origin: int, to: int) -> None:
-    """See `StepHooks`. Keeps the counts true, and ends a suspension."""
+    """Keeps the counts true, and ends a suspension."""
     counts = state.step_counts
     counts.is_changed = True
     if task.steps & BEGUN:
@@ -134,7 +132,7 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
 
 
 def _ended(state: State, task: Task, result: bytes | None) -> None:
-    """See `StepHooks`. Children outlive a parent that completes or dies."""
+    """Children outlive a parent that completes or dies."""
     if task.parent:
         note_end(state, task, result)
     if not task.steps:
@@ -153,7 +151,7 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
 
 
 def _removed(state: State, task: Task, known_until: int) -> None:
-    """See `StepHooks`. The id gets a record of its own, so that `keeps_id` is asked about it."""
+    """The id gets a record of its own, so that `keeps_id` is asked about it."""
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     memory.set_phase(state, head, ERASED)
@@ -185,12 +183,12 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
 
 
 def _is_workflow(state: State, task: Task) -> bool:
-    """See `StepHooks`."""
+    """Whether tasks with the name and queue of this one have had steps."""
     return state.view.get(workflow_key(task.queue, task.name)) is not None
 
 
 def _can_wait(state: State, task: Task) -> bool:
-    """See `StepHooks`. A parent that is dead may be redriven, and then needs its children."""
+    """A parent that is dead may be redriven, and then needs its children."""
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
     if head is not None and head.phase != EARLY:
         return False

@@ -337,7 +337,7 @@ def count_for_name(state: State, task: Task, head: StepsHead, size: int) -> None
 
 
 def begin_for_cancel(state: State, task: Task) -> None:
-    """See `StepHooks`."""
+    """A task counts as a workflow from now on, so that its cancel is a step and it runs again."""
     if task.state != LEASED:
         state.memory(Workflows).head_of(state, task)
         stop_ttl(state, task)

@@ -48,7 +48,7 @@ def is_unread(state: State, head: StepsHead, name: str) -> bool:
 
 
 def unread_count(state: State, task: Task) -> int:
-    """See `StepHooks`."""
+    """How many signals a task has left unread; 0 if it has not ended, or if that is not known."""
     head = state.memory(Workflows).read_head(task.id) if task.state >= COMPLETED else None
     return head.signal_count - head.read_count if head is not None and head.reads == KNOWN else 0
 

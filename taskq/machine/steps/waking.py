@@ -88,7 +88,9 @@ def open_timer(state: State, head: StepsHead) -> StoredStep | None:
 
 
 def end_backoff(state: State, task: Task) -> None:
-    """See `StepHooks`. Its next run would otherwise only wait for the timer again."""
+    """An operator runs a task now. If it waits for the retry of a step, that timer fires: its next
+    run would otherwise only wait for it again.
+    """
     if not is_backing_off(task):
         return
     memory = state.memory(Workflows)

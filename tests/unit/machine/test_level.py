@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -148,3 +149,9 @@ def test_a_move_of_the_wall_time_is_known_from_level_2_on() -> None:
     assert first.wall_moved is None
     with pytest.raises(AssertionError, match="wall time went back"):
         first.apply(encode_entry(*moves[2], [SUBMIT]))
+
+
+def test_every_gate_names_its_change() -> None:
+    sources = (Path(__file__).parents[3] / "taskq" / "machine").rglob("*.py")
+    bare = re.compile(r"\.(runs|lacks)\([0-9]")
+    assert [path.name for path in sources if bare.search(path.read_text("utf-8"))] == []

@@ -60,7 +60,7 @@ def join_line(state: State, task: Task, is_held: bool = False) -> None:
 
 
 def quit_line(state: State, task: Task) -> None:
-    """A task of a line has ended."""
+    """The task no longer belongs to its line. The caller saves it."""
     line = state.memory(Flow).lines[task.line]
     task.line = 0
     line.tasks -= 1
@@ -77,7 +77,7 @@ def is_blocked(state: State, task: Task) -> bool:
 
 
 def must_step_aside(state: State, task: Task) -> bool:
-    """See `FlowHooks.wants`."""
+    """Whether a ready task must wait in a line, because its name is blocked or it is held."""
     return is_blocked(state, task) or is_held(state, task)
 
 
@@ -111,8 +111,8 @@ def let_go(state: State, task: Task) -> None:
 
 
 def held_totals(state: State, queue: str) -> tuple[int, int]:
-    """See `FlowHooks.held`. Once new workflows are accepted again, those that were held count as
-    waiting.
+    """How many workflows of a queue are held, and the bytes of all held ones. Once new workflows
+    are accepted again, those that were held count as waiting.
     """
     flow = state.memory(Flow)
     return (flow.held_counts.get(queue, 0), flow.held_size) if flow.name_share else (0, 0)
@@ -158,7 +158,7 @@ def step_out(state: State, task: Task) -> Line:
 
 
 def leave_line(state: State, task: Task) -> None:
-    """See `FlowHooks`."""
+    """A task of a line is no longer ready, and not because of a claim."""
     step_out(state, task).rerank()
 
 
@@ -220,13 +220,15 @@ def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> N
 
 
 def concerns(state: State, queue: str) -> bool:
-    """See `FlowHooks`."""
+    """Whether a claim from a queue may meet lines, or tasks that must step aside into one."""
     flow = state.memory(Flow)
     return bool(flow.blocks or flow.name_share) or queue in flow.bands
 
 
 def next_in_turn(state: State, queue: str, plain: Task | None) -> bytes:
-    """See `FlowHooks`."""
+    """The id of the next task of a queue, if that is in a line; else empty. `plain`: the first
+    ready task outside of lines. First makes the reservations that lines ask for.
+    """
     flow = state.memory(Flow)
     if queue in flow.asking:
         reserve_for(state, queue, plain)
