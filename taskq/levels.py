@@ -133,6 +133,8 @@ UNREAD_SIGNALS = 4
 OUTPUT_OUTLASTS_RESTART = 4
 # The limits of a task's output leave out what encryption adds.
 OUTPUT_BY_CLEAR_SIZE = 4
+# After every entry, flow control watches the same tasks as on a node that has just started.
+WATCH_AS_AFTER_START = 4
 
 
 class Build(NamedTuple):

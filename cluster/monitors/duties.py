@@ -12,6 +12,7 @@ import structlog
 from cluster.monitors.runner import Duty
 from taskq.commands import Advance, GetStats, Retain
 from taskq.cron.due_times import zone_of
+from taskq.levels import AGE_BY_CLUSTER_TIME
 from taskq.limits import QUEUE_COUNT_MAX
 from taskq.machine.machine import Machine
 from taskq.machine.records.due import NEVER
@@ -46,8 +47,6 @@ MARK_MS = 10_000
 AGE_MARK_MS = 3_600_000
 # The smallest Advance. Only the entry's time stamp matters.
 _MARK = Advance(1)
-# From this feature level on, ended tasks grow old by cluster time, so they need marks.
-AGE_BY_CLUSTER_TIME = 2
 
 
 def standard_duties() -> list[Duty]:

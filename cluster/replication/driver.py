@@ -56,7 +56,7 @@ import structlog
 from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.log_writer import LogWriter
-from cluster.replication.raft.clock import WALL_GOES_BACK, ClusterClock
+from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.consensus import Consensus
 from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
@@ -68,6 +68,7 @@ from cluster.sinks import Sink
 from cluster.storage.log.log_store import LogStore
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.levels import WALL_GOES_BACK
 from taskq.limits import MIB
 from taskq.machine.machine import Applied
 from taskq.results import MemberChange

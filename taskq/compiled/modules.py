@@ -6,30 +6,26 @@ the type `Any`: the extension depends on no other source.
 
 _PACKAGES = {
     "taskq": "checks limits terms",
-    "taskq.client": "identifier",
-    "taskq.client.calls": "batch call deadlines joining unsent",
-    "taskq.client.features": "terms",
+    "taskq.client": "identifier terms",
+    "taskq.client.calls": "batch call deadlines joining",
     "taskq.client.network": "connection",
     "taskq.machine": "machine settings",
-    "taskq.machine.flow": (
-        "blocks gates hooks limit line memory ranking rates records reservations rivals"
-        " shares traffic waits"
+    "taskq.machine.flow": "enqueue feature repeats unique",
+    "taskq.machine.flow.lines": (
+        "blocks gates line memory rates records reservations shares traffic waits"
     ),
-    "taskq.machine.flow.submits": "conflicts enqueue joined",
-    "taskq.machine.live": "age moves names queue ready state ttl worker",
+    "taskq.machine.live": "moves names queue ready state worker",
     "taskq.machine.maps": "changes memory",
-    "taskq.machine.records": (
-        "deadline_heap due entry id_records id_sets keys made_id position record sorted_keys"
-    ),
+    "taskq.machine.records": "due entry id_records id_sets keys position record sorted_keys",
     "taskq.machine.rules": "advance claim ending outcome removal submit",
     "taskq.machine.schedules": "firing memory planner",
-    "taskq.machine.steps": "children feature hooks memory questions records runs waking",
+    "taskq.machine.steps": "children feature memory questions records runs waking",
     "taskq.machine.store": (
-        "bundle bundles counters draft finished forgotten_ids late_writes leases state_counts"
-        " tag_index task task_index tasks timeline young"
+        "bundles counters finished forgotten_ids late_writes leases tag_index task task_index"
+        " tasks timeline young"
     ),
     "taskq.primitives": "packing shaped",
-    "taskq.protocol": "codec connection frame revive spread",
+    "taskq.protocol": "codec connection frame revive",
     "cluster.replication": "driver peer_trust",
     "cluster.replication.links": "links",
     "cluster.replication.log": "journal log_writer",

@@ -66,6 +66,8 @@ GRAPH_NAME: Final = "taskq.graph"
 SCOPE_HEADER: Final = "taskq-scope"
 # A cancel of the parent does not reach a child with this header, unless the cancel is forced.
 SHIELDED_HEADER: Final = "taskq-shielded"
+# A worker tells a run by it that its task has steps. The value is the cluster's id, for the cache.
+RESUMED_HEADER = "taskq-resumed"
 
 
 def is_name(text: str) -> bool:

@@ -33,8 +33,6 @@ RESTART_MS = 60_000
 # How long clocks that have jumped forward must run evenly before they are followed. Schedules have
 # to follow a corrected clock within a minute.
 HOLD_MS = 30_000
-# The feature level from which wall time goes back to the clocks of a majority.
-WALL_GOES_BACK = 2
 
 _JUMP = (
     "the members' clocks are far ahead of the cluster's wall time. Tasks scheduled for a date wait"

@@ -34,7 +34,6 @@ from taskq import commands
 from taskq.checks import WhyNotNotify, check_schedules, check_tasks
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.features import FEATURES
 from taskq.machine.machine import HANDLERS, QUESTIONS, Applied
 from taskq.machine.output.questions import continues
 from taskq.machine.output.writing import without_content
@@ -57,7 +56,6 @@ _BATCHES = (commands.SubmitTasks, commands.TaskResults, commands.RedriveDead, En
 # Listings read up to 2,000 records, or all queues or workers. So a round of the loop answers only
 # one of them, for all sessions together.
 _LISTINGS = {row.shape for row in MESSAGES.values() if row.listing}
-_LISTINGS.update(*(feature.listings for feature in FEATURES))
 _LISTINGS.add(ActOnTasks)
 _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 # The first may count the tasks that are before another; the second may read a page of steps.

@@ -102,7 +102,7 @@ class FlowHooks(NamedTuple):
     (`Task.line`), and gives out unique keys."""
 
     # Whether it has to hear of the moves of all tasks, and not only of those whose terms control
-    # the flow. The core asks at a start, and after each entry in which `State.watches_all` is true.
+    # the flow. The core asks at a start, and after each entry.
     watches_all: Callable[[State], bool]
     # Moves of a task, if `State.watch` is true for it. They are called in the middle of the move,
     # before the task is saved, so further submits must wait for `Feature.settle`.

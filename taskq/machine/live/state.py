@@ -208,7 +208,8 @@ class State:
         """Writes what changes with every entry: clocks, counters, and all that is changed often."""
         for settle in self.hooks["settle"]:
             settle(self)
-        self.watches_all = self.watches_all and self.flow.watches_all(self)
+        if self.watches_all or self.runs(levels.WATCH_AS_AFTER_START):
+            self.watches_all = self.flow.watches_all(self)
         lows = [index.low for index in self.indices.values()]
         self.finished.save(self.age_now())
         ended = (self.finished.low, self.finished.count)

@@ -82,9 +82,9 @@ def test_children_fit_until_more_tasks_wait_than_may(runs):
 )
 def test_a_full_cluster_holds_back_only_new_workflows(runs, setting, named):
     sleeper, run = runs.sleeper(), runs.start()
-    assert duties.warning(runs.machine) == ""
+    assert duties.workflow_warning(runs.machine) == ""
     runs.configure(**{setting: 1})
-    assert f"80 % of broker.{named}" in duties.warning(runs.machine)
+    assert f"80 % of broker.{named}" in duties.workflow_warning(runs.machine)
     refusal = runs.submit(name="flow")
     assert refusal.code == "QUEUE_FULL"
     assert named in refusal.message
