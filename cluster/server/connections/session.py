@@ -450,7 +450,7 @@ class _Withdrawals:
 
     def refusal(self, tag: Tag) -> Refusal:
         """The answer to a withdrawn request. The leader may have granted a forwarded claim."""
-        unknown = tag is self._forwarded and type(tag.request.command) is ClaimTask
+        unknown = type(tag.request.command) is ClaimTask and tag is self._forwarded
         return Refusal(ErrorCode.DEADLINE_EXCEEDED.value, "the request was withdrawn", 0, unknown)
 
     def _drop(self) -> None:
