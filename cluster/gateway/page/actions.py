@@ -6,6 +6,10 @@ programs do all day, such as a cancellation: the line for one from the page is w
 
 An action on many tasks goes through them in pieces. Each answer says where to go on, so that the
 page can show how far it is, and stops when it is closed.
+
+The page decides nothing about a task: each verb is one message, the same as in REST. `on_tasks`
+sends `ActOnTasks`, which needs feature level 3. `cancel`, `redrive` and `delete` send `CancelTask`,
+`RedriveDead` and `DeleteDead`, which every level has.
 """
 
 from __future__ import annotations
@@ -167,14 +171,14 @@ async def _audited(asker: Asker, command: Any, about: Asked) -> Any:
         return await asker.act(command)
     key = asker.caller.key
     who = "anyone" if key is None else f"sha256:{sha256(key.encode()).hexdigest()[:8]}"
-    told = {**about, "client": asker.caller.address, "who": who}
+    fields = {**about, "client": asker.caller.address, "who": who}
     try:
         reply = await asker.act(command)
     except TaskqError as error:
         problem = problem_from(error)
-        audit.info(row.name, **told, outcome=problem.code, why=problem.detail)
+        audit.info(row.name, **fields, outcome=problem.code, why=problem.detail)
         raise
-    audit.info(row.name, **told, outcome="done")
+    audit.info(row.name, **fields, outcome="done")
     return reply
 
 

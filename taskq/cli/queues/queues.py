@@ -8,20 +8,14 @@ from typing import Any
 
 import click
 
-from taskq.cli.command import DURATION, CommandGroup, confirm, for_each, pass_client
+from taskq.cli.command import DURATION, CommandGroup, for_each, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.queues.reasons import reasons_of
-from taskq.cli.tasks.bulk import INEXACT, PURGE, WAITING, Counted, Run, count_tasks
+from taskq.cli.tasks import verbs
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
-from taskq.cli.terminal.progress import working
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
-from taskq.client.features.actions import purge
-from taskq.client.operations.steps import waited
 from taskq.client.views import QueueStatus, WaitReason
-from taskq.commands import GetCluster
-from taskq.errors import ErrorCode, NotFound
-from taskq.messages.actions import LEVEL
 from taskq.text.duration import duration_text
 
 NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
@@ -158,40 +152,13 @@ def purge_queue(client: Client, name: str, yes: bool, as_json: bool) -> None:
     Tasks that begin to wait while the question is open stay. Workflows end at once, and cannot undo
     their steps; `taskq cancel --queue` lets them.
     """
-    found = [queue for queue in client.queues() if queue.name == name]
-    waiting = sum(queue.ready + queue.scheduled + queue.retrying for queue in found)
-    if not found and not yes:
-        raise NotFound(ErrorCode.NOT_FOUND.value, f"there is no queue {name}")
-    tasks = None if yes else _waiting_tasks(client, name)
-    if tasks is not None:
-        if tasks.total:
-            note(
-                "Purged workflows end with their children, and cannot undo their steps;"
-                f" `taskq cancel --queue {name}` lets them."
-            )
-            confirm(f"Cancel {tasks} of {name}?", "purge", "purged")
-        run = Run(client, PURGE, tasks.total)
-        run.on_counted(tasks)
-        count, exact = run.done, run.exact
-    else:
-        if not yes:
-            question = f"Cancel all waiting tasks of {name} ({count_text(waiting)} at the moment)?"
-            confirm(question, "purge", "purged")
-        with working("cancelled", waiting) as work:
-            result = waited(purge)(client, name, work.reach)
-        count, exact = result.done, result.exact
+    outcome = verbs.purge(client, name, yes=yes)
+    count, exact = outcome.done, outcome.exact
     cancelled = f"{'' if exact else 'at least '}{counted(count, 'task')} cancelled"
     text = f"Queue {name} purged, {cancelled}."
     print_answer({"queue": name, "done": "purged", "count": count, "exact": exact}, text, as_json)
     if not exact:
-        note(INEXACT)
-
-
-def _waiting_tasks(client: Client, name: str) -> Counted | None:
-    """None if the cluster's feature level cannot limit an action to the tasks that were counted."""
-    if client.call(GetCluster()).level < LEVEL:
-        return None
-    return count_tasks(client, {"queue": name}, WAITING)
+        note(verbs.INEXACT)
 
 
 @queues_command.command("delete")

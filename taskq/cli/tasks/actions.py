@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, nullcontext
 from typing import Any
-from uuid import UUID
 
 import click
 
-from taskq.cli.command import Command, confirm, for_each, pass_client
-from taskq.cli.tasks.bulk import CANCEL, DELETE, REDRIVE, RUN_NOW, Run, Verb, act_on_filter, look_up
+from taskq.cli import exits
+from taskq.cli.command import Command, Function, pass_client
+from taskq.cli.tasks import verbs
 from taskq.cli.tasks.filters import filter_flags
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole
-from taskq.cli.terminal.output import print_json, print_text
-from taskq.cli.terminal.progress import working
+from taskq.cli.tasks.verbs import Outcome, Selection
+from taskq.cli.terminal.output import note, print_answer, print_json, print_text
+from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.errors import RequestRefused
 
@@ -21,6 +23,7 @@ _EPILOG = (
     "With a filter or --all, it counts the tasks and asks. Tasks that come to match after the count"
     " are left alone. Ctrl-C stops it, and says how far it got."
 )
+_ERROR_COUNT_SHOWN = 20
 
 
 def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
@@ -36,45 +39,23 @@ def _action(name: str) -> Callable[[Callable[..., None]], click.Command]:
     return make
 
 
-def _check(given: tuple[Given, ...], where: Mapping[str, Any], every: bool) -> None:
-    if bool(given) == bool(where or every):
-        raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
+def from_options(function: Function) -> Function:
+    """Adds `--from` and `--from-start` to a command that redrives; `first_step` reads them."""
+    step = click.option(
+        "--from",
+        "step",
+        metavar="STEP",
+        help="Run a workflow again from this step, and all after it.",
+    )
+    start = click.option("--from-start", is_flag=True, help="Run all steps of a workflow again.")
+    return step(start(function))
 
 
-def _act(verb: Verb, **how: Any) -> None:
-    """If the cluster is too old, the error names a command that it has."""
-    try:
-        _select_and_act(verb, **how)
-    except RequestRefused as error:
-        if verb not in (REDRIVE, DELETE) or "taskq cluster upgrade" not in error.message:
-            raise
-        hint = f"for dead tasks, `taskq dead {verb.action.value}` works at every level"
-        raise type(error)(error.code, f"{error.message}; {hint}") from None
-
-
-def _select_and_act(
-    verb: Verb,
-    client: Client,
-    given: tuple[Given, ...],
-    where: Mapping[str, Any],
-    every: bool,
-    yes: bool,
-    as_json: bool,
-) -> None:
-    _check(given, where, every)
-    if not given:
-        act_on_filter(client, verb, where, yes=yes, as_json=as_json)
-        return
-    task_ids = list(dict.fromkeys(all_whole(client, given)))
-    run = Run(client, verb, len(task_ids))
-    if verb is DELETE and not yes:
-        tasks = look_up(client, task_ids)
-        if tasks.by_state:
-            confirm(f"Delete {tasks}?", "delete", "deleted")
-        run.on_seen(tasks)
-    else:
-        run.on_ids(task_ids)
-    run.report(as_json)
+def first_step(step: str | None, from_start: bool) -> str | None:
+    """The `from_step` of `verbs.redrive`. Raises click.UsageError."""
+    if step == "" or (step is not None and from_start):
+        raise click.UsageError("--from requires a step's name, and excludes --from-start.")
+    return "" if from_start else step
 
 
 @_action("cancel")
@@ -83,7 +64,15 @@ def _select_and_act(
     is_flag=True,
     help="With ids: cancel a running task or a workflow at once, without waiting for its code.",
 )
-def cancel_command(client: Client, given: tuple[Given, ...], force: bool, **how: Any) -> None:
+def cancel_command(
+    client: Client,
+    given: tuple[Given, ...],
+    force: bool,
+    where: Mapping[str, Any],
+    every: bool,
+    yes: bool,
+    as_json: bool,
+) -> None:
     """Cancel tasks.
 
     A waiting task is cancelled at once. A running task is asked to stop; if it completes before it
@@ -92,58 +81,99 @@ def cancel_command(client: Client, given: tuple[Given, ...], force: bool, **how:
     A workflow that has begun is asked to stop, too, so that it can undo its steps; its children are
     cancelled. --force ends it and its children without running their code.
     """
-    _check(given, how["where"], how["every"])
-    if given:
-        _cancel_each(client, all_whole(client, given), force=force, as_json=how["as_json"])
-    elif force:
-        raise click.UsageError("--force requires task ids.")
-    else:
-        _act(CANCEL, client=client, given=given, **how)
-
-
-def _cancel_each(client: Client, task_ids: tuple[UUID, ...], *, force: bool, as_json: bool) -> None:
-    """Tells the state of each task. It works at every feature level."""
-    with working(CANCEL.done, len(task_ids)) as work:
-
-        def cancel(task_id: UUID) -> dict[str, Any]:
-            answer = client.cancel(task_id, force=force)
-            work.reach(work.done + 1)
-            state = answer.state.name.lower()
-            return {"id": task_id, "state": state, "requested": answer.requested}
-
-        answers, errors, code = for_each(task_ids, cancel)
+    _check(given, where, every)
+    if not given:
+        if force:
+            raise click.UsageError("--force requires task ids.")
+        _report(verbs.act(client, verbs.CANCEL, Selection(None, where), yes=yes), as_json)
+        return
+    answers, errors, code = verbs.cancel_each(client, all_whole(client, given), force=force)
     # Printed at the end: if the output is closed early, all tasks are cancelled all the same.
     if as_json:
         print_json({"tasks": answers, "errors": errors})
     else:
-        for told in answers:
-            who = "its worker" if told["state"] == "leased" else "the workflow"
-            asked = f"; {who} was asked to stop" if told["requested"] else ""
-            print_text(f"{told['id']} {told['state']}{asked}")
+        for answer in answers:
+            who = "its worker" if answer["state"] == "leased" else "the workflow"
+            asked = f"; {who} was asked to stop" if answer["requested"] else ""
+            print_text(f"{answer['id']} {answer['state']}{asked}")
     raise click.exceptions.Exit(code)
 
 
 @_action("redrive")
-def redrive_command(**how: Any) -> None:
+@from_options
+def redrive_command(
+    client: Client, step: str | None, from_start: bool, yes: bool, as_json: bool, **which: Any
+) -> None:
     """Make dead tasks ready again.
 
     They keep their ids and their history. Cancelled and expired tasks can be redriven if they have
     keep_args: name their ids, or their --state.
+
+    A workflow repeats only the step that failed, unless you pass --from or --from-start.
     """
-    _act(REDRIVE, **how)
+    from_step = first_step(step, from_start)
+    # `taskq dead redrive` is no way out for --from, which needs the same level there.
+    with _naming_dead_command("redrive") if from_step is None else nullcontext():
+        outcome = verbs.redrive(client, _selection(client, **which), from_step, yes=yes)
+    _report(outcome, as_json)
 
 
 @_action("delete")
-def delete_command(**how: Any) -> None:
+def delete_command(client: Client, yes: bool, as_json: bool, **which: Any) -> None:
     """Delete tasks permanently, with their results.
 
     Waiting tasks are cancelled first. Running tasks stay, and so do tasks that change their state
     while the question is open.
     """
-    _act(DELETE, **how)
+    with _naming_dead_command("delete"):
+        outcome = verbs.delete(client, _selection(client, **which), yes=yes)
+    _report(outcome, as_json)
 
 
 @_action("run-now")
-def run_now_command(**how: Any) -> None:
+def run_now_command(client: Client, yes: bool, as_json: bool, **which: Any) -> None:
     """Make scheduled and retrying tasks ready at once."""
-    _act(RUN_NOW, **how)
+    _report(verbs.act(client, verbs.RUN_NOW, _selection(client, **which), yes=yes), as_json)
+
+
+def _check(given: tuple[Given, ...], where: Mapping[str, Any], every: bool) -> None:
+    if bool(given) == bool(where or every):
+        raise click.UsageError("Specify either task ids, or a filter such as --tag, or --all.")
+
+
+def _selection(
+    client: Client, given: tuple[Given, ...], where: Mapping[str, Any], every: bool
+) -> Selection:
+    _check(given, where, every)
+    return Selection(list(dict.fromkeys(all_whole(client, given))) if given else None, where)
+
+
+@contextmanager
+def _naming_dead_command(verb: str) -> Iterator[None]:
+    """If the cluster is too old, the error names a command that it has."""
+    try:
+        yield
+    except RequestRefused as error:
+        if "taskq cluster upgrade" not in error.message:
+            raise
+        hint = f"for dead tasks, `taskq dead {verb}` works at every level"
+        raise type(error)(error.code, f"{error.message}; {hint}") from None
+
+
+def _report(outcome: Outcome, as_json: bool) -> None:
+    """Prints what was done, and ends the command: with 1 if tasks were refused."""
+    text = f"{counted(outcome.done - outcome.stopping, 'task')} {outcome.verb.done}"
+    if outcome.stopping:
+        text += f"; {counted(outcome.stopping, 'task')} asked to stop"
+    document = {"action": outcome.verb.action.value, **vars(outcome)}
+    del document["verb"]
+    print_answer(document, f"{text}." if outcome.exact else f"At least {text}.", as_json)
+    if not outcome.exact:
+        note(f"{verbs.INEXACT} It may have acted on tasks that are now reported as skipped.")
+    for error in list(outcome.errors.values())[:_ERROR_COUNT_SHOWN]:
+        note(f"{error[:1].upper()}{error[1:]}.")
+    skipped = outcome.skipped
+    if skipped and (not outcome.errors or skipped.total() > _ERROR_COUNT_SHOWN):
+        reasons = [f"{count_text(n)} {why.replace('_', ' ')}" for why, n in skipped.items()]
+        note(f"Left alone: {', '.join(reasons)}.")
+    raise click.exceptions.Exit(exits.FAILED if outcome.errors else exits.OK)

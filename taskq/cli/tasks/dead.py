@@ -4,10 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from datetime import datetime
-from functools import partial
-from typing import Any
-from uuid import UUID
 
 import click
 
@@ -17,32 +13,24 @@ from taskq.cli.command import (
     CommandGroup,
     Failure,
     cluster_options,
-    confirm,
     connected,
     pass_client,
 )
 from taskq.cli.completion import queue_names
+from taskq.cli.tasks import verbs
+from taskq.cli.tasks.actions import first_step, from_options
 from taskq.cli.tasks.app_keys import Keys
 from taskq.cli.tasks.failures import show_dead_by_error, show_failures
 from taskq.cli.tasks.task import report_task, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
+from taskq.cli.tasks.verbs import Outcome, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, show
-from taskq.cli.terminal.progress import status_line, working
+from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import age_text, counted, moment_text
 from taskq.client import Client
-from taskq.client.features.search import cluster_time
-from taskq.client.operations.steps import waited
 from taskq.client.views import TaskStatus
-from taskq.commands import GetCluster
-from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.functions.failure import first_line
-from taskq.messages.actions import LEVEL
 from taskq.results import TaskState
-
-# Ids in one request. It limits the work of one log entry.
-CHUNK_COUNT = 500
-# Refusals that say nothing about the other tasks.
-_OF_ONE_TASK = (ErrorCode.NOT_FOUND, ErrorCode.WRONG_STATE, ErrorCode.ALREADY_EXISTS)
 
 
 @click.group("dead", cls=CommandGroup)
@@ -145,14 +133,9 @@ def _show_earlier_errors(status: TaskStatus) -> None:
 @click.argument("given", metavar="[ID]...", type=TASK_ID, nargs=-1)
 @click.option("--queue", help="All dead tasks of this queue.", shell_complete=queue_names)
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
-@click.option(
-    "--from", "step", metavar="STEP", help="Run a workflow again from this step, and all after it."
-)
-@click.option("--from-start", is_flag=True, help="Run all steps of a workflow again.")
+@from_options
 @pass_client
-@click.pass_context
 def redrive_dead(
-    ctx: click.Context,
     client: Client,
     given: tuple[Given, ...],
     queue: str | None,
@@ -167,25 +150,9 @@ def redrive_dead(
     the step that failed, unless you pass --from or --from-start. These two also take the id of a
     cancelled workflow that has keep_args.
     """
-    if step == "" or (step is not None and from_start):
-        raise click.UsageError("--from requires a step's name, and excludes --from-start.")
-    wanted = _chosen(client, given, queue, every)
-    if step is None and not from_start:
-        answers = _in_chunks(client.redrive, wanted, "redriven")
-    else:
-        answers = _in_chunks(partial(_redrive_from, client, step or ""), wanted, "redriven", 1)
-    ctx.exit(_tell("redriven", wanted, answers, as_json))
-
-
-def _redrive_from(client: Client, step: str, ids: list[UUID]) -> list[TaskqError | None]:
-    """As `Client.redrive`, for one task."""
-    try:
-        client.steps.redrive(*ids, from_step=step)
-    except RequestRefused as error:
-        if error.code not in _OF_ONE_TASK:
-            raise
-        return [error]
-    return [None]
+    from_step = first_step(step, from_start)
+    tasks = _selection(client, given, queue, every)
+    _report(verbs.redrive(client, tasks, from_step, yes=True), as_json)
 
 
 @dead_command.command("delete")
@@ -194,9 +161,7 @@ def _redrive_from(client: Client, step: str, ids: list[UUID]) -> list[TaskqError
 @click.option("--all", "every", is_flag=True, help="All dead tasks.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_client
-@click.pass_context
 def delete_dead(
-    ctx: click.Context,
     client: Client,
     given: tuple[Given, ...],
     queue: str | None,
@@ -205,55 +170,31 @@ def delete_dead(
     as_json: bool,
 ) -> None:
     """Delete dead tasks permanently."""
-    wanted = _chosen(client, given, queue, every)
-    delete: Any = client.delete_dead
-    if wanted and not yes:
-        if client.call(GetCluster()).level >= LEVEL:
-            delete = partial(_delete_unchanged, client, waited(cluster_time)(client))
-        confirm(f"Delete {counted(len(wanted), 'dead task')}?", "delete", "deleted")
-    answers = _in_chunks(delete, wanted, "deleted")
-    ctx.exit(_tell("deleted", wanted, answers, as_json))
+    _report(verbs.delete(client, _selection(client, given, queue, every), yes=yes), as_json)
 
 
-def _delete_unchanged(client: Client, as_of: datetime, ids: list[UUID]) -> list[TaskqError | None]:
-    """As `delete_dead`, but tasks that have died again since `as_of` stay."""
-    errors = client.actions.delete(ids, state="dead", as_of=as_of).errors
-    return [Failure(errors[one]) if one in errors else None for one in ids]
-
-
-def _chosen(client: Client, given: tuple[Given, ...], queue: str | None, every: bool) -> list[UUID]:
+def _selection(
+    client: Client, given: tuple[Given, ...], queue: str | None, every: bool
+) -> Selection:
+    """Always ids, because only clusters of feature level 3 can act on a filter."""
     if sum([bool(given), queue is not None, every]) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
-    if given:
-        return list(dict.fromkeys(all_whole(client, given)))
     # A task that is redriven and dies again while the list is read is in it twice.
-    found: dict[UUID, None] = {}
-    with status_line() as tell:
-        for task in client.dead(queue=queue):
-            found[task.id] = None
-            tell(f"Listing: {counted(len(found), 'dead task')}")
-    return list(found)
+    found = dict.fromkeys(all_whole(client, given))
+    if not given:
+        with status_line() as tell:
+            for task in client.dead(queue=queue):
+                found[task.id] = None
+                tell(f"Listing: {counted(len(found), 'dead task')}")
+    return Selection(list(found), only_dead=True)
 
 
-def _in_chunks(
-    request: Any, wanted: list[UUID], done_word: str, count: int = CHUNK_COUNT
-) -> list[TaskqError | None]:
-    answers: list[TaskqError | None] = []
-    with working(done_word, len(wanted)) as work:
-        for first in range(0, len(wanted), count):
-            some = request(wanted[first : first + count])
-            answers += some
-            work.reach(work.done + some.count(None))
-    return answers
-
-
-def _tell(what: str, wanted: list[UUID], answers: list[TaskqError | None], as_json: bool) -> int:
-    refused = {
-        task_id: error for task_id, error in zip(wanted, answers, strict=True) if error is not None
-    }
-    done = len(wanted) - len(refused)
-    errors = {task_id: str(error) for task_id, error in refused.items()}
-    print_answer({what: done, "errors": errors}, f"{counted(done, 'task')} {what}.", as_json)
-    for task_id, error in refused.items():
+def _report(outcome: Outcome, as_json: bool) -> None:
+    """Prints what was done, and ends the command: with 1 if tasks were refused."""
+    word, done = outcome.verb.done, outcome.selected - len(outcome.errors)
+    print_answer(
+        {word: done, "errors": outcome.errors}, f"{counted(done, 'task')} {word}.", as_json
+    )
+    for task_id, error in outcome.errors.items():
         note(f"{task_id}: {error}")
-    return exits.FAILED if refused else exits.OK
+    raise click.exceptions.Exit(exits.FAILED if outcome.errors else exits.OK)

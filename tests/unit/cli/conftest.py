@@ -1,8 +1,15 @@
-"""A client that answers from a table, in place of the real one."""
+"""The command line in this process, and the two things that it can talk to.
+
+`broker` is the test broker, for everything that a cluster would answer. `fake` is a client that
+answers from a table, for what one broker in memory cannot show: several members, an older version,
+a failure of the network, and values that only a damaged or hostile node would send.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from typing import Any, Self
 
 import pytest
@@ -11,6 +18,43 @@ from click.testing import CliRunner, Result
 from taskq.cli import command
 from taskq.cli.main import cli
 from taskq.cli.members import survey
+from taskq.client import Client
+from taskq.testing import Broker
+
+# The date at which the broker's time begins.
+NOW = datetime(2026, 11, 21, 12, 0, 0, 123000, tzinfo=UTC)
+
+
+@pytest.fixture
+def urls() -> list[str | None]:
+    """The URL that each command has asked for, before `broker` took its place."""
+    return []
+
+
+@pytest.fixture
+def broker(urls: list[str | None], monkeypatch: pytest.MonkeyPatch) -> Iterator[Broker]:
+    """A broker in memory, which the command line reaches without a socket.
+
+    Unit tests may start no thread. If a start fails with Python's own error, a blocking client runs
+    its event loop in the caller's thread.
+    """
+
+    def no_thread(_: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    def connect(url: str | None, timeout: float, name: str) -> Client:
+        urls.append(url)
+        return made.client(timeout=timeout, name=name)
+
+    monkeypatch.setattr(threading.Thread, "start", no_thread)
+    with Broker(start=NOW) as made:
+        monkeypatch.setattr(command, "Client", connect)
+        yield made
+
+
+@pytest.fixture
+def client(broker: Broker) -> Client:
+    return broker.client()
 
 
 class FakeClient:

@@ -11,10 +11,10 @@ import click
 import pytest
 from click.shell_completion import ShellComplete
 
+from taskq.cli import completion
 from taskq.cli.completion import PROGRAM, SHELLS, VARIABLE
 from taskq.cli.main import cli
 from taskq.errors import ConnectionFailed
-from taskq.results import QueuePage, QueueView
 
 # All options are those of tq-broker; its log is JSON by `monitoring.json_logging`.
 WITHOUT_JSON = {"broker"}
@@ -130,13 +130,11 @@ def test_commands_and_options_are_completed() -> None:
         ["dead", "delete", "--queue"],
     ],
 )
-def test_names_of_queues_are_completed(words: list[str], fake: Any) -> None:
-    names = ("mails", "mails.slow", "media")
-    views = [QueueView(name, False, 0, 0, 0, 0, 0, 0, 0, 0, 0) for name in names]
-    fake.answers["call"] = QueuePage(views, None)
+def test_names_of_queues_are_completed(words: list[str], client: Any, monkeypatch: Any) -> None:
+    for name in ("audit", "billing", "mails", "mails.slow", "media"):
+        client.create_queue(name)
+    monkeypatch.setattr(completion, "QUEUE_COUNT_MAX", 3)  # its one request must skip the first two
     assert completed(*words, "mai") == ["mails", "mails.slow"]
-    (_, (asked,), _) = fake.calls[0]
-    assert asked.after == b"ma"
 
 
 def test_nothing_is_proposed_where_no_node_answers(fake: Any) -> None:

@@ -3,27 +3,21 @@
 from __future__ import annotations
 
 import json
-from dataclasses import replace
-from datetime import timedelta
-from types import SimpleNamespace
+from datetime import UTC, datetime
 from typing import Any
+from uuid import UUID
 
 import pytest
 
-from taskq.client.views import Failure, Failures, RunningTask, WorkerStatus, wait_reason
+from taskq.client import Client
+from taskq.client.views import Failure, Failures
 from taskq.errors import ErrorCode, InvalidRequest
-from taskq.results import Cause, TaskState
-from tests.unit.cli.tasks.test_tasks import ID, NOW, queue, status
-
-REASON = wait_reason(Cause("queued", "mails", ready=5, ahead=4, workers=2, busy=2), 1)
-WAITING = status(
-    state=TaskState.READY,
-    attempts=(),
-    waits=REASON,
-    payload=b'{"args": ["Ann"], "kwargs": {"times": 2}}',
-    size=41,
-    headers={},
-)
+from taskq.limits import HIDE_ARGS_HEADER
+from taskq.results import TaskState
+from taskq.testing import Broker
+from tests.unit.cli.busy_cluster import queue
+from tests.unit.cli.conftest import NOW
+from tests.unit.cli.tasks.made import ID, dead, running
 
 
 @pytest.fixture(autouse=True)
@@ -31,118 +25,125 @@ def _narrow(taskq: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "80")
 
 
-def test_status_says_why_and_shows_the_call(fake: Any, taskq: Any) -> None:
-    fake.answers["status"] = WAITING
-    shown = taskq("status", str(ID)).stdout
+def test_status_says_why_and_shows_the_call(client: Client, taskq: Any) -> None:
+    for _ in range(2):
+        running(client)
+    client.submit_many([{"queue": "mails"}] * 4)
+    task_id = str(client.submit("mails", b'{"args": ["Ann"], "kwargs": {"times": 2}}').id)
+    shown = taskq("status", task_id).stdout
     assert "4 tasks are ahead of it; all 2 workers are busy." in shown
     assert "'Ann', times=2" in shown
-    document = json.loads(taskq("status", str(ID), "--json").stdout)
+    document = json.loads(taskq("status", task_id, "--json").stdout)
     assert (document["waits"]["code"], document["waits"]["ahead"]) == ("queued", 4)
     assert (document["args"], document["args_hidden"]) == ("'Ann', times=2", False)
     assert "payload" not in document
 
 
-def test_arguments_can_stay_out(fake: Any, taskq: Any) -> None:
-    fake.answers["status"] = status(payload_hidden=True)
-    assert "hidden" in taskq("status", str(ID), "--no-args").stdout
-    assert fake.calls == [("status", (ID,), {"args": False})]
+def test_arguments_can_stay_out(client: Client, taskq: Any) -> None:
+    payload = b'{"args": ["Ann"]}'
+    plain = client.submit("mails", payload)
+    assert "Ann" not in taskq("status", str(plain.id), "--no-args").stdout
+    hidden = client.submit("mails", payload, headers={HIDE_ARGS_HEADER: "1"})
+    assert "hidden" in taskq("status", str(hidden.id)).stdout
 
 
-@pytest.mark.parametrize(
-    ("command", "answer"),
-    [("status", {"status": WAITING}), ("result", {"call": InvalidRequest("X", "no")})],
-)
-def test_ids_may_be_shortened(command: str, answer: dict[str, Any], fake: Any, taskq: Any) -> None:
-    fake.answers |= {"find": ID, **answer}
-    taskq(command, "01a1ff6f-bb")
-    assert fake.calls[0] == ("find", ("01a1ff6f-bb",), {})
-    assert len(fake.calls) == 2
+@pytest.mark.parametrize("command", ["status", "result"])
+def test_ids_may_be_shortened(command: str, client: Client, taskq: Any) -> None:
+    client.submit("mails", task_id=ID)
+    assert f"Task {ID}" in taskq(command, "01a1ff6f-bb").output
 
 
-def test_nothing_is_cancelled_while_an_id_is_not_clear(fake: Any, taskq: Any) -> None:
-    fake.answers["find"] = ValueError("several ids begin with 01a1: use a longer prefix")
+def test_nothing_is_cancelled_while_an_id_is_not_clear(client: Client, taskq: Any) -> None:
+    for task_id in (ID, UUID(int=ID.int + 1)):
+        client.submit("mails", task_id=task_id)
     outcome = taskq("cancel", str(ID), "01a1")
     assert outcome.exit_code == 1
     assert "Several ids begin with 01a1" in outcome.stderr
-    assert [name for name, *_ in fake.calls] == ["find"]
+    assert client.status(ID).state is TaskState.READY
     assert "or a prefix of one" in taskq("status", "task-1").stderr
 
 
-def test_queues_say_why_their_tasks_wait(fake: Any, taskq: Any) -> None:
-    fake.answers["queues"] = [
-        replace(queue("mails", ready_normal=5), paused=False),
-        replace(queue("idle"), paused=False),
-    ]
-    fake.answers["explain_queues"] = [wait_reason(Cause("no_worker", "mails"), 1)]
-    shown = taskq("queues", "list").stdout
-    assert "no worker" in shown
-    assert fake.calls[-1] == ("explain_queues", (["mails"],), {})
-    mails, idle = json.loads(taskq("queues", "list", "--json").stdout)["queues"]
+def test_queues_say_why_their_tasks_wait(client: Client, taskq: Any) -> None:
+    client.submit("mails")
+    client.create_queue("idle")
+    assert "no worker" in taskq("queues", "list").stdout
+    idle, mails = json.loads(taskq("queues", "list", "--json").stdout)["queues"]
     assert (mails["waits"]["code"], idle["waits"]) == ("no_worker", None)
+
+
+def test_queues_are_listed_if_an_older_node_cannot_say_why(fake: Any, taskq: Any) -> None:
+    fake.answers["queues"] = [queue("mails", ready_normal=5)]
     fake.answers["explain_queues"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE.value, "older")
     assert "mails" in taskq("queues", "list").stdout
 
 
-def test_equal_errors_are_counted(fake: Any, taskq: Any) -> None:
-    group = Failure("shop.send", "ValueError", "no order #", 12_000, 3, NOW, NOW, ID)
-    fake.answers["failures"] = Failures((group,), False, 100_000)
-    outcome = taskq("dead", "list", "--group", "--since", "1h", "--queue", "mails")
-    for text in (
-        "at least 12,000 dead, at least 3 retrying",
-        "shop.send",
-        "ValueError: no order #",
-    ):
-        assert text in " ".join(outcome.stdout.split())
-    assert "latest 100,000 failures" in outcome.stderr
-    name, _, asked = fake.calls[0]
-    assert (name, asked["queue"]) == ("failures", "mails")
-    assert asked["since"] is not None
+def test_equal_errors_are_counted(broker: Broker, client: Client, taskq: Any) -> None:
+    dead(client, "OSError: long ago", name="shop.send")
+    broker.advance(datetime.now(UTC) - NOW)  # --since goes by the clock of this machine
+    dead(client, "KeyError: elsewhere", queue="other")
+    for number in (7, 12):
+        dead(client, f"ValueError: no order {number}", name="shop.send")
+    shown = taskq("dead", "list", "--group", "--since", "1h", "--queue", "mails").stdout
+    assert shown.startswith("shop.send: 2 dead\nValueError: no order #\n")
+    assert ("OSError" in shown, "KeyError" in shown) == (False, False)
     document = json.loads(taskq("dead", "list", "--group", "--json").stdout)
-    assert document["groups"][0]["dead"] == 12_000
-    assert (document["complete"], document["more"]) == (False, False)
+    assert document["groups"][0]["dead"] == 2
+    assert (document["complete"], document["more"]) == (True, False)
     assert taskq("dead", "list", "--since", "1h").exit_code == 2
 
 
-def test_dead_tasks_with_equal_errors_stand_together(fake: Any, taskq: Any) -> None:
-    reasons = ("KeyError: 'a'", "ValueError: no order 7", "ValueError: no order 12")
-    fake.answers["dead"] = [status(name="shop.send", reason=one, attempts=()) for one in reasons]
+def test_more_failures_than_are_examined(fake: Any, taskq: Any) -> None:
+    """A broker would need 100,000 tasks for this."""
+    group = Failure("shop.send", "ValueError", "no order #", 12_000, 3, NOW, NOW, ID)
+    fake.answers["failures"] = Failures((group,), False, 100_000)
+    outcome = taskq("dead", "list", "--group")
+    assert "at least 12,000 dead, at least 3 retrying" in outcome.stdout
+    assert "latest 100,000 failures" in outcome.stderr
+    assert not json.loads(taskq("dead", "list", "--group", "--json").stdout)["complete"]
+
+
+def test_dead_tasks_with_equal_errors_stand_together(client: Client, taskq: Any) -> None:
+    errors = ("KeyError: 'a'", "ValueError: no order 7", "ValueError: no order 12")
+    ids = [dead(client, error, name="shop.send") for error in errors]
     first, second = taskq("dead", "list").stdout.strip().split("\n\n")
     assert first.startswith("shop.send: 2 dead\nValueError: no order 12\n")
-    assert (first.count(str(ID)), second.count(str(ID))) == (2, 1)
+    assert [(one in first, one in second) for one in ids] == [(False, True), *[(True, False)] * 2]
 
 
-def test_a_part_is_not_shown_as_the_whole(fake: Any, taskq: Any) -> None:
-    fake.answers["dead"] = [status(name="send")] * 3
+def test_a_part_is_not_shown_as_the_whole(client: Client, taskq: Any) -> None:
+    for error in ("OSError", "OSError", "KeyError", "ValueError"):
+        dead(client, error, name="send")
     assert "send: at least 2 dead" in taskq("dead", "list", "--limit", "2").stdout
-    group = Failure("send", "ValueError", "no", 1, 0, NOW, NOW, ID)
-    fake.answers["failures"] = Failures((group,) * 3, True, 3)
     assert "2 smaller groups" in taskq("dead", "list", "--group", "--limit", "1").stderr
-    task = RunningTask(ID, "send", "mails", NOW)
-    fake.answers["workers"] = [WorkerStatus("ab", "w", 9, 0, 9, 0, 0, NOW, (), 0, (task,) * 3)]
-    assert "send and 6 more" in taskq("workers").stdout
+    client.submit_many([{"queue": "mails", "name": "send"}] * 9)
+    client.worker(concurrency=9).claim(["mails"], max_tasks=9)
+    listed = max(len(one.tasks) for one in client.workers())
+    assert f"send and {9 - listed} more" in taskq("workers").stdout
 
 
 @pytest.mark.parametrize("command", [["dead", "list"], ["tasks"]])
-def test_a_task_keeps_its_name_at_80_columns(command: list[str], fake: Any, taskq: Any) -> None:
+def test_a_task_keeps_its_name_at_80_columns(
+    command: list[str], client: Client, taskq: Any
+) -> None:
     name = "billing.tasks.validate_customer"
-    fake.answers[command[0]] = [status(name=name)]
+    dead(client, name=name)
     assert name in taskq(*command).stdout
 
 
-def test_queues_alone_lists_them(fake: Any, taskq: Any) -> None:
-    fake.answers["queues"] = [replace(queue("mails"), paused=False, scheduled=1)]
-    fake.answers["explain_queues"] = [wait_reason(Cause("unknown_name", "mails"), 1)]
+def test_queues_alone_lists_them(client: Client, taskq: Any) -> None:
+    client.submit("mails", name="new")
+    worker = client.worker()
+    worker.release(*worker.claim(["mails"]), unknown_task=True)
     assert "unknown name" in taskq("queues").stdout
     assert taskq("queues", "--json").stdout == taskq("queues", "list", "--json").stdout
     assert "purge" in taskq("queues", "--help").stdout
 
 
-def test_workers_show_their_queues_and_tasks(fake: Any, taskq: Any) -> None:
-    task = RunningTask(ID, "shop.send", "mails", NOW - timedelta(seconds=3))
-    worker = WorkerStatus(
-        "ab" * 16, "laptop-1", 4, 0.5, 1, 0.0, 0, NOW, tuple("abcdefghij"), 12, (task,)
-    )
-    fake.answers["workers"] = [worker]
+def test_workers_show_their_queues_and_tasks(client: Client, taskq: Any) -> None:
+    client.submit("a", name="shop.send", task_id=ID)
+    worker = client.worker(name="laptop-1")
+    worker.register()
+    worker.claim(list("abcdefghijkl"))
     shown = " ".join(taskq("workers").stdout.split())
     for text in ("a, b, c and 9 more", "shop.send", "laptop-1"):
         assert text in shown
@@ -169,17 +170,19 @@ def shop(tmp_path: Any, monkeypatch: pytest.MonkeyPatch, request: Any) -> str:
     return module
 
 
-def test_submit_takes_the_options_of_the_app(shop: str, fake: Any, taskq: Any) -> None:
-    fake.answers["submit_spec"] = SimpleNamespace(id=ID, joined=False)
+def test_submit_takes_the_options_of_the_app(
+    shop: str, client: Client, urls: list[str], taskq: Any
+) -> None:
     submit = ("submit", "--app", f"{shop}:app")
     outcome = taskq(*submit, f"{shop}.greet", "--json-args", '["Ann"]', "--priority", "3")
-    assert outcome.stdout == f"{ID}\n", outcome.stderr
-    assert fake.made[0][0] == "taskq://shop:1"
-    (spec,) = fake.calls[0][1]
-    assert (spec.queue, spec.name, spec.priority) == ("shop", f"{shop}.greet", 3)
-    assert (spec.max_retries, spec.run_timeout, spec.payload) == (7, 9, b'{"args":["Ann"]}')
-    taskq(*submit, "other", f"{shop}.greet", "--json-args", '{"name": "Ann"}', "--url", "taskq://x")
-    assert (fake.made[1][0], fake.calls[1][1][0].queue) == ("taskq://x", "other")
+    task = client.status(outcome.stdout.strip())
+    assert (task.queue, task.name, task.priority) == ("shop", f"{shop}.greet", 3)
+    assert (task.max_retries, task.payload) == (7, b'{"args":["Ann"]}')
+    assert client.worker().claim(["shop"])[0].timeout_ms == 9_000
+    flags = ("--json-args", '{"name": "Ann"}', "--url", "taskq://x")
+    outcome = taskq(*submit, "other", f"{shop}.greet", *flags)
+    assert client.status(outcome.stdout.strip()).queue == "other"
+    assert urls == ["taskq://shop:1", "taskq://x"]
 
 
 @pytest.mark.parametrize(
@@ -193,9 +196,9 @@ def test_submit_takes_the_options_of_the_app(shop: str, fake: Any, taskq: Any) -
     ],
 )
 def test_what_the_app_does_not_take_is_said(
-    arguments: list[str], text: str, shop: str, fake: Any, taskq: Any
+    arguments: list[str], text: str, shop: str, client: Client, taskq: Any
 ) -> None:
     outcome = taskq("submit", "--app", *(one.replace("{}", shop) for one in arguments))
     assert outcome.exit_code == 2
     assert text.replace("{}", shop) in outcome.stderr
-    assert not fake.calls
+    assert list(client.tasks()) == []

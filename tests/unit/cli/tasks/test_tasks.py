@@ -1,4 +1,4 @@
-"""submit, status, result, cancel, tasks, dead and queues: what is asked, what is shown."""
+"""submit, status, result, tasks, dead, queues and workers: what they do, and what they show."""
 
 from __future__ import annotations
 
@@ -6,138 +6,80 @@ import json
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 from typing import Any
-from uuid import UUID
 
 import pytest
 
+from taskq.cli.terminal.quantity import size_text
+from taskq.client import Client
+from taskq.client.options import PRIORITIES
 from taskq.client.views import (
-    CancelStatus,
-    QueueStatus,
-    TaskAttempt,
     TaskStatus,
-    WorkerStatus,
 )
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
     InvalidRequest,
-    NotFound,
-    RequestRefused,
-    TaskCancelled,
     TaskFailed,
 )
-from taskq.results import Purged, Stats, TaskState, TaskView
-
-ID = UUID("01a1ff6f-bbeb-731f-b19e-83b329d0fd11")
-NOW = datetime(2026, 11, 21, 12, 0, 0, 123000, tzinfo=UTC)
-
-
-def status(**changes: Any) -> TaskStatus:
-    attempt = TaskAttempt(
-        1, "host-1", NOW, NOW + timedelta(seconds=2), "failed", "Traceback\nValueError: [bold]no"
-    )
-    fields: dict[str, Any] = {
-        "id": ID,
-        "state": TaskState.DEAD,
-        "queue": "mails",
-        "name": "[red]send",
-        "priority": 255,
-        "headers": {"a": "b"},
-        "size": 1536,
-        "submitted_at": NOW,
-        "due_at": None,
-        "started_at": NOW,
-        "ended_at": NOW + timedelta(seconds=2),
-        "attempt": 1,
-        "retries": 0,
-        "max_retries": 0,
-        "lease_expiries": 0,
-        "worker": "ab",
-        "token": 7,
-        "cancel_requested": False,
-        "reason": "retries used up",
-        "has_result": False,
-        "result": None,
-        "attempts": (attempt,),
-    }
-    return TaskStatus(**(fields | changes))
-
-
-def view(state: TaskState, result: bytes | None = None) -> TaskView:
-    return TaskView(
-        ID.bytes, int(state), "q", "", 150, {}, 0, 1, 0, 1, 1, 1, 0, 3, 0, "", 1, False, "",
-        result is not None, result, [],
-    )  # fmt: skip
-
-
-def queue(name: str = "mails", **counts: int) -> QueueStatus:
-    named = ("ready_high", "ready_normal", "ready_low", "scheduled", "retrying", "leased", "dead")
-    return QueueStatus(name, True, 0.0, 30.0, *(counts.get(field, 0) for field in named))
-
+from taskq.results import TaskState
+from taskq.testing import Broker
+from tests.unit.cli.conftest import NOW
+from tests.unit.cli.tasks.made import ID, completed, dead, running, status
 
 # --- submit ---------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def submits(fake: Any) -> Any:
-    fake.answers["submit"] = SimpleNamespace(id=ID, joined=False)
-    return fake
+def submitted(client: Client, outcome: Any) -> TaskStatus:
+    """The task whose id a command has printed."""
+    assert outcome.exit_code == 0, outcome.stderr
+    return client.status(outcome.stdout.strip())
 
 
-def test_submit_prints_the_id(submits: Any, taskq: Any) -> None:
-    assert taskq("submit", "mails").stdout == f"{ID}\n"
-    assert json.loads(taskq("submit", "mails", "--json").stdout) == {"id": str(ID)}
+def test_submit_prints_the_id(client: Client, taskq: Any) -> None:
+    assert taskq("submit", "mails", "--id", str(ID)).stdout == f"{ID}\n"
+    document = json.loads(taskq("submit", "other", "--json").stdout)
+    assert document == {"id": str(next(client.tasks(queue="other")).id)}
 
 
-def test_submit_passes_on_what_was_said(submits: Any, taskq: Any) -> None:
+def test_submit_passes_on_what_was_said(broker: Broker, client: Client, taskq: Any) -> None:
     taskq(
         "submit", "mails", "send", "--json-args", '["ann"]', "--priority", "high", "--delay", "5m",
         "--ttl", "1d", "--run-timeout", "30s", "--max-retries", "0", "--header", "trace=a=b",
         "--id", str(ID),
     )  # fmt: skip
-    _, args, options = submits.calls[0]
-    assert args == ("mails", b'{"args": ["ann"]}')
-    assert {name: value for name, value in options.items() if value not in (None, ())} == {
-        "name": "send",
-        "priority": "high",
-        "delay": 300.0,
-        "ttl": 86400.0,
-        "run_timeout": 30.0,
-        "max_retries": 0,
-        "backoff": 1.0,
-        "backoff_max": 3600.0,
-        "keep_result": True,
-        "keep_args": False,
-        "headers": {"content-type": "application/json", "trace": "a=b"},
-        "task_id": ID,
-    }
+    task = client.status(ID)
+    assert (task.queue, task.name, task.payload) == ("mails", "send", b'{"args": ["ann"]}')
+    assert (task.priority, task.max_retries) == (PRIORITIES["high"], 0)
+    assert task.due_at == NOW + timedelta(minutes=5)
+    assert task.headers == {"content-type": "application/json", "trace": "a=b"}
+    short = submitted(client, taskq("submit", "other", "--ttl", "1m"))
+    broker.advance(300)
+    assert client.status(short.id).state is TaskState.EXPIRED
+    assert client.worker().claim(["mails"])[0].timeout_ms == 30_000
 
 
-def test_json_object_is_named_arguments(submits: Any, taskq: Any) -> None:
-    taskq("submit", "mails", "--json-args", '{"to": "ann"}', "--priority", "17")
-    _, args, options = submits.calls[0]
-    assert json.loads(args[1]) == {"kwargs": {"to": "ann"}}
-    assert options["priority"] == 17
+def test_json_object_is_named_arguments(client: Client, taskq: Any) -> None:
+    outcome = taskq("submit", "mails", "--json-args", '{"to": "ann"}', "--priority", "17")
+    task = submitted(client, outcome)
+    assert (json.loads(task.payload), task.priority) == ({"kwargs": {"to": "ann"}}, 17)
 
 
-def test_payload_from_standard_input_is_bytes(submits: Any, taskq: Any) -> None:
-    taskq("submit", "mails", "--file", "-", stdin="raw")
-    _, args, options = submits.calls[0]
-    assert args[1] == b"raw"
-    assert options["headers"] == {"content-type": "application/octet-stream"}
+def test_payload_from_standard_input_is_bytes(client: Client, taskq: Any) -> None:
+    task = submitted(client, taskq("submit", "mails", "--file", "-", stdin="raw"))
+    assert (task.payload, task.headers) == (b"raw", {"content-type": "application/octet-stream"})
 
 
-def test_run_at_takes_a_time_zone(submits: Any, taskq: Any) -> None:
-    taskq("submit", "mails", "--run-at", "2027-01-31T08:00:00+01:00")
-    assert submits.calls[0][2]["run_at"] == datetime(2027, 1, 31, 7, tzinfo=UTC)
+def test_run_at_takes_a_time_zone(client: Client, taskq: Any) -> None:
+    task = submitted(client, taskq("submit", "mails", "--run-at", "2027-01-31T08:00:00+01:00"))
+    assert task.due_at == datetime(2027, 1, 31, 7, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("text", ["\ufeff[1, 2]\r\n", "'[1, 2]'", "\u00a0[1,2] "])
-def test_arguments_with_what_shells_and_files_add(text: str, submits: Any, taskq: Any) -> None:
-    taskq("submit", "mails", "--json-args", text, "--priority", " High", "--delay", "5 minutes")
-    _, args, options = submits.calls[0]
-    assert json.loads(args[1]) == {"args": [1, 2]}
-    assert (options["priority"], options["delay"]) == ("high", 300)
+def test_arguments_with_what_shells_and_files_add(text: str, client: Client, taskq: Any) -> None:
+    flags = ("--json-args", text, "--priority", " High", "--delay", "5 minutes")
+    task = submitted(client, taskq("submit", "mails", *flags))
+    assert json.loads(task.payload) == {"args": [1, 2]}
+    assert (task.priority, task.due_at) == (PRIORITIES["high"], NOW + timedelta(minutes=5))
 
 
 @pytest.mark.parametrize(
@@ -166,19 +108,18 @@ def test_arguments_with_what_shells_and_files_add(text: str, submits: Any, taskq
     ],
 )
 def test_wrong_submit_names_the_option(
-    arguments: list[str], text: str, submits: Any, taskq: Any
+    arguments: list[str], text: str, client: Client, taskq: Any
 ) -> None:
     outcome = taskq("submit", "mails", *arguments)
     assert outcome.exit_code == 2
     assert text in outcome.stderr
-    assert submits.calls == []
+    assert list(client.tasks()) == []
 
 
-def test_submit_and_wait_writes_the_result(submits: Any, taskq: Any) -> None:
-    submits.answers["result"] = b"\xff\x00"
-    outcome = taskq("submit", "mails", "--wait", "--no-output", "--timeout", "3s")
+def test_submit_and_wait_writes_the_result(client: Client, taskq: Any) -> None:
+    again = ("--id", completed(client, b"\xff\x00"))  # a repeat, so that the result is there
+    outcome = taskq("submit", "mails", *again, "--wait", "--no-output", "--timeout", "3s")
     assert outcome.stdout_bytes == b"\xff\x00"
-    assert submits.calls[-1] == ("result", (ID,), {"timeout": 3.0})
 
 
 # --- one task -------------------------------------------------------------------------------------
@@ -191,51 +132,55 @@ def test_a_node_that_knows_no_output_is_watched_too(fake: Any, taskq: Any) -> No
     assert [name for name, *_ in fake.calls] == ["status", "call", "result", "status"]
 
 
-def test_status_for_people_shows_markup_as_text(fake: Any, taskq: Any) -> None:
-    fake.answers["status"] = status()
-    shown = taskq("status", str(ID)).stdout
-    for text in ("dead", "[red]send", "255 (high)", "1.5 KiB", "retries used up", "a=b",
-                 "ValueError: [bold]no", "2 s", "host-1"):  # fmt: skip
+def test_status_for_people_shows_markup_as_text(broker: Broker, client: Client, taskq: Any) -> None:
+    options = {"name": "[red]send", "priority": 255, "headers": {"a": "b"}, "max_retries": 0}
+    handle = client.submit("mails", bytes(1536), **options)
+    worker = client.worker()
+    [task] = worker.claim(["mails"])
+    broker.advance(2)
+    worker.fail(task, "Traceback\nValueError: [bold]no")
+    shown = taskq("status", str(handle.id)).stdout
+    for text in ("dead", "[red]send", "255 (high)", "1.5 KiB", handle.status().reason, "a=b",
+                 "ValueError: [bold]no", "2 s", worker.worker_id.hex()):  # fmt: skip
         assert text in shown
 
 
-def test_status_for_programs(fake: Any, taskq: Any) -> None:
-    fake.answers["status"] = status()
-    document = json.loads(taskq("status", str(ID), "--json").stdout)
-    assert document["id"] == str(ID)
-    assert document["state"] == "dead"
+def test_status_for_programs(client: Client, taskq: Any) -> None:
+    task_id = dead(client)
+    document = json.loads(taskq("status", task_id, "--json").stdout)
+    assert (document["id"], document["state"]) == (task_id, "dead")
     assert document["submitted_at"] == "2026-11-21T12:00:00.123Z"
     assert document["attempts"][0]["outcome"] == "failed"
 
 
-def test_result_of_a_task_that_has_not_ended_is_5(fake: Any, taskq: Any) -> None:
-    fake.answers["call"] = view(TaskState.LEASED)
-    outcome = taskq("result", str(ID))
+def test_result_of_a_task_that_has_not_ended_is_5(client: Client, taskq: Any) -> None:
+    outcome = taskq("result", running(client))
     assert (outcome.exit_code, outcome.stdout) == (5, "")
     assert "it is leased. Pass --wait to wait for it" in outcome.stderr
 
 
-def test_result_is_written_as_it_is(fake: Any, taskq: Any) -> None:
-    fake.answers["call"] = view(TaskState.COMPLETED, b"\xfe\n")
-    assert taskq("result", str(ID)).stdout_bytes == b"\xfe\n"
-    document = json.loads(taskq("result", str(ID), "--json").stdout)
+def test_result_is_written_as_it_is(client: Client, taskq: Any) -> None:
+    task_id = completed(client, b"\xfe\n")
+    assert taskq("result", task_id).stdout_bytes == b"\xfe\n"
+    document = json.loads(taskq("result", task_id, "--json").stdout)
     assert document == {
-        "id": str(ID), "state": "completed", "result": None, "result_base64": "/go=",
+        "id": task_id, "state": "completed", "result": None, "result_base64": "/go=",
     }  # fmt: skip
 
 
-def test_waiting_too_short_is_5(fake: Any, taskq: Any) -> None:
-    fake.answers["result"] = TimeoutError("x")
-    outcome = taskq("result", str(ID), "--timeout", "2s")
+def test_waiting_too_short_is_5(client: Client, taskq: Any) -> None:
+    task_id = running(client)
+    outcome = taskq("result", task_id, "--timeout", "5ms")
     assert outcome.exit_code == 5
-    assert f"Task {ID} did not finish within 2 s." in outcome.stderr
+    assert f"Task {task_id} did not finish within 0.005 s." in outcome.stderr
 
 
-def test_result_of_a_cancelled_task_is_1(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"ping": 0.1, "result": TaskCancelled(str(ID), "cancelled while running")}
-    outcome = taskq("result", str(ID), "--wait")
+def test_result_of_a_cancelled_task_is_1(client: Client, taskq: Any) -> None:
+    task_id = running(client)
+    client.cancel(task_id, force=True)
+    outcome = taskq("result", task_id, "--wait")
     assert (outcome.exit_code, outcome.stdout) == (1, "")
-    assert outcome.stderr == "cancelled while running\n"
+    assert outcome.stderr == f"{client.status(task_id).reason}\n"
 
 
 def test_to_wait_without_end_somebody_must_be_there(fake: Any, taskq: Any) -> None:
@@ -249,9 +194,9 @@ def test_to_wait_without_end_somebody_must_be_there(fake: Any, taskq: Any) -> No
     [(TimeoutError("x"), 5), (TaskFailed(str(ID), "no"), 1), (ConnectionFailed("gone"), 3)],
 )
 def test_an_error_names_the_task_that_it_is_about(
-    error: Exception, code: int, submits: Any, taskq: Any
+    error: Exception, code: int, fake: Any, taskq: Any
 ) -> None:
-    submits.answers["result"] = error
+    fake.answers |= {"submit": SimpleNamespace(id=ID, joined=False), "result": error}
     for arguments in (["submit", "mails", "--wait", "--no-output"], ["result", str(ID)]):
         outcome = taskq(*arguments, "--timeout", "1s", "--json")
         document = json.loads(outcome.stdout)["error"]
@@ -260,102 +205,43 @@ def test_an_error_names_the_task_that_it_is_about(
     assert waited.stderr.startswith(f"Task {ID}: waiting for it to end.\n")
 
 
-def test_cancel_says_what_follows(fake: Any, taskq: Any) -> None:
-    fake.answers["cancel"] = CancelStatus(TaskState.LEASED, True)
-    outcome = taskq("cancel", str(ID), "--force")
-    assert outcome.stdout == f"{ID} leased; its worker was asked to stop\n"
-    assert fake.calls == [("cancel", (ID,), {"force": True})]
-
-
-def test_cancel_of_several_goes_on_after_a_refusal(fake: Any, taskq: Any) -> None:
-    other = UUID(int=5)
-
-    def cancel(task_id: UUID, force: bool) -> CancelStatus:
-        if task_id == ID:
-            raise NotFound("NOT_FOUND", "there is no such task")
-        return CancelStatus(TaskState.CANCELLED, False)
-
-    fake.answers["cancel"] = cancel
-    outcome = taskq("cancel", str(ID), str(other), "--json")
-    assert outcome.exit_code == 1
-    assert json.loads(outcome.stdout) == {
-        "tasks": [{"id": str(other), "state": "cancelled", "requested": False}],
-        "errors": {str(ID): "there is no such task [NOT_FOUND]"},
-    }
-
-
 # --- lists ----------------------------------------------------------------------------------------
 
 
-def test_tasks_says_when_there_are_more(fake: Any, taskq: Any) -> None:
-    fake.answers["tasks"] = [status(), status(), status()]
+def test_tasks_says_when_there_are_more(client: Client, taskq: Any) -> None:
+    ids = [dead(client, queue="other"), *(dead(client) for _ in range(3)), running(client)]
     outcome = taskq("tasks", "--limit", "2", "--state", "dead", "--queue", "mails")
-    assert outcome.stdout.count(str(ID)) == 2
+    assert [one for one in ids if one in outcome.stdout] == ids[1:3]
     assert "There are more" in outcome.stderr
-    asked = {"queue": "mails", "state": "dead", "newest": False, "limit": 3}
-    assert fake.calls[0] == ("tasks", (), asked)
     document = json.loads(taskq("tasks", "--limit", "2", "--json").stdout)
     assert (len(document["tasks"]), document["more"]) == (2, True)
 
 
-def test_dead_tasks_are_shown_with_the_last_line_of_their_error(fake: Any, taskq: Any) -> None:
-    fake.answers["dead"] = [status()]
+def test_dead_tasks_are_shown_with_the_last_line_of_their_error(client: Client, taskq: Any) -> None:
+    dead(client, 'Traceback (most recent call last):\n  File "a.py"\nValueError: [bold]no')
     shown = taskq("dead", "list").stdout
     assert "ValueError: [bold]no" in shown
     assert "Traceback" not in shown
 
 
-def test_redrive_of_a_whole_queue(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"dead": [status(), status(id=UUID(int=5))]}
-    fake.answers["redrive"] = [None, NotFound("NOT_FOUND", "gone")]
-    outcome = taskq("dead", "redrive", "--queue", "mails")
-    assert outcome.exit_code == 1
-    assert outcome.stdout == "1 task redriven.\n"
-    assert f"{UUID(int=5)}: gone" in outcome.stderr
+def test_queues_are_shown_by_tier(client: Client, taskq: Any) -> None:
+    client.submit_many([{"queue": "mails", "priority": "high"}] * 1001)
+    client.pause_queue("mails")
+    row = next(line for line in taskq("queues", "list").stdout.splitlines() if "mails" in line)
+    assert row.split()[:5] == ["mails", "paused", "1,001", "0", "0"]
 
 
-@pytest.mark.parametrize("arguments", [[], [str(ID), "--all"], ["--all", "--queue", "x"]])
-def test_redrive_needs_exactly_one_choice(arguments: list[str], fake: Any, taskq: Any) -> None:
-    outcome = taskq("dead", "redrive", *arguments)
-    assert outcome.exit_code == 2
-    assert "task ids, --queue NAME or --all" in outcome.stderr
+def test_queues_are_deleted_one_after_the_other(client: Client, taskq: Any) -> None:
+    dead(client, queue="b")
+    client.submit_many([{"queue": "b", "delay": 60}] * 2)
 
+    def delete(*arguments: str) -> Any:
+        client.create_queue("a")
+        client.create_queue("c")
+        return taskq("queues", "delete", *arguments)
 
-def test_delete_asks_first(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"dead": [status()], "delete_dead": [None], "call": SimpleNamespace(level=2)}
-    outcome = taskq("dead", "delete", "--all", stdin="y\n")  # not a terminal: nobody is there
-    assert outcome.exit_code == 1
-    assert "Pass --yes to delete" in outcome.stderr
-    assert [name for name, *_ in fake.calls] == ["dead", "call"]
-    assert taskq("dead", "delete", "--all", "--yes").stdout == "1 task deleted.\n"
-
-
-def test_queues_are_shown_by_tier(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"queues": [queue(ready_high=1234, dead=7)], "explain_queues": [None]}
-    shown = taskq("queues", "list").stdout
-    assert "1,234" in shown
-    assert "paused" in shown
-
-
-def test_purge_asks_first(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"queues": [queue(ready_low=2, scheduled=1)]}
-    fake.answers["call"] = SimpleNamespace(level=2)
-    outcome = taskq("queues", "purge", "mails")
-    assert outcome.exit_code == 1
-    assert "Pass --yes to purge" in outcome.stderr
-    assert [name for name, *_ in fake.calls] == ["queues", "call"]
-    fake.answers["call"] = Purged(3, False)
-    fake._client = property(lambda own: own)  # operations look for it
-    assert taskq("queues", "purge", "mails", "--yes").stdout == (
-        "Queue mails purged, 3 tasks cancelled.\n"
-    )
-
-
-def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
-    full = RequestRefused("WRONG_STATE", "queue b is not empty: 2 scheduled, 1 dead")
-    fake.answers["delete_queue"] = lambda name: (_ for _ in ()).throw(full) if name == "b" else None
-    assert taskq("queues", "delete", "a").stdout == "Queue a deleted.\n"
-    outcome = taskq("queues", "delete", "a", "b", "c")
+    assert delete("a").stdout == "Queue a deleted.\n"
+    outcome = delete("a", "b", "c")
     assert outcome.exit_code == 1
     assert outcome.stdout == "Queue a deleted.\nQueue c deleted.\n"
     assert outcome.stderr == (
@@ -364,9 +250,12 @@ def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
         " steps, use `taskq cancel --queue b` instead. Delete the dead tasks"
         " with `taskq dead delete --queue b`.\n"
     )
-    told = json.loads(taskq("queues", "delete", "b", "c", "--json").stdout)
-    assert told == {"deleted": ["c"], "errors": {"b": str(full)}}
-    assert taskq("queues", "delete", "b").exit_code == 1
+    error = "queue b is not empty: 2 scheduled, 1 dead [WRONG_STATE]"
+    assert json.loads(delete("b", "c", "--json").stdout) == {
+        "deleted": ["c"],
+        "errors": {"b": error},
+    }
+    assert delete("b").exit_code == 1
 
 
 @pytest.mark.parametrize(
@@ -379,87 +268,96 @@ def test_queues_are_deleted_one_after_the_other(fake: Any, taskq: Any) -> None:
     ],
 )
 def test_a_refused_deletion_names_only_the_command_that_helps(
-    fake: Any, taskq: Any, state: str, command: str
+    client: Client, taskq: Any, state: str, command: str
 ) -> None:
-    full = RequestRefused("WRONG_STATE", f"queue dead is not empty: 1 {state}")
-    fake.answers["delete_queue"] = lambda _: (_ for _ in ()).throw(full)
+    client.submit("dead", max_retries=int(state == "retrying"))
+    worker = client.worker()
+    claimed = [] if state == "ready" else worker.claim(["dead"])
+    if state in ("retrying", "dead"):
+        worker.fail(*claimed, "no")
     assert taskq("queues", "delete", "dead").stderr.split("`")[1::2] == [command]
 
 
-def test_create_pause_resume(fake: Any, taskq: Any) -> None:
-    fake.answers |= {"create_queue": None, "pause_queue": None, "resume_queue": None}
+def test_create_pause_resume(client: Client, taskq: Any) -> None:
     taskq("queues", "create", "mails", "--ageing", "1m", "--lease", "10s")
     assert taskq("queues", "pause", "mails").stdout == "Queue mails paused.\n"
+    [queue] = client.queues()
+    assert (queue.ageing, queue.lease, queue.paused) == (60, 10, True)
+    assert not queue.max_waiting
+    assert not queue.lane_max_waiting
     resumed = taskq("queues", "resume", "mails", "--json").stdout
     assert json.loads(resumed) == {"queue": "mails", "done": "resumed"}
-    caps = {"max_waiting": None, "lane_max_waiting": None}
-    assert fake.calls[0] == ("create_queue", ("mails",), {"ageing": 60.0, "lease": 10.0, **caps})
+    assert not client.queues()[0].paused
 
 
-def test_stats(fake: Any, taskq: Any) -> None:
-    stats = Stats(
-        {"ready": 5}, {"submitted": 12345}, [1] * 17, 100, 2048, 0, 0, 1, 0, 61_000, 1, "n1", "n1",
-        3, 99,
-    )  # fmt: skip
-    fake.answers |= {"stats": stats, "queues": [queue()], "workers": []}
+def test_stats(broker: Broker, client: Client, taskq: Any) -> None:
+    completed(client, b"")
+    broker.advance(61)
+    client.submit("mails", bytes(2048))
+    stats = client.stats()
     shown = taskq("stats").stdout
-    for text in ("12,345", "2.0 KiB", "1 min 1 s", "mails", "term 3"):
+    for text in (size_text(stats.waiting_size), "1 min 1 s", "mails", "term 1"):
         assert text in shown
     document = json.loads(taskq("stats", "--json").stdout)
-    assert document["states"] == {"ready": 5}
+    assert (document["states"]["ready"], document["totals"]["submitted"]) == (1, 2)
     assert document["queues"][0]["name"] == "mails"
     assert document["durations"][0] == {"up_to_secs": 0.005, "count": 1}
-    assert document["durations"][-1] == {"up_to_secs": None, "count": 1}
+    assert document["durations"][-1] == {"up_to_secs": None, "count": 0}
 
 
 # --- workers and single dead tasks ----------------------------------------------------------------
 
 
-def worker(name: str, leased: int, memory_size: int = 0) -> WorkerStatus:
-    return WorkerStatus("ab" * 16, name, 4, 1.25, leased, 50.0, memory_size, NOW)
-
-
-def test_workers_are_listed_the_busiest_first(fake: Any, taskq: Any) -> None:
-    fake.answers["workers"] = [worker("idle", 0), worker("[busy]", 3, 2048)]
-    lines = taskq("workers").stdout.splitlines()
-    busy, idle = (
-        next(n for n, line in enumerate(lines) if name in line) for name in ("[busy]", "idle")
-    )
-    assert busy < idle
-    assert lines[busy].split()[1:9] == ["ab" * 16, "4", "3", "50", "%", "2.0", "KiB", "1.2"]
-    assert "%" not in lines[idle]
+def test_workers_are_listed_the_busiest_first(broker: Broker, client: Client, taskq: Any) -> None:
+    client.submit_many([{"queue": "mails"}] * 3)
+    client.worker(name="idle").register()
+    worker = client.worker(name="[busy]", concurrency=4)
+    worker.register()
+    worker.claim(["mails"], max_tasks=3)
+    worker.heartbeat([], cpu_permille=500, memory_size=2048)
+    broker.advance(1.2)
+    busy, idle = (line for line in taskq("workers").stdout.splitlines() if " ago " in line)
+    assert busy.split()[:4] == ["[busy]", worker.worker_id.hex(), "4", "3"]
+    assert busy.split()[6:11] == ["50", "%", "2.0", "KiB", "1.2"]
+    assert "%" not in idle
     document = json.loads(taskq("workers", "--json").stdout)
     assert [one["name"] for one in document["workers"]] == ["[busy]", "idle"]
     assert document["workers"][0]["registered_at"] == "2026-11-21T12:00:00.123Z"
 
 
-def test_no_workers_says_how_to_start_one(fake: Any, taskq: Any) -> None:
-    fake.answers["workers"] = []
+def test_no_workers_says_how_to_start_one(broker: Broker, taskq: Any) -> None:
     outcome = taskq("workers")
     assert (outcome.exit_code, outcome.stdout) == (0, "")
     assert "taskq worker MODULE:FUNCTION" in outcome.stderr
 
 
-def test_a_dead_task_is_shown_with_the_error_of_each_attempt(fake: Any, taskq: Any) -> None:
-    errors = ("Traceback\nOSError: first", "short", "Traceback\nValueError: last")
-    attempts = tuple(TaskAttempt(n, "w", NOW, NOW, "failed", e) for n, e in enumerate(errors, 1))
-    fake.answers["status"] = status(attempts=attempts)
-    shown = taskq("dead", "show", str(ID)).stdout
+def test_a_dead_task_is_shown_with_the_error_of_each_attempt(
+    broker: Broker, client: Client, taskq: Any
+) -> None:
+    handle, worker = client.submit("mails", max_retries=2), client.worker()
+    for error in ("Traceback\nOSError: first", "short", "Traceback\nValueError: last"):
+        worker.fail(*worker.claim(["mails"]), error)
+        broker.advance(10)
+    shown = taskq("dead", "show", str(handle.id)).stdout
     assert shown.index("Last error") < shown.index("Error of attempt 1")
     assert "Error of attempt 2" not in shown  # its one line stands in the table
-    for text in ("retries used up", "Traceback\nValueError: last", "Traceback\nOSError: first"):
+    for text in (
+        handle.status().reason,
+        "Traceback\nValueError: last",
+        "Traceback\nOSError: first",
+    ):
         assert text in shown
-    assert json.loads(taskq("dead", "show", str(ID), "--json").stdout)["state"] == "dead"
+    assert json.loads(taskq("dead", "show", str(handle.id), "--json").stdout)["state"] == "dead"
 
 
-def test_a_task_that_is_not_dead_is_not_shown_as_such(fake: Any, taskq: Any) -> None:
-    fake.answers["status"] = status(state=TaskState.LEASED)
-    outcome = taskq("dead", "show", str(ID))
+def test_a_task_that_is_not_dead_is_not_shown_as_such(client: Client, taskq: Any) -> None:
+    task_id = running(client)
+    outcome = taskq("dead", "show", task_id)
     assert (outcome.exit_code, outcome.stdout) == (1, "")
-    assert f"Task {ID} is not dead. Its state is leased; taskq status {ID}" in outcome.stderr
+    assert f"{task_id} is not dead. Its state is leased; taskq status {task_id}" in outcome.stderr
 
 
-def test_tasks_of_one_name(fake: Any, taskq: Any) -> None:
-    fake.answers["tasks"] = [status()]
-    taskq("tasks", "--name", "send")
-    assert fake.calls[0] == ("tasks", (), {"name": "send", "newest": False, "limit": 51})
+def test_tasks_of_one_name(client: Client, taskq: Any) -> None:
+    ids = [str(client.submit("mails", name=name).id) for name in ("send", "other")]
+    shown = taskq("tasks", "--name", "send").stdout
+    assert [one in shown for one in ids] == [True, False]

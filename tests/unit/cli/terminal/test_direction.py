@@ -17,7 +17,7 @@ from taskq.errors import ErrorCode, NotFound
 from taskq.text.visible import visible
 from taskq.worker.logs.lines import TextLines
 from tests.unit.cli.busy_cluster import look, workers
-from tests.unit.cli.tasks.test_tasks import ID, status
+from tests.unit.cli.tasks.made import ID, status
 from tests.unit.cli.top.test_top import shown
 
 MARK = "\u200e"

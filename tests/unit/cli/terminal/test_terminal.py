@@ -18,9 +18,8 @@ from taskq.cli.tasks.task import write_result
 from taskq.cli.terminal import output
 from taskq.cli.workers.worker import log_handler
 from taskq.errors import ErrorCode, NotFound, TaskFailed
-from taskq.results import TaskState
 from tests.unit.cli.busy_cluster import look, workers
-from tests.unit.cli.tasks.test_tasks import ID, status, view
+from tests.unit.cli.tasks.made import ID, status
 from tests.unit.cli.top.test_top import shown
 
 # Sets the clipboard, clears the screen, and the same in 8-bit; it goes back, rubs out, rings.
@@ -129,9 +128,9 @@ def test_the_log_of_a_worker(as_json: bool) -> None:
         assert stream.getvalue().count(SEEN) == 2
 
 
-def test_text_in_any_language_stays_as_it_is(fake: Any, taskq: Any) -> None:
+def test_text_in_any_language_stays_as_it_is(client: Any, taskq: Any) -> None:
     name = "Grüße 任务 🎉\ttab"
-    fake.answers |= {"status": status(name=name), "call": view(TaskState.DEAD)}
+    client.submit("mails", name=name, task_id=ID)
     assert "Grüße 任务 🎉" in taskq("status", str(ID)).stdout
     assert name in str_values(json.loads(taskq("status", str(ID), "--json").stdout))
     assert "Grüße 任务 🎉" in taskq("status", str(ID), "--json").stdout

@@ -1,0 +1,112 @@
+"""cancel, redrive, delete and purge under each of their names."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from taskq.cli import command
+from taskq.client import Client
+from taskq.commands import GetCluster
+from taskq.errors import NotFound
+from taskq.results import Purged, TaskState
+from taskq.testing import Broker
+from tests.unit.cli.busy_cluster import queue
+from tests.unit.cli.tasks.made import ID, dead, running, status
+
+
+def test_cancel_says_what_follows(client: Client, taskq: Any) -> None:
+    task_id = running(client)
+    assert taskq("cancel", task_id).stdout == f"{task_id} leased; its worker was asked to stop\n"
+    assert taskq("cancel", task_id, "--force").stdout == f"{task_id} cancelled\n"
+
+
+def test_cancel_of_several_goes_on_after_a_refusal(client: Client, taskq: Any) -> None:
+    other = str(client.submit("mails").id)
+    outcome = taskq("cancel", str(ID), other, "--json")
+    assert outcome.exit_code == 1
+    assert json.loads(outcome.stdout) == {
+        "tasks": [{"id": other, "state": "cancelled", "requested": False}],
+        "errors": {str(ID): f"there is no task {ID} [NOT_FOUND]"},
+    }
+
+
+def test_redrive_of_a_whole_queue(client: Client, taskq: Any) -> None:
+    wanted, other = dead(client), dead(client, queue="other")
+    outcome = taskq("dead", "redrive", "--queue", "mails")
+    assert (outcome.exit_code, outcome.stdout) == (0, "1 task redriven.\n")
+    assert [one.state.name for one in client.statuses([wanted, other])] == ["READY", "DEAD"]
+
+
+@pytest.mark.parametrize(
+    ("verb", "done"), [(["redrive"], "redriven"), (["delete", "--yes"], "deleted")]
+)
+def test_taskq_dead_takes_only_dead_tasks(
+    verb: list[str], done: str, client: Client, taskq: Any
+) -> None:
+    cancelled = client.submit("other", keep_args=True)
+    cancelled.cancel()
+    outcome = taskq("dead", *verb, dead(client), str(cancelled.id), "--json")
+    document = json.loads(outcome.stdout)
+    assert (outcome.exit_code, [*document], document[done]) == (1, [done, "errors"], 1)
+    assert outcome.stderr == f"{cancelled.id}: {document['errors'][str(cancelled.id)]}\n"
+    assert taskq(*verb, str(cancelled.id)).stdout == f"1 task {done}.\n"
+
+
+@pytest.mark.parametrize("arguments", [[], [str(ID), "--all"], ["--all", "--queue", "x"]])
+def test_redrive_needs_exactly_one_choice(arguments: list[str], broker: Broker, taskq: Any) -> None:
+    outcome = taskq("dead", "redrive", *arguments)
+    assert outcome.exit_code == 2
+    assert "task ids, --queue NAME or --all" in outcome.stderr
+
+
+def test_delete_asks_first(client: Client, taskq: Any) -> None:
+    task_id = dead(client)
+    outcome = taskq("dead", "delete", "--all", stdin="y\n")  # not a terminal: nobody is there
+    assert outcome.exit_code == 1
+    assert "Pass --yes to delete" in outcome.stderr
+    assert client.status(task_id).state is TaskState.DEAD
+    assert taskq("dead", "delete", "--all", "--yes").stdout == "1 task deleted.\n"
+    assert client.statuses([task_id]) == [None]
+
+
+def test_purge_asks_first(client: Client, taskq: Any) -> None:
+    client.submit_many([{"queue": "mails", "delay": delay} for delay in (None, None, 60)])
+    outcome = taskq("queues", "purge", "mails")
+    assert outcome.exit_code == 1
+    assert "Pass --yes to purge" in outcome.stderr
+    purged = taskq("queues", "purge", "mails", "--yes").stdout
+    assert purged == "Queue mails purged, 3 tasks cancelled.\n"
+
+
+# --- below feature level 3, where the test broker cannot be ---------------------------------------
+
+
+@pytest.fixture
+def older(fake: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """It has no `client.actions`. Somebody answers every question with yes."""
+    fake.questions = []
+    monkeypatch.setattr(command, "ask", lambda text: not fake.questions.append(text))
+    fake.answers["call"] = lambda asked, *_: (
+        SimpleNamespace(level=2) if isinstance(asked, GetCluster) else Purged(3, False)
+    )
+    return fake
+
+
+def test_dead_tasks_of_an_older_cluster(older: Any, taskq: Any) -> None:
+    older.answers |= {"dead": [status()], "delete_dead": [None]}
+    older.answers["redrive"] = [NotFound("NOT_FOUND", "gone")]
+    outcome = taskq("dead", "redrive", "--all")
+    assert (outcome.exit_code, outcome.stderr) == (1, f"{ID}: gone [NOT_FOUND]\n")
+    assert taskq("dead", "delete", "--all").stdout == "1 task deleted.\n"
+    assert older.questions == ["Delete 1 dead task?"]
+
+
+def test_a_purge_of_an_older_cluster(older: Any, taskq: Any) -> None:
+    older.answers["queues"] = [queue("mails", ready_low=2, scheduled=1)]
+    older._client = property(lambda own: own)  # operations look for it
+    assert taskq("queues", "purge", "mails").stdout == "Queue mails purged, 3 tasks cancelled.\n"
+    assert older.questions == ["Cancel all waiting tasks of mails (3 at the moment)?"]
