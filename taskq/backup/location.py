@@ -8,9 +8,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from taskq.backup.bucket import Bucket
 from taskq.backup.folder import Folder
-from taskq.backup.s3.bucket import Bucket
-from taskq.backup.s3.service import Service
+from taskq.backup.s3_service import Service
 from taskq.backup.store import Store
 
 _URL = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+)://(.*)", re.DOTALL)

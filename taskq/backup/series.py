@@ -18,8 +18,7 @@ from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-from taskq.backup.file_format import END_SIZE, Head, is_end
-from taskq.backup.reading import BackupReader
+from taskq.backup.file_format import END_SIZE, BackupHead, BackupReader, is_end
 from taskq.backup.store import ARCHIVED, Store, StoreError
 
 SUFFIX = ".backup"
@@ -44,7 +43,7 @@ class Backup(NamedTuple):
     size: int
 
 
-def name_for(head: Head) -> str:
+def name_for(head: BackupHead) -> str:
     """The name of a new backup."""
     time = f"{_taken(head):%Y%m%dT%H%M%S}.{head.wall_ms % 1000:03}Z"
     return f"taskq-{time}-{head.cluster_id[:CLUSTER_LENGTH]}{SUFFIX}"
@@ -100,7 +99,7 @@ def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) 
     return next(iter(found.values()))
 
 
-def surplus(store: Store, new: Head, keep: int) -> Iterator[Backup]:
+def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
     """The backups to delete so that the new one and `keep - 1` complete older ones remain.
 
     Backups that are newer than the new one are left out: otherwise two commands that run at once
@@ -132,5 +131,5 @@ def _backup(store: Store, name: str, size: int) -> Backup | None:
     return Backup(_taken(head), name, head.cluster_id[:CLUSTER_LENGTH], size)
 
 
-def _taken(head: Head) -> datetime:
+def _taken(head: BackupHead) -> datetime:
     return _EPOCH + timedelta(milliseconds=head.wall_ms)

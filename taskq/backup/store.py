@@ -7,6 +7,7 @@ otherwise OSError or StoreError.
 from __future__ import annotations
 
 import errno
+import sys
 from collections.abc import Callable
 from typing import BinaryIO, Protocol
 
@@ -51,7 +52,7 @@ class Sink(Protocol):
 
 
 class Store(Protocol):
-    """See the module."""
+    """The backups in one folder, or under one prefix of a bucket."""
 
     def path(self, name: str) -> str:
         """The path or URL of a backup, as the commands accept it."""
@@ -78,3 +79,19 @@ class Store(Protocol):
 def name_taken(path: str, advice: str = "") -> FileExistsError:
     """The error for a name that is taken."""
     return FileExistsError(errno.EEXIST, f"the file already exists. {advice}".rstrip(". "), path)
+
+
+class StandardOutput:
+    """A `Sink` that cannot take back what it was given."""
+
+    def expect(self, size: int) -> None:
+        pass
+
+    def write(self, data: bytes) -> None:
+        sys.stdout.buffer.write(data)
+
+    def commit(self) -> None:
+        sys.stdout.buffer.flush()
+
+    def close(self) -> None:
+        pass

@@ -14,8 +14,7 @@ from taskq.functions.target import WorkerError, load, parse_target
 
 def load_app(target: str) -> App:
     """The app that "module:name" names, with all its tasks. Raises click.UsageError."""
-    # As for a worker: the working folder comes first.
-    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
+    import_from_working_folder()
     try:
         found = load(parse_target(target))
         if isinstance(found, App):
@@ -30,3 +29,8 @@ def load_app(target: str) -> App:
 def url_of(app: App, url: str | None) -> str | None:
     """The URL that the app names, unless it has none or `--url` was typed."""
     return url if on_command_line("url") else app.worker_url() or url
+
+
+def import_from_working_folder() -> None:
+    """Makes the working folder the first place for imports, as `python -m` does."""
+    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]

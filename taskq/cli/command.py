@@ -212,7 +212,7 @@ def warn(text: str) -> None:
         note(f"Warning: {text}")
 
 
-class Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
+class _Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
     """Seconds, or a number with a unit."""
 
     name = "duration"
@@ -232,7 +232,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # generic from click
         return seconds
 
 
-DURATION = Duration()
+DURATION = _Duration()
 
 
 def json_option(function: Function) -> Function:

@@ -34,19 +34,13 @@ def completion_command(shell: str, as_json: bool) -> None:
     zsh    echo 'eval "$(taskq completion zsh)"' >> ~/.zshrc    (after compinit)
     fish   taskq completion fish > ~/.config/fish/completions/taskq.fish
     """
-    script = script_for(shell)
-    print_answer({"shell": shell, "script": script}, script, as_json)
-
-
-def script_for(shell: str) -> str:
-    """The script. It calls `taskq` when a key is pressed, so that it never gets out of date."""
-    from taskq.cli.main import cli
-
     kind = get_completion_class(shell)
     assert kind is not None, shell
+    # The script calls `taskq` when a key is pressed, so that it never gets out of date.
+    made = kind(click.get_current_context().find_root().command, {}, PROGRAM, VARIABLE)
     # Not `source()`: for bash that runs the bash on PATH, which may not be the one in use.
-    made = kind(cli, {}, PROGRAM, VARIABLE)
-    return str(made.source_template % made.source_vars()).strip()
+    script = str(made.source_template % made.source_vars()).strip()
+    print_answer({"shell": shell, "script": script}, script, as_json)
 
 
 def queue_names(

@@ -35,7 +35,7 @@ SECTIONS: dict[str, dict[str, str]] = {
     "Queues": {
         "stats": "queues.stats",
         "queues": "queues.queues",
-        "names": "queues.names",
+        "names": "queues.stats",
         "workers": "workers.workers",
         "dead": "tasks.dead",
     },
@@ -47,12 +47,12 @@ SECTIONS: dict[str, dict[str, str]] = {
         "unblock": "flow.blocks",
         "blocks": "flow.blocks",
     },
-    "Maps": {"maps": "maps.maps"},
+    "Maps": {"maps": "queues.maps"},
     "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "backup.backup"},
     "Processes": {
         "worker": "workers.worker",
         "check": "workers.check",
-        "outbox": "outbox.outbox",
+        "outbox": "workers.outbox",
         "broker": "node.broker",
         "compile": "node.compile",
         "config": "node.config",

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import Self
 
-from taskq.backup.file_format import Head
+from taskq.backup.file_format import BackupHead
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.network.address import (
     URL_DEFAULT,
@@ -46,7 +46,7 @@ class BackupSource:
         self._number = begun.backup
         self._done = False
         self.size = begun.size
-        self.head = Head(
+        self.head = BackupHead(
             cluster_id=begun.cluster_id,
             node_id=begun.node_id,
             server_version=begun.server_version,

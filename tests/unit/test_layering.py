@@ -37,7 +37,7 @@ IMPURE = {
 }
 # Third-party systems and the only places that may know them.
 DOORS = {
-    "botocore": "taskq/backup/s3/service.py",
+    "botocore": "taskq/backup/s3_service.py",
     "plyvel": "cluster/storage/",
     "pysyncobj": "cluster/replication/",
     "grpc": "cluster/gateway/grpc/",

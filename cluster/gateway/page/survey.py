@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cluster.gateway.page.asking import Asker
-from taskq.cli.members.cluster import hiding_a_leader, verdict
+from taskq.cli.members.status import hiding_a_leader, verdict
 from taskq.commands import ExplainQueues, GetStats, ListQueues
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.quorum import relied_on, voters

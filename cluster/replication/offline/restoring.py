@@ -10,8 +10,7 @@ from cluster.replication.offline.alone import entries_alone, identity_alone, sta
 from cluster.storage.errors import FolderRefused
 from cluster.storage.offline.new_folder import NewFolder
 from taskq.backup.contents import Contents
-from taskq.backup.file_format import Head
-from taskq.backup.reading import BackupReader
+from taskq.backup.file_format import BackupHead, BackupReader
 from taskq.levels import LEVEL_MAX, LEVEL_MIN
 
 # The name under which an unfinished folder is marked.
@@ -22,7 +21,7 @@ ACT = "the restore"
 class Restored:
     """The result."""
 
-    head: Head
+    head: BackupHead
     contents: Contents
     cluster_id: str
     member: bool

@@ -193,7 +193,7 @@ class Changes:
         return self._told(learner.node_id, ChangeStage.CATCHING_UP, lag)
 
     def _unreached(self, learner: Learner) -> Refusal:
-        """The command line knows this refusal by its words (`taskq/cli/members/changing.py`)."""
+        """The command line knows this refusal by its words (`taskq/cli/members/members.py`)."""
         node_id, address = learner.node_id, learner.address
         hint = unreached_text(address, self._announced(node_id), self._failure(node_id))
         text = f"{node_id} cannot be reached at {address}: nothing was changed. {hint}"

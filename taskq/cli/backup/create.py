@@ -1,29 +1,38 @@
-"""`taskq backup create`."""
+"""`taskq backup create`: reads the state from a node, and writes it to a file or a bucket."""
 
 from __future__ import annotations
 
+import asyncio
+import queue
 import sys
-from contextlib import ExitStack
+import threading
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import click
 
 from taskq.backup import series
 from taskq.backup.contents import Contents
-from taskq.backup.file_format import Head, NotWhole
+from taskq.backup.file_format import BackupHead, BackupReader, BackupWriter, NotWhole
 from taskq.backup.location import Location
-from taskq.backup.reading import BackupReader
-from taskq.backup.store import Store, StoreError
-from taskq.backup.writing import BackupWriter
-from taskq.cli.backup.feed import Feed
+from taskq.backup.store import StandardOutput, Store, StoreError
 from taskq.cli.backup.files import STANDARD_STREAM, facts, head_document, located, size_progress
 from taskq.cli.command import Command, Failure, cluster_options, sentence, warn
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, size_text
-from taskq.client.backup import open_backup
+from taskq.client.backup import BackupSource, open_backup
+from taskq.limits import MIB
+
+# So much is read ahead at full speed.
+AHEAD_SIZE = 8 * MIB
+# Beyond that, one chunk is read in this time, in seconds ...
+TRICKLE_SECS = 10.0
+# ... up to this size. It is reached after about half an hour without a write.
+AHEAD_SIZE_MAX = 64 * MIB
 
 
 @click.command("create", cls=Command)
@@ -96,7 +105,7 @@ def _write(feed: Feed, target: Location | None, overwrite: bool) -> dict[str, An
     with ExitStack() as stack:
         if target is None:
             stack.enter_context(feed)
-            writer = BackupWriter(None)
+            writer = BackupWriter(StandardOutput())
         elif target.name:  # a name that is taken is refused before a node does any work
             writer = stack.enter_context(_writer(target, target.name, overwrite))
             warning = _remove_abandoned(target)
@@ -160,7 +169,7 @@ def _read_back(store: Store, name: str, sha256: str) -> None:
         ) from error
 
 
-def _delete_old(store: Store, head: Head, keep: int) -> list[str]:
+def _delete_old(store: Store, head: BackupHead, keep: int) -> list[str]:
     """Returns the paths of the deleted backups."""
     deleted: list[str] = []
     try:
@@ -175,3 +184,82 @@ def _delete_old(store: Store, head: Head, keep: int) -> list[str]:
             f" could be deleted. {sentence(error)}"
         ) from error
     return deleted
+
+
+class Feed:
+    """Reads a backup from a node in a thread, while the command writes it.
+
+    A node closes a backup of which nothing was read for 30 s, and one write may take longer: a part
+    that goes to a slow bucket, a server that restarts, a pipe that nobody reads. So while the
+    writer is behind, a chunk is still read now and then.
+
+    It is a context manager. `opening()` opens the state; `source` is its result. Entering and
+    `chunks` raise what `opening` and the source raise.
+    """
+
+    def __init__(self, opening: Callable[[], Awaitable[BackupSource]]) -> None:
+        self._opening = opening
+        # The source, its chunks, and then None or an exception.
+        self._items: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._ahead = 0
+        self._room = asyncio.Event()
+
+    def __enter__(self) -> Self:
+        self._loop = asyncio.new_event_loop()
+        self._task = self._loop.create_task(self._read())
+        self._thread = threading.Thread(target=self._run, name="taskq backup", daemon=True)
+        self._thread.start()
+        try:
+            self.source: BackupSource = self._take()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._loop.call_soon_threadsafe(self._task.cancel)
+        self._thread.join()
+        self._loop.close()
+
+    def chunks(self) -> Iterator[bytes]:
+        """All chunks, in order."""
+        while chunk := self._take():
+            self._loop.call_soon_threadsafe(self._taken, len(chunk))
+            yield chunk
+
+    def _take(self) -> Any:
+        item = self._items.get()
+        if isinstance(item, Exception):
+            raise item
+        return item
+
+    # --- in the thread ----------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        with suppress(asyncio.CancelledError):
+            self._loop.run_until_complete(self._task)
+        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+
+    async def _read(self) -> None:
+        try:
+            async with await self._opening() as source:
+                self._items.put(source)
+                async for chunk in source.chunks():
+                    self._ahead += len(chunk)
+                    self._items.put(chunk)
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(TRICKLE_SECS):
+                            await self._below(AHEAD_SIZE)
+                    await self._below(AHEAD_SIZE_MAX)
+            self._items.put(None)
+        except Exception as error:  # noqa: BLE001 - raised by `_take`
+            self._items.put(error)
+
+    async def _below(self, size: int) -> None:
+        while self._ahead >= size:
+            self._room.clear()
+            await self._room.wait()
+
+    def _taken(self, size: int) -> None:
+        self._ahead -= size
+        self._room.set()

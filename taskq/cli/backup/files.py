@@ -12,10 +12,9 @@ from typing import Any, BinaryIO, NamedTuple
 import click
 
 from taskq.backup import series
-from taskq.backup.file_format import Head
+from taskq.backup.bucket import Bucket
+from taskq.backup.file_format import BackupHead, BackupReader
 from taskq.backup.location import Location, locate
-from taskq.backup.reading import BackupReader
-from taskq.backup.s3.bucket import Bucket
 from taskq.backup.store import Store
 from taskq.cli.command import Failure, warn
 from taskq.cli.install import install_command
@@ -115,7 +114,7 @@ def size_progress(size: int, label: str = "MiB") -> Iterator[Callable[[int], Non
         step(label, total)
 
 
-def head_document(head: Head) -> dict[str, Any]:
+def head_document(head: BackupHead) -> dict[str, Any]:
     """The head, for `--json`."""
     return {
         "cluster_id": head.cluster_id,

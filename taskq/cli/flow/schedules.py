@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import warnings
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, BinaryIO
 
@@ -11,22 +13,21 @@ from click.shell_completion import CompletionItem
 
 from taskq.app.periodic import send_declaration
 from taskq.cli import exits
-from taskq.cli.apps import load_app
+from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
     DURATION,
     CommandGroup,
     cluster_options,
     connected,
-    on_command_line,
     pass_client,
     warn,
 )
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
-from taskq.cli.flow.backfill_report import report_backfill
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.submit.option_flags import task_flags
 from taskq.cli.submit.submit import payload_of, tell_joined
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
+from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
 from taskq.client.features.schedule_options import (
     SET_BY_SCHEDULE,
@@ -35,14 +36,19 @@ from taskq.client.features.schedule_options import (
     zone_name,
 )
 from taskq.client.features.schedules import BACKFILL_COUNT
+from taskq.client.handle import TaskHandle
 from taskq.client.submission import TaskSpec
 from taskq.cron.dialects import translate
 from taskq.cron.due_times import zone_of
-from taskq.errors import TaskqError
+from taskq.errors import NotFound, TaskqError
 from taskq.messages.schedules import CATCH_UPS, OVERLAPS, TIME_COUNT_MAX, ListSchedules
+from taskq.results import TaskState
+from taskq.terms import REPLACE
 from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.worker.declaration import sentences
+
+_REMEDY = "To run every due time, give the schedule a task without a unique key."
 
 
 def _names(context: click.Context, _: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -254,7 +260,39 @@ def backfill_schedule(
         for line in getattr(error, "__notes__", ()):
             note(line)
         raise
-    report_backfill(name, handles, as_json=as_json)
+    _report_backfill(name, handles, as_json=as_json)
+
+
+def _report_backfill(name: str, handles: Sequence[TaskHandle], *, as_json: bool) -> None:
+    """Says how many tasks were made, and why they are fewer than the due times. `handles` has one
+    for each due time."""
+    made = [handle for handle in handles if not handle.joined]
+    replaced = _replaced_count(made)
+    if as_json:
+        ids = [handle.id for handle in handles]
+        print_json({"schedule": name, "ids": ids, "made": len(made), "replaced": replaced})
+        return
+    times = counted(len(handles), "due time")
+    print_text(f"Schedule {name}: {times}, {counted(len(made), 'task')} created.")
+    distinct = len({handle.id for handle in handles})
+    if distinct < len(handles):
+        note(f"They have the same unique key, and so share {counted(distinct, 'task')}. {_REMEDY}")
+    elif len(made) < len(handles):
+        had = counted(len(handles) - len(made), "due time")
+        note(f"{had} already had a task, or joined one with the same unique key.")
+    if replaced:
+        note(f"{counted(replaced, 'task')} replaced by the next one (on_conflict). {_REMEDY}")
+
+
+def _replaced_count(made: Sequence[TaskHandle]) -> int:
+    count = 0
+    for handle in made[:-1]:
+        with contextlib.suppress(NotFound):  # it has ended, and is no longer kept
+            status = handle.status()
+            if status.terms.get("on_conflict") != REPLACE:
+                break
+            count += status.state is TaskState.CANCELLED
+    return count
 
 
 @schedules_command.command("sync")
@@ -276,9 +314,7 @@ def sync_schedules(
     """
     app = load_app(target)
     command = app.worker_schedules()._replace(force=force)
-    if not on_command_line("url"):
-        url = app.worker_url() or url
-    with connected(url, request_timeout) as client:
+    with connected(url_of(app, url), request_timeout) as client:
         answer = send_declaration(client, command)
     for text in answer.warnings:
         warn(text)

@@ -1,1 +1,1 @@
-"""`taskq up` and `taskq demo`: whole clusters on this machine."""
+"""`taskq up`, `taskq dev` and `taskq demo`: whole clusters on this machine."""

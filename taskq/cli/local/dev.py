@@ -13,11 +13,10 @@ import click
 from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli.command import Command, Failure
 from taskq.cli.local.process import require_broker
-from taskq.cli.local.reloader import LOOK_SECS, Reloader
-from taskq.cli.local.source_files import folders_of
+from taskq.cli.local.reloader import LOOK_SECS, Reloader, folders_of
 from taskq.cli.local.up import start_broker
 from taskq.cli.stopping import Interrupted, StopSignals
-from taskq.cli.terminal.events import Events
+from taskq.cli.terminal.output import Events
 from taskq.functions.target import WorkerError, parse_target
 
 
@@ -88,10 +87,10 @@ def _checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
 def _announce(events: Events, *, rest: str | None, url: str, data: Path | None) -> None:
     page = f"http://{rest}" if rest else None
     kept = "nothing is kept" if data is None else f"tasks in {data}"
-    told = [
+    lines = [
         f"Broker on {url.removeprefix('taskq://')}, {kept}. Ctrl-C stops it.",
         *([f"Page: {page}"] if page else []),
         f"In another terminal: export TASKQ_URL={url}",
     ]
     folder = None if data is None else str(data.absolute())
-    events.answer("ready", "\n".join(told), url=url, page=page, data=folder)
+    events.answer("ready", "\n".join(lines), url=url, page=page, data=folder)

@@ -2,17 +2,26 @@
 
 A node that ends by itself is restarted after a pause, while the others go on. The pause grows if it
 ends again soon. After several short lives it is not restarted any more.
+
+Their folder holds the number of nodes, their secret, and each node's data and log:
+
+    cluster.json   raft-secret (0600)   node1/ node2/ ...   node1.log node2.log ...
 """
 
 from __future__ import annotations
 
+import contextlib
+import json
+import secrets
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
 
-from taskq.cli.local.local_folder import claim, free_ports, log_of, names, secret_of
-from taskq.cli.local.process import LOCAL_HOST, Broker, Member
+from taskq.cli.command import Failure
+from taskq.cli.local.ports import free_ports
+from taskq.cli.local.process import LOCAL_HOST, Member, NodeProcess
+from taskq.cli.private_file import write_private
 from taskq.client import Client
 from taskq.commands import GetCluster
 from taskq.errors import TaskqError
@@ -27,10 +36,16 @@ SHORT_LIVES_MAX = 6
 ASK_TIMEOUT_SECS = 1.0
 
 
+FORMAT = 1
+LOG_SIZE_MAX = 10 * 1024 * 1024
+SECRET_SIZE_MIN = 16
+_NOTE = "cluster.json"
+
+
 class Node:
     """One node: its current or last process, and when the next one starts."""
 
-    def __init__(self, start: Callable[[], Broker]) -> None:
+    def __init__(self, start: Callable[[], NodeProcess]) -> None:
         self._start = start
         self.process = start()
         self._started = time.monotonic()
@@ -109,16 +124,16 @@ class LocalCluster:
         secret = secret_of(data)
         others = (monitoring_ports, rest_ports, grpc_ports)
         raft_ports = free_ports(count, {*ports, *(port for some in others for port in some or ())})
-        ids = names(count)
+        ids = [f"node{number}" for number in range(1, count + 1)]
         peers = ",".join(
             f"{name}={LOCAL_HOST}:{port}" for name, port in zip(ids, raft_ports, strict=True)
         )
 
-        def starter(place: int) -> Callable[[], Broker]:
+        def starter(place: int) -> Callable[[], NodeProcess]:
             name = ids[place]
 
-            def start() -> Broker:
-                return Broker(
+            def start() -> NodeProcess:
+                return NodeProcess(
                     data / name,
                     scratch,
                     ports[place],
@@ -185,3 +200,56 @@ def status_of(client: Client) -> ClusterStatus | None:
     except TaskqError:
         return None
     return status
+
+
+def nodes_in(data: Path) -> int | None:
+    """The number of nodes of the cluster in a folder; None if there is no cluster. Raises
+    Failure."""
+    try:
+        note = json.loads((data / _NOTE).read_text())
+        if note["format"] > FORMAT:
+            raise Failure(f"{data} was created by a newer version of taskq.")
+        return int(note["nodes"])
+    except FileNotFoundError:
+        return None
+    except (ValueError, KeyError, TypeError) as error:
+        raise Failure(f"{data / _NOTE} is unreadable: {error}") from None
+
+
+def claim(data: Path, count: int) -> None:
+    """Marks a new folder as that of a cluster of `count` nodes. If it has a cluster, that must have
+    as many. Raises Failure."""
+    if (data / "node.json").exists():
+        raise Failure(
+            f"{data} holds the tasks of a single broker. Omit --nodes, or choose another folder"
+            " with --data."
+        )
+    there = nodes_in(data)
+    if there is not None and there != count:
+        raise Failure(f"{data} holds a cluster of {there} nodes, not of {count}.")
+    if there is None:
+        data.mkdir(parents=True, exist_ok=True)
+        aside = data / f"{_NOTE}.new"
+        aside.write_text(json.dumps({"format": FORMAT, "nodes": count}) + "\n")
+        aside.replace(data / _NOTE)
+
+
+def secret_of(data: Path) -> str:
+    """The secret that the nodes of this folder share. It is made if there is none."""
+    path = data / "raft-secret"
+    with contextlib.suppress(FileNotFoundError):
+        secret = path.read_text().strip()
+        if len(secret) >= SECRET_SIZE_MIN:
+            return secret
+        path.unlink()  # a crash cut it short; only these nodes need it
+    secret = secrets.token_urlsafe(32)
+    write_private(path, f"{secret}\n".encode())
+    return secret
+
+
+def log_of(data: Path, name: str) -> Path:
+    """The path of a node's log. A large log is renamed first, and replaces the last renamed one."""
+    path = data / f"{name}.log"
+    if path.exists() and path.stat().st_size > LOG_SIZE_MAX:
+        path.replace(path.with_name(f"{name}.log.1"))
+    return path

@@ -10,7 +10,6 @@ import contextlib
 import importlib.util
 import json
 import os
-import socket
 import subprocess
 import sys
 import time
@@ -59,7 +58,7 @@ def require_broker(what: str) -> None:
         )
 
 
-class Child:
+class ChildProcess:
     """A child process. `log`: the file for its output; None: this process's standard error.
     `environment`: added to that of this process. `output`: without a log, another place for its
     standard output."""
@@ -148,7 +147,7 @@ class Member(NamedTuple):
         }
 
 
-class Broker(Child):
+class NodeProcess(ChildProcess):
     """A node on this machine, either alone or, with `member`, in a cluster. `url` is set when
     `wait_ready` has returned.
 
@@ -225,15 +224,3 @@ class Broker(Child):
     @property
     def url(self) -> str:
         return f"taskq://{self.address}"
-
-
-def is_free(port: int) -> bool:
-    """Whether a server could listen on this port of 127.0.0.1."""
-    with socket.socket() as probe:
-        if sys.platform != "win32":
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((LOCAL_HOST, port))
-        except OSError:
-            return False
-        return True

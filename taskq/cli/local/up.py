@@ -13,79 +13,23 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure
-from taskq.cli.local.environment import note_overridden, ports_set
-from taskq.cli.local.local_cluster import LocalCluster, status_of
-from taskq.cli.local.local_folder import free_ports, nodes_in, ports_from
-from taskq.cli.local.process import Broker, is_free, require_broker
-from taskq.cli.local.usual_ports import take
+from taskq.cli.local.local_cluster import LocalCluster, nodes_in, status_of
+from taskq.cli.local.ports import (
+    choose_port,
+    choose_ports,
+    note_overridden,
+    other_ports,
+)
+from taskq.cli.local.process import NodeProcess, require_broker
 from taskq.cli.stopping import Interrupted, StopSignals
-from taskq.cli.terminal.events import Events
-from taskq.cli.terminal.output import note
+from taskq.cli.terminal.output import Events
 from taskq.client import Client
 
-PORT_DEFAULT = 6379
-MONITORING_PORT_DEFAULT = 9091
-REST_PORT_DEFAULT = 8080
-GRPC_PORT_DEFAULT = 9090
 NODES_MAX = 7
 # How often the nodes of a cluster are checked. Seconds.
 WATCH_SECS = 0.3
 # How long to wait for a leader before the addresses are printed without one. Seconds.
 LEADER_SECS = 20.0
-
-
-def choose_port(wanted: int | None, ends: contextlib.ExitStack) -> int:
-    """The port for clients; 0 (any free one) if the default is in use. It is reserved until `ends`
-    ends."""
-    if wanted is None and (ports := ports_set("broker.port")):
-        return ports[0]
-    if wanted is not None:
-        if wanted and not is_free(wanted):
-            raise Failure(
-                f"Port {wanted} is in use by another program; choose another one with --port."
-            )
-        return wanted
-    if take([PORT_DEFAULT], ends):
-        return PORT_DEFAULT
-    note(
-        f"Port {PORT_DEFAULT} is in use by another program; using a free port (choose one with"
-        " --port)."
-    )
-    return 0
-
-
-def choose_ports(wanted: int | None, count: int, ends: contextlib.ExitStack) -> list[int]:
-    """The ports of a cluster's nodes: those from `wanted` on, else those of the environment, else
-    from the default on, else any free ones. The default ones are reserved until `ends` ends."""
-    if wanted is None and (ports := ports_set("broker.port", count)):
-        return ports if ports[0] else free_ports(count)
-    if wanted:
-        return ports_from(wanted, count)
-    usual = range(PORT_DEFAULT, PORT_DEFAULT + count)
-    if wanted is None and take(usual, ends):
-        return list(usual)
-    if wanted is None:
-        note(
-            f"One of the ports {usual[0]} to {usual[-1]} is in use by another program; using free"
-            " ports (choose them with --port)."
-        )
-    return free_ports(count)
-
-
-def other_ports(count: int, ends: contextlib.ExitStack) -> tuple[list[int], list[int], list[int]]:
-    """Each node's port for metrics, for REST and for gRPC: those of the environment, else the
-    default ones, else 0 (any free one). The default ones are reserved until `ends` ends."""
-
-    def choose(path: str, default: int, count: int) -> list[int]:
-        usual = list(range(default, default + count))
-        return ports_set(path, count) or (usual if take(usual, ends) else [0] * count)
-
-    return (
-        choose("monitoring.prometheus_port", MONITORING_PORT_DEFAULT, count),
-        choose("api.rest_port", REST_PORT_DEFAULT, count),
-        # The port after the usual one is for metrics, so only the first node has a fixed one.
-        choose("api.grpc_port", GRPC_PORT_DEFAULT, 1) + [0] * (count - 1),
-    )
 
 
 def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
@@ -177,7 +121,7 @@ def start_broker(
     data: Path | None,
     port: int | None,
     log_level: str,
-) -> Broker:
+) -> NodeProcess:
     """Starts a single broker, on the usual ports if they are free. It stops when `ends` ends.
     Without `data` its tasks are removed then."""
     there = None if data is None else nodes_in(data)
@@ -188,7 +132,7 @@ def start_broker(
     note_overridden(data, log_level)
     with stops.held():
         scratch = _scratch(ends)
-        broker = Broker(
+        broker = NodeProcess(
             data or scratch / "data",
             scratch,
             chosen,
@@ -214,7 +158,7 @@ def _run_broker(
     broker = start_broker(stops, ends, data, port, log_level)
     served = broker.wait_ready()
     metrics = served["monitoring"]
-    told = [
+    lines = [
         f"Broker on {served['broker']}, tasks in {data}. Ctrl-C stops it.",
         *([f"Metrics: http://{metrics}/metrics"] if metrics else []),
         *_api_lines([served]),
@@ -223,7 +167,7 @@ def _run_broker(
     with Client(broker.url, name="taskq up") as client:
         leader = wait_for_leader(client, lambda: None)
     nodes = [_node(leader, served["broker"], served)]
-    events.answer("ready", "\n".join(told), **_ready(broker.url, data, leader, nodes))
+    events.answer("ready", "\n".join(lines), **_ready(broker.url, data, leader, nodes))
     code = broker.wait()
     events.aside("ended", f"The broker exited unexpectedly with status {code}.")
 
@@ -280,14 +224,14 @@ def _run_cluster(
     nodes = [_node(name, where, served[name]) for name, where in cluster.addresses.items()]
     with Client(cluster.url, name="taskq up") as client:
         leader = wait_for_leader(client, lambda: _look(events, cluster))
-        told = [
+        lines = [
             f"Cluster of {len(ports)} nodes, tasks and logs in {data}. Ctrl-C stops it.",
             *(f"  {one['node_id']}  {one['address']}  metrics {one['metrics']}" for one in nodes),
             *_api_lines(served.values()),
             f"{leader} is the leader." if leader else "THERE IS NO LEADER YET: see the logs.",
             f"In another terminal: export TASKQ_URL={cluster.url}",
         ]
-        events.answer("ready", "\n".join(told), **_ready(cluster.url, data, leader, nodes))
+        events.answer("ready", "\n".join(lines), **_ready(cluster.url, data, leader, nodes))
         _watch(events, client, cluster, leader)
     events.aside("ended", "All nodes keep failing.")
 

@@ -1,24 +1,32 @@
 """`taskq cluster resize`: makes the members follow the replicas of a StatefulSet.
 
-It keeps nothing: before each step it asks the leader and plans again (`resize_plan.py`). So an
-interrupted run can be repeated, and two runs with the same count may overlap.
+The wanted members are NAME-0, NAME-1 and so on, as a StatefulSet names its pods. The command keeps
+nothing: before each step it asks the leader and plans again. So an interrupted run can be repeated,
+and two runs with the same count may overlap.
 """
 
 from __future__ import annotations
 
+import re
 import socket
 import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import click
 
 from taskq.cli.command import Command, Failure, pass_client, warn
-from taskq.cli.members.changing import AGAIN_SECS, LEADERLESS_SECS, Teller, insist
-from taskq.cli.members.members import advice, timeout_option
-from taskq.cli.members.resize_plan import Plan, name_of, nodes_of, plan
-from taskq.cli.members.survey import ask_each, survey
+from taskq.cli.members.members import (
+    AGAIN_SECS,
+    LEADERLESS_SECS,
+    ChangeProgress,
+    advice,
+    insist,
+    timeout_option,
+)
+from taskq.cli.members.survey import ask_each, nodes_of, survey
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import list_text
 from taskq.client import Client
@@ -26,7 +34,7 @@ from taskq.client.network.tls import NO_TLS
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
 from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, Unavailable
 from taskq.quorum import missing, relied_on, voters
-from taskq.results import ClusterStatus, MemberChange
+from taskq.results import ClusterStatus, MemberChange, MemberRole, MemberView
 from taskq.text.duration import duration_text
 
 COUNT_MAX = 99
@@ -43,6 +51,9 @@ _TLS_DIFFERS = (
     " stop all nodes first, with `kubectl delete statefulset NAME --cascade=foreground`."
 )
 _NO_ANSWER = (Unavailable, OutcomeUnknown, ConnectionFailed)
+
+
+_NUMBERED = re.compile(r"(?P<name>.+)-(?P<number>0|[1-9][0-9]*)")
 
 
 def _checked_address(_ctx: click.Context, _param: click.Parameter, text: str | None) -> str | None:
@@ -116,7 +127,7 @@ class _Resizing:
 
     def __post_init__(self) -> None:
         self._until = time.monotonic() + self.timeout
-        self._teller = Teller()
+        self._progress = ChangeProgress()
         self._changed: set[str] = set()
 
     def so_far(self) -> str:
@@ -141,9 +152,9 @@ class _Resizing:
                 time.sleep(AGAIN_SECS)
         return None
 
-    def _plan(self, status: ClusterStatus) -> Plan:
-        self.name = name_of(status, self.name)
-        return plan(status, self.name, self.count, adds=not self.only_remove)
+    def _plan(self, status: ClusterStatus) -> _Plan:
+        self.name = _name_of(status, self.name)
+        return _next_steps(status, self.name, self.count, adds=not self.only_remove)
 
     def _address_of(self, node_id: str) -> str:
         return (self.address or f"{NODE}.{self.name}-peers:6380").replace(NODE, node_id)
@@ -155,12 +166,12 @@ class _Resizing:
                 f"Not finished after {duration_text(self.timeout)}: {reason}. {self.so_far()} The"
                 " same command continues from there."
             )
-        self._teller.trouble(f"waiting: {reason}")
+        self._progress.trouble(f"waiting: {reason}")
         time.sleep(AGAIN_SECS)
 
     # --- steps ------------------------------------------------------------------------------------
 
-    def _step(self, status: ClusterStatus, todo: Plan) -> None:
+    def _step(self, status: ClusterStatus, todo: _Plan) -> None:
         if todo.cancel:
             self._change(RemoveMember(todo.cancel[0]))
         elif todo.add:
@@ -196,7 +207,7 @@ class _Resizing:
     def _status(self) -> ClusterStatus | None:
         """The leader's status, when there is one. With `only_remove` it must not stand in the way
         of an upgrade that repairs the cluster: None if no member would lose its pod."""
-        patience = time.monotonic() + LEADERLESS_SECS
+        deadline = time.monotonic() + LEADERLESS_SECS
         while True:
             known, error = None, None
             try:
@@ -212,7 +223,7 @@ class _Resizing:
             if self.only_remove and self._nothing_to_lose(known):
                 warn(f"{reason}. No member would lose its pod.")
                 return None
-            is_late = self.only_remove and time.monotonic() >= patience
+            is_late = self.only_remove and time.monotonic() >= deadline
             if is_late or isinstance(error, PermissionDenied):
                 raise error or Failure(f"Members cannot be removed: {reason}. {self.so_far()}")
             self._wait(reason)
@@ -269,4 +280,75 @@ def _why_leaderless(known: ClusterStatus) -> str:
     return (
         "the cluster is not founded yet, which needs all nodes in raft.peers. If that list has"
         " changed since the pods started, delete the pods"
+    )
+
+
+class _Plan(NamedTuple):
+    """What is left to do, in the order of the fields and of their lists."""
+
+    cancel: list[str]  # nodes that are being added, and are not wanted
+    add: list[str]
+    successor: str  # takes over from a leader that is to be removed
+    remove: list[str]
+    obstacle: str  # why the removals would cost the majority
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the members are the wanted ones."""
+        return not (self.cancel or self.add or self.remove)
+
+
+def _name_of(status: ClusterStatus, given: str | None) -> str:
+    """The name that all members begin with. Raises Failure if there is none, or not the given."""
+    members = [one.node_id for one in voters(nodes_of(status))]
+    names = {found["name"] if (found := _NUMBERED.fullmatch(one)) else "" for one in members}
+    name = given or min(names, default="")
+    if not name or names != {name}:
+        example = name or "NAME"
+        raise Failure(
+            f"The members are {list_text(members)}, and not {example}-0, {example}-1 and so on:"
+            " nothing was changed. Use `taskq cluster add NODE HOST:PORT` and"
+            " `taskq cluster remove NODE`."
+        )
+    return name
+
+
+def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> _Plan:
+    """The steps to `count` members. Without `adds`, missing members stay missing."""
+    nodes = nodes_of(status)
+    members = {one.node_id: one for one in voters(nodes)}
+    learners = [one.node_id for one in nodes if one.role == MemberRole.LEARNER]
+    wanted = [f"{name}-{number}" for number in range(count)]
+    add = [one for one in wanted if adds and one not in members]
+    add.sort(key=lambda one: one not in learners)  # a change that has begun holds up all others
+    staying = [members[one] for one in wanted if one in members]
+    # Members that are down go first: then no step needs more healthy members than the last one.
+    going = sorted(
+        (one for one in members.values() if one.node_id not in wanted),
+        key=lambda one: (relied_on(one), -int(one.node_id.rpartition("-")[2])),
+    )
+    remove = [one.node_id for one in going]
+    healthy = [one.node_id for one in staying if relied_on(one)]
+    return _Plan(
+        cancel=[one for one in learners if one not in wanted],
+        add=add,
+        successor=healthy[0] if healthy and status.leader in remove else "",
+        remove=remove,
+        obstacle=_obstacle(staying, len(add), remove),
+    )
+
+
+def _obstacle(staying: Sequence[MemberView], added_count: int, remove: Sequence[str]) -> str:
+    count = len(staying) + added_count
+    ailing = [one for one in staying if not relied_on(one)]
+    healthy, needed = count - len(ailing), count // 2 + 1
+    if not remove or healthy >= needed:
+        return ""
+    without = f"Without {list_text(sorted(remove))}"
+    if not count:
+        return f"{without}, no member would be left."
+    reasons = "; ".join(f"{one.node_id}: {one.state or one.role}" for one in ailing)
+    return (
+        f"{without}, the cluster would lose its majority: {healthy} of {count} members would be"
+        f" healthy, and it needs {needed} ({reasons})."
     )

@@ -20,7 +20,7 @@ from taskq.client.network.names import may_move
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import GetCluster
 from taskq.condition import Condition
-from taskq.errors import TaskqError
+from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
 from taskq.quorum import COUNTED, OUTSIDE, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
@@ -34,6 +34,13 @@ _CUT = (Condition.SILENT, Condition.ONE_WAY)
 # Each answer may name further nodes, which are asked in the next round.
 ROUNDS_MAX = 3
 _FORGOT = "lost its log, or has not yet received the entry that added it: it has no vote"
+
+
+# How long to wait for the leader, before the answer of the connected node is shown. Seconds.
+LEADER_TIMEOUT_SECS = 2.0
+# In every version, the state of a node that is not added yet begins with these words
+# (`cluster/replication/links/note.py`). The node may have become a member since.
+NO_MEMBER_YET = "no member yet"
 
 
 class Survey(NamedTuple):
@@ -51,6 +58,67 @@ class Survey(NamedTuple):
 Answers = dict[Address, ClusterStatus | None]
 
 
+def nodes_of(status: ClusterStatus) -> list[MemberView]:
+    """The members, and nodes that are being added or were removed."""
+    return [MemberView(*one) for one in status.members]
+
+
+def ask(client: Client) -> ClusterStatus:
+    """The leader's answer. If it does not answer, or cannot reach a member, the answers of all
+    nodes are merged. Raises TaskqError."""
+    status = ask_leader(client)
+    members = voters(nodes_of(status))
+    if status.leader == status.node_id and all(map(relied_on, members)):
+        return status
+    return survey(client, status).status
+
+
+def ask_leader(client: Client) -> ClusterStatus:
+    """The leader's answer, or else that of the connected node. If that node was removed, it is
+    shown beside the members. Raises TaskqError."""
+    near: ClusterStatus = client.call(GetCluster(stale=True))
+    removed = _own_if_removed(near)
+    if removed is None and near.leader in ("", near.node_id):
+        return _up_to_date(near)
+    try:
+        far: ClusterStatus = client.call(GetCluster(), LEADER_TIMEOUT_SECS)
+    except (Unavailable, ConnectionFailed, OutcomeUnknown):
+        if removed is None:
+            return _up_to_date(near)
+        far = _of_another(client, near)
+    if removed is not None and all(one[0] != removed.node_id for one in far.members):
+        far = far._replace(members=[*far.members, removed])
+    return _up_to_date(far)
+
+
+def _own_if_removed(status: ClusterStatus) -> MemberView | None:
+    """The node that answered, if it was removed from the cluster."""
+    own = _own_view(status, status.node_id)
+    return own if own is not None and own.role == MemberRole.REMOVED else None
+
+
+def _of_another(client: Client, near: ClusterStatus) -> ClusterStatus:
+    """The answer of another node: the client has left the removed one, which serves no requests."""
+    try:
+        other: ClusterStatus = client.call(GetCluster(stale=True))
+    except (Unavailable, ConnectionFailed, OutcomeUnknown):
+        return near
+    return other
+
+
+def _up_to_date(status: ClusterStatus) -> ClusterStatus:
+    """The status without old states of members that were added meanwhile."""
+    members = nodes_of(status)
+    return status._replace(
+        members=[
+            one._replace(state="")
+            if one.role not in OUTSIDE and one.state.startswith(NO_MEMBER_YET)
+            else one
+            for one in members
+        ]
+    )
+
+
 def survey(client: Client, first: ClusterStatus) -> Survey:
     """Asks all nodes in the URL, and all members that they name. `first`: an answer that is already
     there. Never raises TaskqError."""
@@ -58,7 +126,7 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
     answers = [one for one in asked.values() if one is not None]
     status = merged([first, *answers])
     heard = {first.node_id, *(one.node_id for one in answers)}
-    members = [MemberView(*one) for one in status.members]
+    members = nodes_of(status)
     nowhere = [one.node_id for one in members if not one.address and one.node_id not in heard]
     # Members without an address may be among the url's silent nodes, if there are enough of these.
     silent = {address for address, one in asked.items() if one is None}
@@ -108,7 +176,7 @@ def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
     return [
         f"{one.node_id} answers at {found_at[one.node_id]}, but not at {advertised}, which it"
         " advertises. If clients run on this network, correct its broker.advertise."
-        for one in (MemberView(*row) for row in status.members)
+        for one in nodes_of(status)
         for advertised in _addresses([one.address])
         if one.node_id in found_at and answering.get(advertised) != one.node_id
     ]
@@ -117,7 +185,7 @@ def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
 def _shared_addresses(status: ClusterStatus) -> list[str]:
     """Running members that advertise one address. Clients can find at most one of them there."""
     names: dict[str, list[str]] = {}
-    for one in (MemberView(*row) for row in status.members):
+    for one in nodes_of(status):
         if one.address and one.role in COUNTED:
             names.setdefault(one.address, []).append(one.node_id)
     return [
@@ -136,20 +204,20 @@ def ask_all(client: Client, first: ClusterStatus) -> Answers:
 def ask_each(client: Client, addresses: Iterable[str]) -> list[ClusterStatus | None]:
     """The answer of the node at each address; None if it did not answer."""
 
-    async def ask() -> list[ClusterStatus | None]:
+    async def of_all() -> list[ClusterStatus | None]:
         channel = client.core.channel
         asked = (_ask(channel, parse_address(one), ANSWER_SECS) for one in addresses)
         return await asyncio.gather(*asked)
 
-    return loop_thread().run(ask())
+    return loop_thread().run(of_all())
 
 
 async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
     asked: Answers = {}
-    wanted = {*channel.addresses, *_addresses(MemberView(*one).address for one in first.members)}
+    wanted = {*channel.addresses, *_addresses(one.address for one in nodes_of(first))}
     healthy = _healthy_names(first) - {*channel.addresses}
 
-    async def ask(address: Address) -> ClusterStatus | None:
+    async def ask_one(address: Address) -> ClusterStatus | None:
         if address not in healthy:
             return await _ask(channel, address, ANSWER_SECS)
         status = await _ask(channel, address, HEALTHY_SECS)
@@ -157,11 +225,11 @@ async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
 
     for _ in range(ROUNDS_MAX):
         new = sorted(wanted - asked.keys(), key=str)
-        found = await asyncio.gather(*map(ask, new))
+        found = await asyncio.gather(*map(ask_one, new))
         asked.update(zip(new, found, strict=True))
         for status in found:
             if status is not None:
-                wanted |= {*_addresses(MemberView(*one).address for one in status.members)}
+                wanted |= {*_addresses(one.address for one in nodes_of(status))}
     return asked
 
 
@@ -209,7 +277,7 @@ def merged(answers: list[ClusterStatus]) -> ClusterStatus:
     ordered = sorted(answers, key=weight)
     best = ordered[-1]
     same = {one.node_id: one for one in ordered if one.cluster_id == best.cluster_id}
-    members = [MemberView(*one) for one in best.members]
+    members = nodes_of(best)
     if best.leader:
         members = [_beside_leader(one, best, same) for one in members]
     else:
@@ -232,8 +300,8 @@ def _own_view(status: ClusterStatus | None, node_id: str) -> MemberView | None:
 def _filled(member: MemberView, own: MemberView) -> MemberView:
     """A member, with the fields filled in that only its own answer has."""
     gaps: dict[str, Any] = {
-        name: told
-        for name, known, told in zip(MemberView._fields, member, own, strict=True)
+        name: value
+        for name, known, value in zip(MemberView._fields, member, own, strict=True)
         if name not in ("role", "state", "condition", "heard_ms_ago") and known in (None, "")
     }
     return member._replace(**gaps)

@@ -8,8 +8,8 @@ import click
 
 from taskq.cli.command import Command, Failure, json_option
 from taskq.cli.local.process import require_broker
-from taskq.cli.node import skip_entry as skip
 from taskq.cli.terminal.output import ask, note, print_answer, print_json, print_text
+from taskq.machine.records.entry import UnreadableEntry, decode_entry
 
 
 @click.command("repair", cls=Command)
@@ -52,7 +52,7 @@ def repair_command(
     folder = folder.absolute()
     try:
         if skip_entry is not None:
-            skip.skip_entry(folder, skip_entry, accepted=accept_loss, as_json=as_json)
+            _skip_entry(folder, skip_entry, accepted=accept_loss, as_json=as_json)
             return
         found = examine(folder)
         lines = found.lines()
@@ -87,3 +87,37 @@ def _agreed(lossless: bool, yes: bool, accept_loss: bool) -> bool:
     if not lossless:
         note("Acknowledged data will be lost (see above).")
     return ask("Repair the folder?" if lossless else "Repair the folder and accept the loss?")
+
+
+def _skip_entry(folder: Path, index: int, *, accepted: bool, as_json: bool) -> None:
+    """Makes a stopped node skip a log entry that crashes every node: shows the entry, asks, and
+    notes it as skipped. Raises Failure, StorageError."""
+    from cluster.storage.offline.skipping import add_skip, find_entry
+
+    found = find_entry(folder, index)
+    content = _content(found.entry)
+    if not as_json:
+        print_text(
+            f"Entry {index}, term {found.term}, {len(found.entry)} bytes, checksum "
+            f"{found.checksum:08x}: {content}"
+        )
+    if not accepted:
+        note("The changes in this entry will be lost, even if they were acknowledged. The other")
+        note("nodes must skip the same entry, with the same checksum, before they are started.")
+        if not ask(f"Skip entry {index} on this node?"):
+            raise Failure(
+                "Nothing was changed. Pass --accept-loss to skip the entry without confirmation."
+            )
+    add_skip(folder, found)
+    if as_json:
+        checksum = f"{found.checksum:08x}"
+        print_json({"index": index, "term": found.term, "checksum": checksum, "content": content})
+    else:
+        print_text(f"This node will skip entry {index} when it starts.")
+
+
+def _content(entry: bytes) -> str:
+    try:
+        return ", ".join(type(command).__name__ for command in decode_entry(entry)[2]) or "nothing"
+    except UnreadableEntry as error:
+        return str(error)

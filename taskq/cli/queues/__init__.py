@@ -1,1 +1,1 @@
-"""Queues, and the counts of their tasks."""
+"""Queues and maps, and the counts of what they hold."""

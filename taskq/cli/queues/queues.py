@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
@@ -10,12 +10,12 @@ import click
 
 from taskq.cli.command import DURATION, CommandGroup, for_each, pass_client
 from taskq.cli.completion import queue_names
-from taskq.cli.queues.reasons import reasons_of
 from taskq.cli.tasks import verbs
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show, to_json
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.client.views import QueueStatus, WaitReason
+from taskq.errors import ErrorCode, InvalidRequest
 from taskq.text.duration import duration_text
 
 NO_REASONS: Mapping[str, WaitReason] = MappingProxyType({})
@@ -79,7 +79,7 @@ def queues_command() -> None:
 def list_queues(client: Client, as_json: bool) -> None:
     """Show all queues with their depth by tier."""
     queues = client.queues()
-    reasons = reasons_of(client, queues)
+    reasons = _reasons_of(client, queues)
     if as_json:
         print_json(
             {"queues": [to_json(queue) | {"waits": reasons.get(queue.name)} for queue in queues]}
@@ -88,6 +88,21 @@ def list_queues(client: Client, as_json: bool) -> None:
         show(queue_rows("Queues", queues, reasons))
     else:
         note("No queues yet: the first submit to one creates it.")
+
+
+def _reasons_of(client: Client, queues: Iterable[QueueStatus]) -> dict[str, WaitReason]:
+    """Queue -> why its next task waits, for queues with ready or scheduled tasks. Empty if the
+    nodes are of an older version, which cannot tell."""
+    names = [queue.name for queue in queues if queue.ready or queue.scheduled]
+    if not names:
+        return {}
+    try:
+        reasons = client.explain_queues(names)
+    except InvalidRequest as error:
+        if error.code != ErrorCode.UNKNOWN_MESSAGE:
+            raise
+        return {}
+    return {name: reason for name, reason in zip(names, reasons, strict=True) if reason}
 
 
 @queues_command.command("create")

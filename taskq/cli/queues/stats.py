@@ -1,4 +1,4 @@
-"""`taskq stats`: counts over the whole cluster."""
+"""`taskq stats` and `taskq names`: counts over the whole cluster, and by task name."""
 
 from __future__ import annotations
 
@@ -7,16 +7,23 @@ from typing import Any
 import click
 
 from taskq.cli.command import Command, pass_client
+from taskq.cli.completion import queue_names
 from taskq.cli.queues.queues import queue_rows
-from taskq.cli.terminal.output import print_json, show, state_text
-from taskq.cli.terminal.quantity import count_text, size_text
+from taskq.cli.terminal.output import note, print_json, show, state_text
+from taskq.cli.terminal.quantity import count_text, counted, size_text
 from taskq.cli.workers.workers import busiest_first, worker_rows
 from taskq.client import Client
 from taskq.client.calls.moment import datetime_of
+from taskq.client.features.search import TaskNameStatus
 from taskq.client.views import QueueStatus, WorkerStatus
 from taskq.limits import DURATION_BUCKETS_MS
 from taskq.results import Stats
 from taskq.text.duration import duration_text
+
+_NAME_NUMBERS = (
+    *("scheduled", "ready", "running", "retrying", "dead"),
+    *("runs", "failed", "median", "p95", "max"),
+)
 
 
 def stats_document(
@@ -86,3 +93,37 @@ def stats_command(client: Client, as_json: bool) -> None:
     if workers:
         parts.append(worker_rows(workers))
     show(*parts)
+
+
+@click.command("names", cls=Command)
+@click.option("--queue", help="Count only tasks of this queue.", shell_complete=queue_names)
+@pass_client
+def names_command(client: Client, queue: str | None, as_json: bool) -> None:
+    """Show counts, failures and run times by task name.
+
+    The counts by state are of now. `runs` have ended since the name was first seen, and `failed` of
+    them failed. The times are those of completed runs; median and p95 are estimates.
+    """
+    found = client.task_names(queue=queue)
+    if as_json:
+        print_json(found)
+        return
+    if found.names:
+        from taskq.cli.terminal.table import table
+
+        spare = ("max", "scheduled", "median", "running", "runs", "retrying")
+        columns, rows = ("name", *_NAME_NUMBERS), map(_name_row, found.names)
+        show(table("Task names", columns, rows, numbers=_NAME_NUMBERS, keep=("name",), spare=spare))
+    elif not (found.counting or found.unlisted):
+        note("No tasks.")
+    if found.counting:
+        note('Tasks from before the upgrade are still being counted: each count is "at least".')
+    if found.unlisted:
+        note(f"There are too many names: at least {counted(found.unlisted, 'task')} are in no row.")
+
+
+def _name_row(one: TaskNameStatus) -> list[str]:
+    counts = (one.scheduled, one.ready, one.leased, one.retrying, one.dead)
+    runs = (one.completed_runs + one.failed_runs, one.failed_runs)
+    times = ["" if secs is None else duration_text(secs) for secs in (one.p50, one.p95, one.max)]
+    return [one.name or "(no name)", *map(count_text, (*counts, *runs)), *times]

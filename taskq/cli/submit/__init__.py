@@ -1,1 +1,1 @@
-"""`taskq submit`: a task from the arguments of the command line."""
+"""`taskq submit` and `taskq signal`, and the flags and JSON that they read."""

@@ -1,14 +1,16 @@
-"""`taskq submit`."""
+"""`taskq submit`: a task from flags, or with the options that its app gives it."""
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, BinaryIO
 
 import click
 
-from taskq.cli.apps import url_of
+from taskq.app.application import App
+from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
     DURATION,
     Command,
@@ -18,12 +20,11 @@ from taskq.cli.command import (
     on_command_line,
 )
 from taskq.cli.completion import queue_names
-from taskq.cli.submit.app_submission import app_spec
 from taskq.cli.submit.arguments import parse_arguments
 from taskq.cli.submit.option_flags import task_flags
-from taskq.cli.tasks.app_keys import Keys
+from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
-from taskq.cli.tasks.watch import Watch
+from taskq.cli.tasks.watch import TaskWatch
 from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client.handle import TaskHandle
 from taskq.client.options import OPTION_OF_TERM
@@ -42,12 +43,12 @@ def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dic
         return file.read(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON if is_json else BYTES}
     if json_args is None:
         return b"", {}
-    values = json_arguments(json_args)
+    values = _json_arguments(json_args)
     body = {"args": values} if isinstance(values, list) else {"kwargs": values}
     return json.dumps(body).encode(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON}
 
 
-def json_arguments(text: str) -> list[Any] | dict[str, Any]:
+def _json_arguments(text: str) -> list[Any] | dict[str, Any]:
     """The arguments of `--json-args`. Raises click.BadParameter."""
     try:
         return parse_arguments(text)
@@ -118,15 +119,15 @@ def submit_command(
     if no_output and not wait:
         raise click.UsageError("--no-output requires --wait.")
     spec: TaskSpec | None = None
-    keys = Keys()
+    keys = AppKeys()
     if app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
         said = {option: value for option, value in options.items() if on_command_line(option)}
-        arguments = [] if json_args is None else json_arguments(json_args)
-        spec, app = app_spec(app_name, (queue, name), arguments, said)
+        arguments = [] if json_args is None else _json_arguments(json_args)
+        spec, app = _app_spec(app_name, (queue, name), arguments, said)
         url = url_of(app, url)
-        keys = Keys(app.encryption)
+        keys = AppKeys(app.encryption)
     else:
         _check_terms(options)
         options["headers"] = headers | options["headers"]
@@ -143,10 +144,34 @@ def submit_command(
         note(f"Task {handle.id}: waiting for it to end.")
         concerns(handle.id)
         waiting = partial(wait_for_result, client, handle.id, timeout)
-        watch = Watch(client, handle.id, keys, request_timeout, timeout)
+        watch = TaskWatch(client, handle.id, keys, request_timeout, timeout)
         result = waiting() if no_output else watch.show_during(waiting)
         result = keys.result(result, handle.id)
     if as_json:
         print_json(result_document(handle.id, result) | joined)
     else:
         write_result(result)
+
+
+def _app_spec(
+    target: str,
+    names: tuple[str, str],
+    arguments: list[Any] | dict[str, Any],
+    given: Mapping[str, Any],
+) -> tuple[TaskSpec, App]:
+    """What to submit, and the app. `names`: the queue and the task, or the task alone. `given`: the
+    options of the command line, which override the task's own. Raises click.UsageError."""
+    queue, name = names if names[1] else ("", names[0])
+    app = load_app(target)
+    task = app.tasks.get(name)
+    if task is None:
+        known = ", ".join(sorted(app.tasks)) or "none"
+        raise click.UsageError(f"{target} has no task {name!r}. Its tasks: {known}.")
+    options = {**given, "queue": queue} if queue else given
+    try:
+        chosen = task.options(**options)
+        if isinstance(arguments, dict):
+            return chosen.spec_of_data((), arguments), app
+        return chosen.spec_of_data(arguments, {}), app
+    except (TypeError, ValueError) as error:
+        raise click.UsageError(f"{error}.") from None

@@ -28,7 +28,7 @@ from taskq.messages.steps import VALUE_SIZE_MAX, StepKind
 from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 
-class Keys:
+class AppKeys:
     """The keys of an app, or none."""
 
     def __init__(self, encryption: Encrypted | None = None) -> None:
@@ -98,11 +98,11 @@ def app_option(function: Function) -> Function:
     return click.option("--app", "app_name", metavar="MODULE:APP", help=about)(function)
 
 
-def keys_and_url(app_name: str | None, url: str | None) -> tuple[Keys, str | None]:
+def keys_and_url(app_name: str | None, url: str | None) -> tuple[AppKeys, str | None]:
     """The keys of `--app`, and its URL unless `--url` was typed. Raises click.UsageError."""
     if app_name is None:
-        return Keys(), url
+        return AppKeys(), url
     from taskq.cli.apps import load_app, url_of
 
     app = load_app(app_name)
-    return Keys(app.encryption), url_of(app, url)
+    return AppKeys(app.encryption), url_of(app, url)

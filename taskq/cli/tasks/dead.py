@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
 
 import click
 
@@ -19,17 +21,18 @@ from taskq.cli.command import (
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks import verbs
 from taskq.cli.tasks.actions import first_step, from_options
-from taskq.cli.tasks.app_keys import Keys
-from taskq.cli.tasks.failures import show_dead_by_error, show_failures
+from taskq.cli.tasks.app_keys import AppKeys
+from taskq.cli.tasks.filters import as_flags
 from taskq.cli.tasks.task import report_task, task_document
 from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
 from taskq.cli.tasks.verbs import Outcome, Selection
-from taskq.cli.terminal.output import note, print_answer, print_json, show
+from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
-from taskq.cli.terminal.quantity import age_text, counted, moment_text
+from taskq.cli.terminal.quantity import age_text, count_text, counted, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
+from taskq.machine.reads.failures import split_error
 from taskq.results import TaskState
 
 
@@ -63,7 +66,7 @@ def list_dead(
         raise click.UsageError("--since requires --group.")
     if group:
         with connected(url, request_timeout) as client:
-            show_failures(client, queue, since, limit, as_json=as_json)
+            _show_failures(client, queue, since, limit, as_json=as_json)
         return
     with connected(url, request_timeout) as client:
         found = list(client.dead(queue=queue, limit=limit + 1))
@@ -74,7 +77,7 @@ def list_dead(
     if not found:
         note("No dead tasks.")
     elif sys.stdout.isatty() or "COLUMNS" in os.environ:
-        show_dead_by_error(found, complete=not more)
+        _show_by_error(found, complete=not more)
     else:
         _show_rows(found)
     if more:
@@ -104,6 +107,68 @@ def _show_rows(found: list[TaskStatus]) -> None:
     show(table("Dead tasks", columns, rows, numbers=numbers, keep=("id",), spare=spare))
 
 
+def _show_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
+    """Shows each of these tasks, below the latest error of its group; large groups first.
+    `complete`: these are all dead tasks."""
+    groups: dict[tuple[str, str, str], list[TaskStatus]] = {}
+    for task in tasks:
+        groups.setdefault((task.name, *split_error(task.reason)), []).append(task)
+    for group in sorted(groups.values(), key=len, reverse=True):
+        last = group[-1]
+        lines = [
+            f"{task.id}  {task.queue}  {counted(task.attempt, 'attempt')}  "
+            f"{age_text(task.ended_at)} ago"
+            for task in group
+        ]
+        counts = f"{'' if complete else 'at least '}{count_text(len(group))} dead"
+        _show_group(last.name, counts, _cause(last), lines)
+        print_text("")
+
+
+def _cause(task: TaskStatus) -> str:
+    """The reason of a dead task, which ends with the place; the error too, if that says more."""
+    error = first_line(task.error)
+    return task.reason if error in task.reason else f"{error}\n{task.reason}".strip()
+
+
+def _show_group(name: str, counts: str, error: str, lines: Iterable[str]) -> None:
+    """A paragraph: in a column of a table, names and errors would be folded beyond reading."""
+    from rich.text import Text
+
+    heading = Text(f"{name or '(no name)'}: {counts}", style="bold")
+    show(heading, error, *(f"  {line}" for line in lines))
+
+
+def _show_failures(
+    client: Client, queue: str | None, since_secs: float | None, limit: int, *, as_json: bool
+) -> None:
+    """Shows the most frequent failures, at most `limit` groups: dead tasks, and tasks that are
+    tried again."""
+    since = None if since_secs is None else datetime.now(UTC) - timedelta(seconds=since_secs)
+    found = client.failures(queue=queue, since=since)
+    groups = found.groups[:limit]
+    if as_json:
+        more = len(found.groups) > limit
+        document = {"groups": groups, "more": more, "complete": found.complete, "seen": found.seen}
+        print_json(document)
+        return
+    if not groups:
+        note("No failures.")
+        return
+    least = "" if found.complete else "at least "
+    for group in groups:
+        numbers = {"dead": group.dead, "retrying": group.retrying}
+        counts = ", ".join(f"{least}{count_text(n)} {word}" for word, n in numbers.items() if n)
+        latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
+        _show_group(group.name, counts, f"{group.error}: {group.message}".strip(": "), [latest])
+        flags = as_flags(queue=queue, name=group.name, error=group.error, message=group.message)
+        print_text(f"  taskq tasks {flags}\n")  # in one line, so that it can be copied
+    if rest := len(found.groups) - len(groups):
+        note(f"Not shown: {least}{counted(rest, 'smaller group')}. --limit shows more.")
+    if not found.complete:
+        note(f"Only the latest {count_text(found.seen)} failures were examined; there are more.")
+
+
 @dead_command.command("show")
 @click.argument("given", metavar="ID", type=TASK_ID)
 @pass_client
@@ -114,13 +179,13 @@ def show_dead(client: Client, given: Given, as_json: bool) -> None:
     if status.state is not TaskState.DEAD:
         text = f"Task {task_id} is not dead. Its state is {status.state.name.lower()}"
         raise Failure(f"{text}; taskq status {task_id} shows more.")
-    report_task(client, status, Keys(), as_json=as_json)
+    report_task(client, status, AppKeys(), as_json=as_json)
     if not as_json:
         _show_earlier_errors(status)
 
 
 def _show_earlier_errors(status: TaskStatus) -> None:
-    """Shows error texts that the table of attempts cut. `show_status` has shown the last one."""
+    """Shows error texts that the table of attempts cut. `report_task` has shown the last one."""
     from rich.text import Text
 
     for attempt in reversed(status.attempts[:-1]):

@@ -19,7 +19,7 @@ from taskq.text.spelling import plain
 STATES = list(FILTER_WORDS.values())
 
 
-class Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
+class _Moment(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
     """A date, in local time unless it has a time zone, or how long ago."""
 
     name = "time"
@@ -61,8 +61,8 @@ _FLAGS: dict[str, dict[str, Any]] = {
     "state": {"help": "Only tasks in this state.", "type": click.Choice(STATES)},
     "name": {"help": "Only tasks with this name."},
     "tag": {"help": "Only tasks with this tag, e.g. order_id:4711."},
-    "since": {"help": "Only tasks submitted since: 2h (ago), 2027-01-31T08:00.", "type": Moment()},
-    "until": {"help": "Only tasks submitted before this time.", "type": Moment()},
+    "since": {"help": "Only tasks submitted since: 2h (ago), 2027-01-31T08:00.", "type": _Moment()},
+    "until": {"help": "Only tasks submitted before this time.", "type": _Moment()},
     "error": {"help": "Only dead and retrying tasks with this type of error."},
     "message": {"help": "The same for the message, as `taskq dead list --group` shows it."},
     "text": {"help": "Only tasks with this text in their tags, arguments or errors."},

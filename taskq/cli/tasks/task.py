@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import base64
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import groupby
 from typing import Any
 from uuid import UUID
 
@@ -21,10 +22,9 @@ from taskq.cli.command import (
     concerns,
     connected,
 )
-from taskq.cli.tasks.app_keys import Keys, app_option, keys_and_url
-from taskq.cli.tasks.log import log_parts, read_log
+from taskq.cli.tasks.app_keys import AppKeys, app_option, keys_and_url
 from taskq.cli.tasks.task_id import TASK_ID, Given, whole
-from taskq.cli.tasks.watch import Watch
+from taskq.cli.tasks.watch import TaskWatch
 from taskq.cli.terminal.live_output import progress_text
 from taskq.cli.terminal.output import (
     note,
@@ -37,8 +37,9 @@ from taskq.cli.terminal.output import (
     write_bytes,
 )
 from taskq.cli.terminal.progress import status_line
-from taskq.cli.terminal.quantity import count_text, date_text, moment_text, size_text
+from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_text, size_text
 from taskq.client import Client
+from taskq.client.output import TaskLog, log_of
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
 from taskq.errors import TaskError
@@ -47,15 +48,101 @@ from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
 from taskq.text.duration import duration_text
 
-
-def tier_text(priority: int) -> str:
-    """A priority with the name of its tier."""
-    if priority >= TIER_HIGH_MIN:
-        return f"{priority} (high)"
-    return f"{priority} ({'normal' if priority >= TIER_NORMAL_MIN else 'low'})"
+# Without --all, the last lines of each attempt that are shown.
+_LOG_LINE_COUNT = 20
 
 
-def show_status(
+@click.command("status", cls=Command)
+@click.argument("given", metavar="ID", type=TASK_ID)
+@click.option("--watch", is_flag=True, help="First show its output and progress until it ends.")
+@click.option(
+    "--no-args", is_flag=True, help="Do not show arguments, the values of steps, or the log."
+)
+@click.option(
+    "--all", "every", is_flag=True, help="Show every step, also of children, and the whole log."
+)
+@app_option
+@cluster_options
+def status_command(
+    given: Given,
+    watch: bool,
+    no_args: bool,
+    every: bool,
+    app_name: str | None,
+    url: str | None,
+    request_timeout: float,
+    as_json: bool,
+) -> None:
+    """Show the state and history of a task, and why it waits.
+
+    A unique prefix of the id is enough. A workflow is shown with its steps and children. With
+    --watch and --json, each line is a document, and the last one has the task.
+    """
+    keys, url = keys_and_url(app_name, url)
+    with connected(url, request_timeout) as client:
+        status = client.status(whole(client, given), args=not no_args)
+        if watch:
+            _watch(
+                client, status, TaskWatch(client, status.id, keys, request_timeout), as_json=as_json
+            )
+            status = client.status(status.id, args=not no_args)
+        report_task(
+            client,
+            status,
+            keys,
+            as_json=as_json,
+            every=every,
+            values=not no_args,
+            print_document=_print_end if watch else print_json,
+        )
+
+
+def _print_end(document: dict[str, Any]) -> None:
+    print_json_line({"event": "end", "task": document})
+
+
+def _watch(client: Client, status: TaskStatus, watch: TaskWatch, *, as_json: bool) -> None:
+    """Returns when the task has ended."""
+    if status.waits is not None and not as_json:
+        note(f"Task {status.id}: {status.waits.text}")
+    if not (watch.print_events() if as_json else watch.show(stderr=False)):
+        with suppress(TaskError):
+            client.result(status.id)
+
+
+def report_task(
+    client: Client,
+    status: TaskStatus,
+    keys: AppKeys,
+    *,
+    as_json: bool,
+    every: bool = False,
+    values: bool = True,
+    print_document: Callable[[dict[str, Any]], None] = print_json,
+) -> None:
+    """Prints a task with its steps and its log."""
+    steps: Any = {} if as_json else []
+    if status.has_steps:
+        from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
+
+        with status_line() as tell:
+            reader = StepReader(client, keys, tell, whole=every, values=values)
+            steps = (steps_document if as_json else steps_table)(reader, status)
+    args = keys.arguments(client, status)
+    log = None
+    if status.has_log and values:
+        log = log_of(
+            client, status.id.bytes, None, lambda data, _: keys.text(data, sealed.LOG, status.id)
+        )
+    if as_json:
+        print_document(
+            task_document(status) | {"args": args} | steps | ({"log": log} if log else {})
+        )
+    else:
+        _show_status(status, args, steps, _log_parts(log, whole=every) if log else ())
+
+
+def _show_status(
     status: TaskStatus, args: str | None, steps: Sequence[Any], log: Iterable[Any]
 ) -> None:
     """Shows a task as tables: its fields, its `steps`, and its attempts with their `log`."""
@@ -79,7 +166,7 @@ def show_status(
         ("parent", status.parent or ""),
         ("unique key", status.terms.get("unique", "")),
         ("tags", ", ".join(status.tags)),
-        ("priority", tier_text(status.priority)),
+        ("priority", _tier_text(status.priority)),
         ("arguments", "hidden" if status.payload_hidden else args or ""),
         ("payload", size_text(status.size)),
         ("headers", ", ".join(f"{name}={value}" for name, value in status.headers.items())),
@@ -126,88 +213,34 @@ def show_status(
     show(*parts)
 
 
-@click.command("status", cls=Command)
-@click.argument("given", metavar="ID", type=TASK_ID)
-@click.option("--watch", is_flag=True, help="First show its output and progress until it ends.")
-@click.option(
-    "--no-args", is_flag=True, help="Do not show arguments, the values of steps, or the log."
-)
-@click.option(
-    "--all", "every", is_flag=True, help="Show every step, also of children, and the whole log."
-)
-@app_option
-@cluster_options
-def status_command(
-    given: Given,
-    watch: bool,
-    no_args: bool,
-    every: bool,
-    app_name: str | None,
-    url: str | None,
-    request_timeout: float,
-    as_json: bool,
-) -> None:
-    """Show the state and history of a task, and why it waits.
-
-    A unique prefix of the id is enough. A workflow is shown with its steps and children. With
-    --watch and --json, each line is a document, and the last one has the task.
-    """
-    keys, url = keys_and_url(app_name, url)
-    with connected(url, request_timeout) as client:
-        status = client.status(whole(client, given), args=not no_args)
-        if watch:
-            _watch(client, status, Watch(client, status.id, keys, request_timeout), as_json=as_json)
-            status = client.status(status.id, args=not no_args)
-        report_task(
-            client,
-            status,
-            keys,
-            as_json=as_json,
-            every=every,
-            values=not no_args,
-            print_document=_print_end if watch else print_json,
-        )
+def _tier_text(priority: int) -> str:
+    """A priority with the name of its tier."""
+    if priority >= TIER_HIGH_MIN:
+        return f"{priority} (high)"
+    return f"{priority} ({'normal' if priority >= TIER_NORMAL_MIN else 'low'})"
 
 
-def _print_end(document: dict[str, Any]) -> None:
-    print_json_line({"event": "end", "task": document})
+def _log_parts(log: TaskLog, *, whole: bool) -> Iterator[Any]:
+    """The lines below a title for each attempt, and what is left out."""
+    from rich.text import Text
 
-
-def _watch(client: Client, status: TaskStatus, watch: Watch, *, as_json: bool) -> None:
-    """Returns when the task has ended."""
-    if status.waits is not None and not as_json:
-        note(f"Task {status.id}: {status.waits.text}")
-    if not (watch.print_events() if as_json else watch.show(stderr=False)):
-        with suppress(TaskError):
-            client.result(status.id)
-
-
-def report_task(
-    client: Client,
-    status: TaskStatus,
-    keys: Keys,
-    *,
-    as_json: bool,
-    every: bool = False,
-    values: bool = True,
-    print_document: Callable[[dict[str, Any]], None] = print_json,
-) -> None:
-    """Prints a task with its steps and its log."""
-    steps: Any = {} if as_json else []
-    if status.has_steps:
-        from taskq.cli.tasks.tree import Reader, steps_document, steps_table
-
-        with status_line() as tell:
-            reader = Reader(client, keys, tell, whole=every, values=values)
-            steps = (steps_document if as_json else steps_table)(reader, status)
-    args = keys.arguments(client, status)
-    log = read_log(client, status, keys) if status.has_log and values else None
-    if as_json:
-        print_document(
-            task_document(status) | {"args": args} | steps | ({"log": log} if log else {})
-        )
-    else:
-        show_status(status, args, steps, log_parts(log, whole=every) if log else ())
+    if log.hidden:
+        yield Text("The log is hidden, as the arguments are.", style="dim")
+    if log.dropped:
+        yield Text(f"The log has lost its oldest {counted(log.dropped, 'line')}.", style="dim")
+    runs = [
+        (attempt, [line.text for line in lines])
+        for attempt, lines in groupby(log.lines, lambda line: line.attempt)
+    ]
+    is_abridged = not whole and len(runs) > ATTEMPT_HISTORY_MAX
+    for attempt, lines in runs[-ATTEMPT_HISTORY_MAX:] if is_abridged else runs:
+        yield Text(f"Log of attempt {attempt}", style="bold")
+        if all(map(sealed.is_shown, lines)):
+            lines = list(dict.fromkeys(lines))
+        is_abridged |= not whole and len(lines) > _LOG_LINE_COUNT
+        yield "\n".join(lines if whole else lines[-_LOG_LINE_COUNT:])
+    if is_abridged:
+        yield Text("Only the end of the log is shown; --all shows every line.", style="dim")
 
 
 def task_document(status: TaskStatus) -> dict[str, Any]:
@@ -230,7 +263,7 @@ def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> byt
         raise Failure(text, exits.TIMED_OUT) from None
 
 
-def result_now(client: Client, task_id: UUID) -> bytes | None:
+def _result_now(client: Client, task_id: UUID) -> bytes | None:
     """The result of a task that has ended. Raises Failure if it has not."""
     view = client.call(QueryStatus(task_id.bytes))
     if view.state not in FINAL_STATES:
@@ -296,7 +329,7 @@ def result_command(
         if wait or timeout is not None:
             result = wait_for_result(client, task_id, timeout)
         else:
-            result = result_now(client, task_id)
+            result = _result_now(client, task_id)
     result = keys.result(result, task_id)
     if as_json:
         print_json(result_document(task_id, result))

@@ -13,18 +13,40 @@ from taskq.cli import exits
 from taskq.cli.command import Command, Function, pass_client
 from taskq.cli.tasks.counting import Examined, note_partly_searched
 from taskq.cli.tasks.filters import as_flags, filter_flags
-from taskq.cli.tasks.rows import show_tasks
 from taskq.cli.tasks.task import task_document
-from taskq.cli.terminal.output import note, print_answer, print_json
+from taskq.cli.terminal.output import (
+    PIPE_WIDTH,
+    console,
+    note,
+    print_answer,
+    print_json,
+    show,
+    state_name,
+    state_text,
+)
 from taskq.cli.terminal.progress import status_line
+from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client import Client
 from taskq.client.features.search import FoundTask
 from taskq.client.views import TaskStatus
 from taskq.errors import InvalidRequest
+from taskq.functions.failure import first_line
 from taskq.text.tag import ANY_LABEL, has_value
+from taskq.text.visible import visible_line
 
 # The conditions that every version can list by.
 _LISTED = {"queue", "state", "name"}
+
+
+# On a narrower terminal, tags, arguments and errors stand below the row of their task.
+_WIDE_MIN = 150
+_ID_SIZE = 36
+# Width of the columns that are always there, but for queue and name; and of those that a pipe
+# has as well.
+_FIRM_SIZE = 75
+_SPARE_SIZE = 31
+
+_Task = TaskStatus | FoundTask
 
 
 def _list_options(function: Function) -> Function:
@@ -142,12 +164,10 @@ def _suggest_tags(client: Client, value: str) -> None:
             note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 
-def _show(
-    found: Sequence[TaskStatus | FoundTask], where: dict[str, Any], limit: int | None, order: str
-) -> None:
+def _show(found: Sequence[_Task], where: dict[str, Any], limit: int | None, order: str) -> None:
     """`limit`: only if there are more tasks."""
     if found:
-        show_tasks(f"Tasks, {order}", found)
+        _show_tasks(f"Tasks, {order}", found)
     else:
         hints = {
             "name": "--name takes the full name, such as shop.add.",
@@ -169,3 +189,90 @@ def _documents(client: Client, found: Sequence[FoundTask]) -> list[dict[str, Any
         for task, one in zip(found, details, strict=True)
         if one is not None
     ]
+
+
+def _show_tasks(title: str, tasks: Sequence[_Task]) -> None:
+    """Shows each task with its whole id and name: in a table if there is room for the arguments,
+    and otherwise on several lines."""
+    width = console().width
+    details = [_details(task) for task in tasks]
+    filled = [name for name in details[0] if any(one[name] for one in details)]
+    if filled and width < _WIDE_MIN:
+        _show_lines(title, tasks, details, width)
+    else:
+        _show_table(title, tasks, [{name: one[name] for name in filled} for one in details], width)
+
+
+def _details(task: _Task) -> dict[str, str]:
+    return {
+        "tags": ", ".join(task.tags),
+        "arguments": "(hidden)" if task.payload_hidden else task.args or "",
+        "reason": first_line(task.reason),
+    }
+
+
+def _cut(text: str, size: int) -> str:
+    from rich.text import Text
+
+    cell = Text(visible_line(text))
+    cell.truncate(size, overflow="ellipsis")
+    return cell.plain
+
+
+def _show_table(
+    title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]], width: int
+) -> None:
+    from rich.cells import cell_len
+
+    from taskq.cli.terminal.table import FOLD_SIZE_MIN, table
+
+    # The details share what the other columns leave, so that each task has one line.
+    room = width - _FIRM_SIZE - max(len(task.queue) for task in tasks)
+    room -= max(cell_len(task.name) for task in tasks) + (width >= PIPE_WIDTH) * _SPARE_SIZE
+    needs = {name: max(cell_len(one[name]) for one in details) for name in details[0]}
+    sizes: dict[str, int] = {}
+    for name in sorted(needs, key=needs.__getitem__):
+        share = room // (len(needs) - len(sizes)) - 2
+        sizes[name] = min(needs[name], max(share, FOLD_SIZE_MIN))
+        room -= sizes[name] + 2
+    rows = [
+        (
+            task.id,
+            state_text(state_name(task)),
+            task.queue,
+            task.name,
+            task.priority,
+            task.attempt,
+            moment_text(task.submitted_at),
+            age_text(task.submitted_at),
+            *(_cut(text, sizes[name]) for name, text in more.items()),
+        )
+        for task, more in zip(tasks, details, strict=True)
+    ]
+    numbers = ("priority", "attempt", "submitted", "age")
+    columns = ("id", "state", "queue", "name", *numbers, *needs)
+    spare = ("submitted", "priority", "attempt", "age", "queue")
+    keep = ("id", "state", "name", *needs)
+    show(table(title, columns, rows, numbers=numbers, keep=keep, spare=spare))
+
+
+def _show_lines(
+    title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]], width: int
+) -> None:
+    from rich.text import Text
+
+    lines = [Text(title, style="bold")]
+    for task, more in zip(tasks, details, strict=True):
+        state = state_name(task)
+        rest = f"{' ' * (9 - len(state))}  {task.queue}  {age_text(task.submitted_at)} ago"
+        lines += [Text(), Text.assemble(f"{task.id}  ", state_text(state), (rest, "dim"))]
+        name = visible_line(task.name)
+        call = _cut(more["arguments"], max(width - len(name) - 4, _ID_SIZE))
+        if not task.payload_hidden and name and task.args is not None:
+            call = f"({call})"
+        elif name and call:
+            call = f" {call}"
+        below = [(name + call, ""), (_cut(more["tags"], width - 2), "cyan")]
+        below.append((_cut(more["reason"], width - 2), "red"))
+        lines += [Text(f"  {text}", style=style) for text, style in below if text]
+    show(Text("\n").join(lines))

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from taskq import sealed
-from taskq.cli.tasks.app_keys import Keys
+from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
@@ -40,12 +40,18 @@ _COLUMNS = ("step", "kind", "state", "began", "took", "task", "result")
 _SPARE = ("began", "kind", "task")
 
 
-class Reader:
+class StepReader:
     """Reads the steps of a task, and of its children within bounds. `whole`: without bounds.
     `values=False` leaves values out. `tell` gets the progress."""
 
     def __init__(
-        self, client: Client, keys: Keys, tell: Callable[[str], None], *, whole: bool, values: bool
+        self,
+        client: Client,
+        keys: AppKeys,
+        tell: Callable[[str], None],
+        *,
+        whole: bool,
+        values: bool,
     ) -> None:
         self.client = client
         self.whole = whole
@@ -83,7 +89,7 @@ class Reader:
         return found
 
 
-def steps_document(reader: Reader, status: TaskStatus) -> dict[str, Any]:
+def steps_document(reader: StepReader, status: TaskStatus) -> dict[str, Any]:
     """What `--json` adds for a task with steps."""
 
     def documents(task: TaskSteps | None) -> list[dict[str, Any]] | None:
@@ -120,7 +126,7 @@ class _Row(NamedTuple):
     entry: Entry | Gap
 
 
-def steps_table(reader: Reader, status: TaskStatus) -> list[Any]:
+def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
     """The tree as a table, and a line about what it leaves out."""
     from rich.text import Text
 
@@ -152,7 +158,7 @@ def steps_table(reader: Reader, status: TaskStatus) -> list[Any]:
 
 
 class _Tree:
-    def __init__(self, reader: Reader) -> None:
+    def __init__(self, reader: StepReader) -> None:
         self.is_abridged = False
         self._reader = reader
         self._count = 0
@@ -179,7 +185,7 @@ class _Tree:
             yield from self.rows(self._reader.entries(child, entry.began), indent, _NESTED_COUNT)
 
 
-def _reasons(reader: Reader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
+def _reasons(reader: StepReader, shown: Sequence[Entry | Gap]) -> dict[UUID | None, str]:
     """Why the open children wait."""
     steps = [one.step for one in shown if isinstance(one, Entry) and one.step and not one.number]
     ids = [step.child_id for step in steps if step.child_id is not None]

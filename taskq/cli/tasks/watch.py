@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from uuid import UUID
 
 from taskq import sealed
-from taskq.cli.tasks.app_keys import Keys
+from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.terminal.live_output import PAUSE_SECS, live_output
 from taskq.cli.terminal.output import print_json_line
 from taskq.client import Client
@@ -19,7 +19,7 @@ from taskq.client.output import WAIT_SECONDS, Again, Follower, Item, Piece, Prog
 from taskq.errors import ErrorCode, InvalidRequest, NotFound
 
 
-class Watch:
+class TaskWatch:
     """One task that is followed. `show` and `print_events` return False if the task has not ended
     within `timeout` seconds, or if a node is too old to know output."""
 
@@ -27,7 +27,7 @@ class Watch:
         self,
         client: Client,
         task_id: UUID,
-        keys: Keys,
+        keys: AppKeys,
         request_timeout: float,
         timeout: float | None = None,
     ) -> None:

@@ -75,6 +75,28 @@ def print_answer(document: Any, text: str, as_json: bool) -> None:
     print_json(document) if as_json else print_text(text)
 
 
+class Events:
+    """The output of a command that keeps running: the text of each event, or with `--json` its
+    name and fields as one document a line."""
+
+    def __init__(self, as_json: bool) -> None:
+        self._as_json = as_json
+
+    def answer(self, event: str, text: str, **fields: Any) -> None:
+        """An event for which the command was started. Its text goes to standard output."""
+        if self._as_json:
+            print_json_line({"event": event, **fields})
+        else:
+            print_text(text)
+
+    def aside(self, event: str, text: str, **fields: Any) -> None:
+        """Any other event. Its text goes to standard error, and with `--json` into "message"."""
+        if self._as_json:
+            print_json_line({"event": event, "message": text.strip(), **fields})
+        else:
+            note(text)
+
+
 def write_bytes(data: bytes) -> None:
     """Writes bytes unchanged. On a terminal it writes text with a line end."""
     if sys.stdout.isatty():

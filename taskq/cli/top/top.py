@@ -12,10 +12,10 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import DURATION, Command, Failure, cluster_options, connected
-from taskq.cli.members.cluster import document_of
+from taskq.cli.members.status import document_of
 from taskq.cli.queues.stats import stats_document
 from taskq.cli.terminal.output import console, note, print_json
-from taskq.cli.top.top_look import Look, Rates, take_look
+from taskq.cli.top.sample import Rates, Sample, take_sample
 from taskq.client import Client
 from taskq.text.duration import duration_text
 
@@ -50,28 +50,28 @@ def top_command(
             _watch(client, interval)
             return
         rates = Rates()
-        looks = _looks(client, interval, rates)
-        look = next(looks)
-        if look.status is not None:
-            look = next(looks)
-    if look.status is None:
-        raise Failure(look.trouble, exits.UNREACHABLE)
+        samples = _samples(client, interval, rates)
+        sample = next(samples)
+        if sample.status is not None:
+            sample = next(samples)
+    if sample.status is None:
+        raise Failure(sample.trouble, exits.UNREACHABLE)
     if as_json:
-        print_json(_document(look, rates))
+        print_json(_document(sample, rates))
     else:
         screen = console()
         height = screen.height if sys.stdout.isatty() else PIPE_HEIGHT
-        screen.print(_drawn(look, rates, interval, screen.width, height))
-    raise click.exceptions.Exit(exits.OK if look.status.leader else exits.FAILED)
+        screen.print(_drawn(sample, rates, interval, screen.width, height))
+    raise click.exceptions.Exit(exits.OK if sample.status.leader else exits.FAILED)
 
 
-def _looks(client: Client, interval_secs: float, rates: Rates) -> Iterator[Look]:
-    """Looks at the cluster every `interval_secs`, without end."""
+def _samples(client: Client, interval_secs: float, rates: Rates) -> Iterator[Sample]:
+    """Takes a sample every `interval_secs`, without end."""
     while True:
         began = time.monotonic()
-        look = take_look(client, began)
-        rates.add(look)
-        yield look
+        sample = take_sample(client, began)
+        rates.add(sample)
+        yield sample
         time.sleep(max(0.0, began + interval_secs - time.monotonic()))
 
 
@@ -80,46 +80,48 @@ def _watch(client: Client, interval_secs: float) -> None:
     rates = Rates()
     screen = console()
     if not sys.stdout.isatty():
-        for look in _looks(client, interval_secs, rates):
-            screen.print(_drawn(look, rates, interval_secs, screen.width, PIPE_HEIGHT))
+        for sample in _samples(client, interval_secs, rates):
+            screen.print(_drawn(sample, rates, interval_secs, screen.width, PIPE_HEIGHT))
             note("")
         return
     from rich.live import Live
 
     with Live(console=screen, screen=True, auto_refresh=False) as live:
-        last: Look | None = None
-        for look in _looks(client, interval_secs, rates):
-            # After a failed look, the last counts stay visible below the error.
-            shown = _with_counts_of(look, last)
+        last: Sample | None = None
+        for sample in _samples(client, interval_secs, rates):
+            # After a failed sample, the last counts stay visible below the error.
+            shown = _with_counts_of(sample, last)
             last = shown if shown.stats is not None else last
             width, height = screen.size
             live.update(_drawn(shown, rates, interval_secs, width, height), refresh=True)
 
 
-def _with_counts_of(look: Look, last: Look | None) -> Look:
-    if look.stats is not None or last is None:
-        return look
-    status = look.status or last.status
-    return Look(look.at, status, last.stats, last.queues, last.workers, look.trouble, last.reasons)
+def _with_counts_of(sample: Sample, last: Sample | None) -> Sample:
+    if sample.stats is not None or last is None:
+        return sample
+    status = sample.status or last.status
+    return Sample(
+        sample.at, status, last.stats, last.queues, last.workers, sample.trouble, last.reasons
+    )
 
 
-def _drawn(look: Look, rates: Rates, interval_secs: float, width: int, height: int) -> Group:
+def _drawn(sample: Sample, rates: Rates, interval_secs: float, width: int, height: int) -> Group:
     from rich.console import Group
 
-    from taskq.cli.top.top_frame import Picture, frame
+    from taskq.cli.top.frame import FrameContent, frame
 
     now = datetime.now().astimezone().strftime("%H:%M:%S")
-    picture = Picture(look, rates, now, duration_text(interval_secs))
-    return Group(*frame(picture, width, height))
+    content = FrameContent(sample, rates, now, duration_text(interval_secs))
+    return Group(*frame(content, width, height))
 
 
-def _document(look: Look, rates: Rates) -> dict[str, Any]:
+def _document(sample: Sample, rates: Rates) -> dict[str, Any]:
     """The document for `--json`: those of `taskq cluster status` and `taskq stats`, and the
     rates."""
-    assert look.status is not None
+    assert sample.status is not None
     return {
-        "cluster": document_of(look.status),
-        "stats": look.stats and stats_document(look.stats, look.queues, look.workers),
+        "cluster": document_of(sample.status),
+        "stats": sample.stats and stats_document(sample.stats, sample.queues, sample.workers),
         "rates": {f"{name}_per_sec": round(rate, 3) for name, rate in rates.now.items()},
-        "trouble": look.trouble,
+        "trouble": sample.trouble,
     }

@@ -1,1 +1,1 @@
-"""Runs a worker; lists and stops the workers of a cluster."""
+"""Runs a worker or the relay of an outbox; checks, lists and stops workers."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
 import logging
 import os
-import sys
+import re
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
@@ -13,7 +14,8 @@ from click.core import ParameterSource
 
 from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli import exits
-from taskq.cli.command import DURATION, URL_VARIABLE, on_command_line, url_option
+from taskq.cli.apps import import_from_working_folder
+from taskq.cli.command import DURATION, URL_VARIABLE, Command, on_command_line, url_option
 from taskq.cli.local.reloader import run_reloading
 from taskq.cli.terminal.output import json_text, note, print_json_line
 from taskq.cli.workers.relays import (
@@ -24,17 +26,69 @@ from taskq.cli.workers.relays import (
     metrics_option,
     running,
 )
-from taskq.cli.workers.size import SIZE
-from taskq.cli.workers.worker_environment import ARGUMENTS, WorkerCommand
 from taskq.client.network.address import parse_url
 from taskq.functions.target import WorkerError
+from taskq.text.spelling import plain
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.logs.lines import TextLines, configure
 from taskq.worker.logs.stream import make_streams_sturdy, sturdy_stream
 from taskq.worker.worker import Worker
 
+_PREFIX = "TASKQ_WORKER__"
+# The key in `ctx.meta` of the arguments as they were typed.
+_ARGUMENTS = "taskq.worker.arguments"
 
-@click.command("worker", cls=WorkerCommand)
+
+_UNITS = {"": 1, "b": 1}
+_UNITS |= {f"{letter}b": 1000**power for power, letter in enumerate("kmgt", 1)}
+_UNITS |= {f"{letter}ib": 1024**power for power, letter in enumerate("kmgt", 1)}
+
+
+class _WorkerCommand(Command):
+    """A command whose options can be set by variables such as TASKQ_WORKER__CONCURRENCY. As for a
+    node, their names may be in lower case, and Docker may leave quotes around the values. It warns
+    of a variable that no option has."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Reads the environment, then the command line."""
+        ctx.meta[_ARGUMENTS] = list(args)
+        known: list[Any] = [param.envvar for param in self.params if param.envvar]
+        for written, value in tuple(os.environ.items()):
+            name = plain(written).upper().replace("-", "_")
+            if not name.startswith(_PREFIX):
+                continue
+            os.environ[name] = plain(value)
+            if name not in known:
+                near = difflib.get_close_matches(name, known, 1)
+                hint = f"; did you mean {near[0]}?" if near else "."
+                note(f"Warning: the variable {written} is not a worker setting{hint}")
+        return super().parse_args(ctx, args)
+
+
+class _Size(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.3 on
+    """A size: 500MB, 1.5GiB, or a number of bytes."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Bytes. Fails with what is allowed."""
+        if isinstance(value, int):
+            return value
+        found = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([a-z]*)", value.strip().lower())
+        if found is None or found[2] not in _UNITS or not (size := _bytes(found)):
+            self.fail(
+                f"{value!r} is not a valid size; write 500MB, 2GiB or a number of bytes.",
+                param,
+                ctx,
+            )
+        return size
+
+
+def _bytes(found: re.Match[str]) -> int:
+    return int(float(found[1]) * _UNITS[found[2]])
+
+
+@click.command("worker", cls=_WorkerCommand)
 @click.argument("tasks", metavar="MODULE:APP")
 @click.option("--queue", "queues", multiple=True, metavar="NAME[=WEIGHT]",
               help="Queue to take tasks from. May be repeated; earlier queues have priority,"
@@ -65,7 +119,7 @@ from taskq.worker.worker import Worker
 @click.option("--max-tasks-per-child", type=click.IntRange(1), metavar="N",
               envvar="TASKQ_WORKER__MAX_TASKS_PER_CHILD", show_envvar=True,
               help="Replace a process after N tasks, to contain memory leaks.")  # fmt: skip
-@click.option("--max-memory-per-child", type=SIZE, metavar="SIZE",
+@click.option("--max-memory-per-child", type=_Size(), metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD", show_envvar=True,
               help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
 @click.option("--outbox", type=DATABASES, multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
@@ -107,7 +161,7 @@ def worker_command(
     taskq worker tasks:send_mail --queue mails
     """
     if reload:
-        arguments = [word for word in ctx.meta[ARGUMENTS] if word != "--reload"]
+        arguments = [word for word in ctx.meta[_ARGUMENTS] if word != "--reload"]
         raise click.exceptions.Exit(run_reloading(tasks, arguments, as_json=as_json))
     # The URL of the command line comes before the app's own, and the app's before the variable.
     url = url if on_command_line("url") else None
@@ -154,8 +208,7 @@ def _with_weights(queues: tuple[str, ...]) -> tuple[str, ...] | dict[str, Any]:
 def _prepare(url: str | None) -> None:
     """What the process needs before the user's modules are loaded."""
     make_streams_sturdy()
-    # First, as with `python -m`. What this process needs of other packages it has imported.
-    sys.path[:] = [os.getcwd(), *(path for path in sys.path if path not in ("", os.getcwd()))]
+    import_from_working_folder()  # this process has imported what it needs of other packages
     if url is not None:
         # For tasks that submit tasks, here and in pool processes.
         os.environ[URL_VARIABLE] = url

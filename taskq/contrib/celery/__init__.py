@@ -3,6 +3,10 @@
 Importing this package teaches kombu `taskq://` and `taskqs://`. kombu has no entry points for
 transports, but it loads those of serializers at its start. So the package is entered as a
 serializer that neither encodes nor decodes, and a program needs no import of its own.
+
+A queue of the cluster has none of AMQP's properties. They are kept in maps (`records.py`,
+`bindings.py`), and the programs that use the transport enforce them: each checks a queue before it
+uses it (`declarations.py`), and some look after it meanwhile (`upkeep.py`).
 """
 
 from kombu.transport import TRANSPORT_ALIASES

@@ -1,7 +1,7 @@
 """Celery's result backend for `taskq://` and `taskqs://`.
 
 Results are keys of one map. `get()` waits at the node and does not poll. Chords count in maps of
-their own (`chord.py`).
+their own.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from itertools import islice
+from typing import Any, NamedTuple
 
 from celery import exceptions, states
 from celery.backends.base import KeyValueStoreBackend
@@ -27,15 +28,20 @@ from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import duration_ms
 from taskq.client.features.maps import Map
 from taskq.client.identifier import new_task_id
-from taskq.contrib.celery.chord import Chord
 from taskq.contrib.celery.envelope import sent_once
 from taskq.contrib.celery.internals import is_service
-from taskq.contrib.celery.location import OUTAGES, locate, masked, request_timeout, wait_for
-from taskq.contrib.celery.options import shortest
-from taskq.contrib.celery.watch import Watch
+from taskq.contrib.celery.location import (
+    OUTAGES,
+    Location,
+    locate,
+    masked,
+    request_timeout,
+    shortest,
+    wait_for,
+)
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import DURATION_MS_MAX
-from taskq.messages.maps import FoundKeys, GetKeys, KeyChanged, Pair, SetKey
+from taskq.messages.maps import KEY_COUNT_MAX, FoundKeys, GetKeys, KeyChanged, Pair, SetKey
 from taskq.primitives.tracebacks import hides_variables
 
 # A chord's count is kept at least this long, however soon results expire. It is deleted when the
@@ -53,8 +59,16 @@ Meta = dict[str, Any]
 _read_ahead: ContextVar[dict[Any, bytes | None] | None] = ContextVar("read_ahead", default=None)
 
 
+_PART = "part "
+_SEED_SIZE = 16
+# The shortest pause between two looks at all the keys that a caller waits for.
+SWEEP_SECONDS = 1.0
+# Looks at all keys take a tenth of the time at most.
+_SWEEP_FACTOR = 10
+
+
 class Backend(KeyValueStoreBackend):
-    """See the module."""
+    """Stores results and counts chords. Celery finds it by the scheme of `result_backend`."""
 
     supports_autoexpire = True
     supports_native_join = True
@@ -219,7 +233,7 @@ class Backend(KeyValueStoreBackend):
     ) -> Iterator[tuple[str, Meta]]:
         """Each task when it has ended. `on_message` also gets the states on the way."""
         ids = {bytes_to_str(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
-        watch = Watch(self._location, self._results.name, ids)
+        watch = _KeyWatch(self._location, self._results.name, ids)
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         longest = min(max(interval or 0, _WAIT_SECONDS_MIN), _WAIT_SECONDS_MAX)
         count = 0
@@ -320,8 +334,8 @@ class Backend(KeyValueStoreBackend):
         with allow_join_result():
             return list(value_of(result_from_tuple(self.decode(shape)["result"], self.app)))
 
-    def _chord(self, group_id: str, seconds: float) -> Chord:
-        return Chord(self._location, str(group_id), self._chord_ttl(), seconds)
+    def _chord(self, group_id: str, seconds: float) -> _Chord:
+        return _Chord(self._location, str(group_id), self._chord_ttl(), seconds)
 
     def _chord_ttl(self) -> float | None:
         ttl = self._ttl("result_chord_expires")
@@ -367,3 +381,110 @@ def _too_large_fails_task() -> Iterator[None]:
         if error.code != ErrorCode.PAYLOAD_TOO_LARGE:
             raise
         raise EncodeError(f"the result is too large: {error.message}") from error
+
+
+class _AllEnded(NamedTuple):
+    """All members have ended. `parts` are in the header's order."""
+
+    parts: list[bytes]
+    seed: bytes
+
+
+class _Chord:
+    """The count of one chord: a map with a key for each member that has ended.
+
+        added                  members that joined later (`add_to_chord`)
+        closer                 the member that sends the body
+        part <index> <id>      state and result of a member
+        size                   members, and the seed of the ids of the body's messages
+
+    A member that runs twice has one key, so it counts once. If the closer dies, its next run is the
+    closer again, and sends the body under the same ids: the body is neither lost nor doubled.
+
+    `ttl`: of each key. `seconds`: the deadline of each request.
+    """
+
+    def __init__(self, location: Location, group: str, ttl: float | None, seconds: float) -> None:
+        self._client = location.client
+        self._map = location.map(f"chord.{group}")
+        self._ttl = ttl
+        self._seconds = seconds
+
+    async def set_size(self, size: int) -> None:
+        """Celery tells it before it sends the last member."""
+        known = await self._map.get("size", timeout=self._seconds)
+        seed = new_task_id() if known is None else known[:_SEED_SIZE]
+        await self._set("size", seed + b"%d" % size)
+
+    async def add_member(self) -> None:
+        """One more member has to end."""
+        await self._map.add("added", ttl=self._ttl, timeout=self._seconds)
+
+    async def end_member(self, index: int | None, task_id: str, part: bytes) -> _AllEnded | None:
+        """Counts a member. Returns the whole if this member is to send the body."""
+        member = f"{_PART}{'last' if index is None else format(index, '010')} {task_id}"
+        await self._set(member, part, if_version=0)
+        question = GetKeys(self._map.name, ["size", "added", "closer"])
+        found = await self._client.send(question, self._seconds)
+        known = {pair.key: pair.value for pair in found.pairs}
+        if "size" not in known:
+            return None
+        size = int(known["size"][_SEED_SIZE:]) + int(known.get("added", 0))
+        if found.key_count - len(known) < size:
+            return None
+        await self._set("closer", member.encode(), if_version=0)
+        values = {pair.key: pair.value async for pair in self._map.pairs(timeout=self._seconds)}
+        parts = [value for key, value in values.items() if key.startswith(_PART)]
+        if values.get("closer") != member.encode():
+            return None
+        if len(parts) < size:  # another closer was faster, and has cleared the map
+            await self._map.delete("closer", timeout=self._seconds)
+            return None
+        return _AllEnded(parts, known["size"][:_SEED_SIZE])
+
+    async def forget(self) -> None:
+        """The body was sent, or has failed."""
+        await self._map.clear(timeout=self._seconds)
+
+    async def _set(self, key: str, value: bytes, if_version: int | None = None) -> None:
+        await self._map.set(
+            key, value, ttl=self._ttl, if_version=if_version, timeout=self._seconds, retry_full=True
+        )
+
+
+class _KeyWatch:
+    """Waits for changes of many keys of a map.
+
+    One question waits for a hundred keys. The others are looked at now and then, so that a failure
+    far behind in a large group is seen before those in front have ended.
+
+    `keys`: key -> the version up to which its changes are known. The caller removes those that it
+    no longer waits for.
+    """
+
+    def __init__(self, location: Location, name: str, keys: Iterable[str]) -> None:
+        self.keys = dict.fromkeys(keys, 0)
+        self._location = location
+        self._name = name
+        self._sweep_at = 0.0
+
+    def changes(self, wait: float, seconds: float) -> list[Pair]:
+        """Keys that changed since the last call; waits up to `wait` for one. Without a wait it
+        looks at all. `seconds`: the deadline of each request after that."""
+        began = time.monotonic()
+        sweeps = not wait or (len(self.keys) > KEY_COUNT_MAX and began >= self._sweep_at)
+        keys = list(self.keys if sweeps else islice(self.keys, KEY_COUNT_MAX))
+        changed: list[Pair] = []
+        known: dict[str, int] = {}
+        while some := keys[len(known) : len(known) + KEY_COUNT_MAX]:
+            if sweeps or known:
+                wait = 0
+            oldest = min(self.keys[key] for key in some)
+            question = GetKeys(self._name, some, oldest, int(wait * 1000))
+            found = self._location.call(question, seconds, wait=wait)
+            changed += (pair for pair in found.pairs if pair.version > self.keys[pair.key])
+            known.update(dict.fromkeys(some[: found.looked_at], found.version))
+        self.keys.update(known)  # only now: after an error the same changes are found again
+        if sweeps:
+            self._sweep_at = began + max(SWEEP_SECONDS, _SWEEP_FACTOR * (time.monotonic() - began))
+        return changed

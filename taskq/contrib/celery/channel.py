@@ -12,7 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from uuid import uuid4
 
 from amqp.exceptions import NotFound as NoSuchEntity
@@ -24,6 +24,8 @@ from kombu.transport.base import to_rabbitmq_queue_arguments
 
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import Ack, ExplainQueues, ListQueues, Nack, TaskResult
+from taskq.contrib.celery import properties
+from taskq.contrib.celery.bindings import Bindings, Exchange
 from taskq.contrib.celery.envelope import (
     HEADER,
     LIFETIME_HEADER,
@@ -36,14 +38,10 @@ from taskq.contrib.celery.internals import is_sent_to_fanout, may_hold_ack, rese
 from taskq.contrib.celery.leases import Leases
 from taskq.contrib.celery.location import OUTAGES, Reply, wait_for
 from taskq.contrib.celery.members import running_member
-from taskq.contrib.celery.queues import properties
-from taskq.contrib.celery.queues.bindings import Bindings, Exchange
-from taskq.contrib.celery.queues.records import Records
+from taskq.contrib.celery.records import QueueRecords
+from taskq.contrib.celery.session import Session
 from taskq.errors import NotFound, QueueFull, TaskqError
 from taskq.results import ClaimedTask, QueueView
-
-if TYPE_CHECKING:
-    from taskq.contrib.celery.session import Session
 
 # What a close waits for a cluster that does not answer.
 CLOSE_SECONDS = 5.0
@@ -75,7 +73,7 @@ class Consumer(NamedTuple):
 
 
 class Channel(virtual.Channel):
-    """See the module."""
+    """The methods of an AMQP channel, carried out with tasks, leases and maps of the cluster."""
 
     supports_fanout = True
     do_restore = False
@@ -95,7 +93,7 @@ class Channel(virtual.Channel):
         self._unacknowledged: dict[int, tuple[str, ClaimedTask]] = {}  # with kombu's queue
         self._returned: deque[Outgoing] = deque()
         self._reply_queue = f"{_DIRECT_REPLY}.{uuid4().hex}"
-        self._has_asked = False  # since the last `rest`
+        self._has_asked = False  # since the last `stop_waiting`
         self._prefetch = 0
         self._changed = False  # consumers or prefetch differ from what `_leases` was told
         self._has_claimed = False
@@ -183,7 +181,9 @@ class Channel(virtual.Channel):
         return count
 
     def _is_used(self, queue: str) -> bool:
-        claimants = self._wait(Records(self._location, self._session.seconds()).claimants(queue))
+        claimants = self._wait(
+            QueueRecords(self._location, self._session.seconds()).claimants(queue)
+        )
         is_own = any(consumer.queue == queue for consumer in self._by_tag.values())
         return is_own or any(name != self._leases.name for name in claimants)
 
@@ -393,11 +393,11 @@ class Channel(virtual.Channel):
             self._has_asked = True
             _soon(self._leases.ask)
 
-    def rest(self) -> None:
+    def stop_waiting(self) -> None:
         """The program has left `drain_events`."""
         if self._has_asked:
             self._has_asked, self.answer_due_at = False, 0.0
-            _soon(self._leases.rest)
+            _soon(self._leases.stop_waiting)
 
     def _consume(self) -> None:
         self._changed = False

@@ -21,7 +21,7 @@ from kombu.utils.encoding import str_to_bytes
 from taskq.client.calls.moment import wall_ms
 from taskq.client.identifier import new_task_id
 from taskq.commands import SubmitTask
-from taskq.contrib.celery.options import Options
+from taskq.contrib.celery.location import Options
 from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TASK_NAME_SIZE_MAX
 from taskq.text.call import CELERY_ID_HEADER
 

@@ -18,14 +18,13 @@ from taskq.client.submission import as_request
 from taskq.client.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask
 from taskq.contrib.celery import streams
+from taskq.contrib.celery.bindings import Binding, Bindings
+from taskq.contrib.celery.declarations import Declarations
 from taskq.contrib.celery.envelope import LIFETIME_HEADER, Outgoing, derived_id
 from taskq.contrib.celery.internals import is_worker
-from taskq.contrib.celery.location import Location
-from taskq.contrib.celery.options import Options
-from taskq.contrib.celery.queues.bindings import Binding, Bindings
-from taskq.contrib.celery.queues.declarations import Declarations
-from taskq.contrib.celery.queues.properties import Properties
-from taskq.contrib.celery.queues.records import Record
+from taskq.contrib.celery.location import Location, Options
+from taskq.contrib.celery.properties import Properties
+from taskq.contrib.celery.records import QueueRecord
 from taskq.errors import QueueFull, TaskqError
 
 # A transient message must not wait for ever in a queue that may never end: it counts as a waiting
@@ -39,7 +38,7 @@ _log = logging.getLogger("taskq.celery")
 
 
 class Exchanges:
-    """See the module. `expect` is `Upkeep.expect`."""
+    """Publishes the messages of one connection. `expect` is `Upkeep.expect`."""
 
     def __init__(
         self,
@@ -156,21 +155,21 @@ class Exchanges:
                 return False
             record = None  # it was deleted, and a queue comes into being with its first message
         if record is None and binding.ttl_ms:  # version 0.2.0 has declared it
-            record = Record(binding.queue, Properties(ttl_ms=binding.ttl_ms))
+            record = QueueRecord(binding.queue, Properties(ttl_ms=binding.ttl_ms))
         if binding.exchange:
             message = message._replace(task=task._replace(id=derived_id(task.id, binding.queue)))
         await self._send_to(message, binding.queue, record, seconds)
         return True
 
     async def _send_to(
-        self, message: Outgoing, queue: str, record: Record | None, seconds: float
+        self, message: Outgoing, queue: str, record: QueueRecord | None, seconds: float
     ) -> None:
         task = self._task_for(message, queue, record)
         if (lifetime_ms := task.headers.get(LIFETIME_HEADER)) is not None:
             await self._expect(queue, int(lifetime_ms) / 1000, seconds)
         await self.submit(task, seconds)
 
-    def _task_for(self, message: Outgoing, queue: str, record: Record | None) -> SubmitTask:
+    def _task_for(self, message: Outgoing, queue: str, record: QueueRecord | None) -> SubmitTask:
         """A message with the properties of its queue."""
         task = message.task
         headers, priority = task.headers, task.priority
@@ -207,7 +206,7 @@ class Exchanges:
         await self._send(event, found, TIMEOUT_SECONDS)
 
 
-def _may_be_forgotten(record: Record | None) -> bool:
+def _may_be_forgotten(record: QueueRecord | None) -> bool:
     """Whether a queue is unknown, or ends only after a consumer that may never come."""
     if record is None:
         return True

@@ -179,12 +179,6 @@ def _knowing_taskq(sanitize: Any) -> Any:
     return sanitized
 
 
-check()
-mask_urls_in_reports()
-skip_repeated_declarations()
-worker_ready.connect(_note_pool)
-
-
 def is_sent_to_fanout(name: str) -> bool:
     """Whether the running `send_task`, or the queues of its app, say that this exchange is a
     fanout. Celery does not declare the exchange of a broadcast, nor tell the transport its type."""
@@ -196,3 +190,9 @@ def is_sent_to_fanout(name: str) -> bool:
             kinds = {one.type for one in known if one and getattr(one, "name", None) == name}
             return "fanout" in {route.get("exchange_type"), *kinds}
     return False
+
+
+check()
+mask_urls_in_reports()
+skip_repeated_declarations()
+worker_ready.connect(_note_pool)

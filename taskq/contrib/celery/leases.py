@@ -27,13 +27,12 @@ from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import Keeper, Queues
 from taskq.client.leases.link import SessionLink
+from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.worker_session import completed
 from taskq.commands import Ack, Nack, TaskResult
-from taskq.contrib.celery.acks import HeldAcks
 from taskq.contrib.celery.internals import begin_warm_shutdown, is_stopping
-from taskq.contrib.celery.location import Location
+from taskq.contrib.celery.location import Location, Options
 from taskq.contrib.celery.members import Members
-from taskq.contrib.celery.options import Options
 from taskq.errors import TaskqError
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX, LEASES_PER_WORKER_MAX
 from taskq.results import ClaimedTask
@@ -50,15 +49,21 @@ _log = logging.getLogger("taskq.celery")
 _channel_numbers = itertools.count(1)
 
 
+# The longest that an acknowledgement is held. If the worker is killed meanwhile, its task runs
+# again.
+HOLD_SECONDS = 0.025
+
+
 class Leases:
-    """See the module. `wake` is called when `inbox` or `error` has something new."""
+    """Claims messages for one channel, and keeps their leases until they are settled. `wake` is
+    called when `inbox` or `error` has something new."""
 
     def __init__(self, location: Location, options: Options, wake: Callable[[], None]) -> None:
-        # The name of the worker; `queues/records.py` tells it from one of version 0.2.0.
+        # The name of the worker; `records.py` tells it from one of version 0.2.0.
         self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
         self.members = Members(location)
         self.inbox: deque[ClaimedTask] = deque()
-        self.acks = HeldAcks(self.settle)
+        self.acks = _HeldAcks(self.settle)
         self.error: TaskqError | None = None  # why claiming has stopped
         self.asked = False  # without a prefetch count: the program waits for a message
         self._client = location.client
@@ -125,8 +130,8 @@ class Leases:
         if self._keeper is not None:
             self._keeper.changed.set()
 
-    def rest(self) -> None:
-        """It waits no longer."""
+    def stop_waiting(self) -> None:
+        """The program waits no longer. Its claim stays for a moment, in case it comes back."""
         if self._lingering is not None:
             self._lingering.cancel()
         self._lingering = asyncio.get_running_loop().call_later(self._linger, self._stop_asking)
@@ -278,3 +283,40 @@ class Leases:
 
 def _shown(task: ClaimedTask) -> str:
     return f"{task.name or 'message'} {UUID(bytes=task.task_id)}"
+
+
+class _HeldAcks:
+    """Gathers the acknowledgements of finished tasks while a worker has a backlog.
+
+    Each acknowledgement makes room for a claim, and both cost the cluster as much for one task as
+    for several. So they are held while more tasks wait in the worker than are held: its pool does
+    not run dry, and a worker without a backlog holds none. `settle` sends one, on the client's
+    loop.
+    """
+
+    def __init__(self, settle: Callable[[Ack], None]) -> None:
+        self._settle = settle
+        self._acks: deque[Ack] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self._is_timed = False  # the timer runs, or the loop was asked to start it
+
+    def add(self, ack: Ack, waiting_count: int) -> None:
+        """For any thread. `waiting_count`: tasks that the worker has and has not started."""
+        self._acks.append(ack)
+        if len(self._acks) >= waiting_count:
+            loop_thread().loop.call_soon_threadsafe(self.send)
+        elif not self._is_timed:
+            self._is_timed = True
+            loop_thread().loop.call_soon_threadsafe(self._start_timer)
+
+    def _start_timer(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(HOLD_SECONDS, self.send)
+
+    def send(self) -> None:
+        """Sends all that are held. On the client's loop."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._is_timed = None, False  # first: `add` may run at the same time
+        while self._acks:
+            self._settle(self._acks.popleft())

@@ -12,14 +12,12 @@ from typing import Any
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.runtime.loop_thread import loop_thread
+from taskq.contrib.celery.declarations import Declarations
 from taskq.contrib.celery.exchanges import Exchanges
 from taskq.contrib.celery.internals import is_service
-from taskq.contrib.celery.location import Location, request_timeout, wait_for
-from taskq.contrib.celery.options import Options
-from taskq.contrib.celery.queues.dead_letters import DeadLetters
-from taskq.contrib.celery.queues.declarations import Declarations
-from taskq.contrib.celery.queues.records import Record
-from taskq.contrib.celery.queues.upkeep import Upkeep
+from taskq.contrib.celery.location import Location, Options, request_timeout, wait_for
+from taskq.contrib.celery.records import QueueRecord
+from taskq.contrib.celery.upkeep import DeadLetters, Upkeep
 from taskq.errors import TaskqError
 
 _log = logging.getLogger("taskq.celery")
@@ -40,7 +38,7 @@ class Session:
         self._pid = os.getpid()
         self._sockets: tuple[socket.socket, socket.socket] | None = None
 
-    def _seen(self, record: Record) -> None:
+    def _seen(self, record: QueueRecord) -> None:
         self.upkeep.watch(record)
 
     async def _expect(self, queue: str, lifetime: float, seconds: float) -> None:

@@ -67,7 +67,7 @@ async def _store_parts(
     return len(parts)
 
 
-class Listener:
+class StreamListener:
     """Gets what was appended after `version`. `wake` is called, in any thread, when `take` has
     something new."""
 

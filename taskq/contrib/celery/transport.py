@@ -26,11 +26,11 @@ from taskq.contrib.celery.location import (
     joined,
     locate,
     masked,
+    read_options,
     split_key,
     wait_for,
     with_key,
 )
-from taskq.contrib.celery.options import read_options
 from taskq.contrib.celery.session import Session
 from taskq.errors import ErrorCode, RequestRefused, Unavailable
 from taskq.primitives.tracebacks import hides_variables
@@ -42,7 +42,8 @@ _open: WeakSet[Transport] = WeakSet()
 
 
 class Transport(virtual.Transport):
-    """See the module. `client` is kombu's `Connection`."""
+    """One of kombu's connections: it makes the channels, and delivers their messages in turns.
+    `client` is kombu's `Connection`."""
 
     Channel = Channel
     can_parse_url = True
@@ -117,7 +118,7 @@ class Transport(virtual.Transport):
         finally:
             if self._hub is None:
                 for channel in list(self.channels):
-                    channel.rest()
+                    channel.stop_waiting()
         if self._hub is not None:
             self.session.wake()  # the sleep may have taken what was meant for the hub
 

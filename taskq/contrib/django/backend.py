@@ -34,8 +34,7 @@ from taskq.contrib.django.framework import (
     errors_of_both,
     signals_named,
 )
-from taskq.contrib.django.options import TaskWithOptions, read_options
-from taskq.contrib.django.tags import TaskTags
+from taskq.contrib.django.options import TaskTags, TaskWithOptions, read_options
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
 from taskq.limits import FRAME_SIZE_MAX, KIB, MIB, PRIORITY_DEFAULT

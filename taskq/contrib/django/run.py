@@ -1,10 +1,24 @@
-"""One run of a Django task in a worker: its context, its signals, its database connections."""
+"""One run of a Django task in a worker: its context, its signals, its database connections.
+
+`task_finished` is sent when the cluster has stored the outcome of a run, with what it has stored:
+
+    run ends --> the worker hands the outcome in --> the cluster stores it, or refuses the result
+        |                                                              |
+        +--> a thread of the same process asks until it has happened --+--> task_finished
+
+The next run of the same slot waits for that, so signals keep their order and cannot pile up.
+"""
 
 from __future__ import annotations
 
 import functools
 import inspect
+import logging
+import threading
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextvars import copy_context
 from dataclasses import replace
 from typing import Any
 
@@ -12,8 +26,9 @@ from asgiref.sync import sync_to_async
 from django.db import close_old_connections, reset_queries
 from django.utils import timezone
 
+from taskq.client import Client
 from taskq.client.views import TaskStatus
-from taskq.contrib.django import commit, finish, results
+from taskq.contrib.django import commit, results
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import (
     Task,
@@ -24,12 +39,23 @@ from taskq.contrib.django.framework import (
     normalize_json,
     signals_named,
 )
-from taskq.errors import TaskqError
+from taskq.errors import ConnectionFailed, TaskqError, Unavailable
 from taskq.functions.context import TaskContext as Current
 from taskq.functions.context import current_task
 from taskq.functions.function import PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Retry
+from taskq.results import TaskState
+
+# A run goes on without what the cluster knows of its task if that takes longer to tell it.
+ASK_TIMEOUT_SECS = 5.0
+# The pause between two questions doubles from the first value to the second.
+PAUSE_SECS = 0.002
+PAUSE_SECS_MAX = 0.5
+# By default a worker that does not reach the cluster gives up after this time, too.
+GIVE_UP_SECS = 60.0
+
+_log = logging.getLogger("taskq.worker")
 
 
 def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
@@ -76,7 +102,7 @@ def tell_crash(backend: Backend, run: Current, error: BaseException) -> None:
 
     has_crashed = isinstance(error, ChildProcessError) and error.__traceback__ is None
     if has_crashed and has_receivers("task_finished"):
-        finish.when_stored(backend.client, run, send)
+        _when_stored(backend.client, run, send)
 
 
 def _send(name: str, backend: Backend, result: TaskResult[Any]) -> None:
@@ -109,7 +135,7 @@ class DjangoRun:
     def begin(self) -> list[TaskContext]:
         """Sends `task_started`. Returns what the function takes before its arguments."""
         self._blocks = commit.open_blocks()
-        finish.wait_for_last()
+        wait(_slot.last, ASK_TIMEOUT_SECS)  # for the signal of this slot's last run
         # As around a request: a connection that is broken or too old is replaced.
         reset_queries()
         close_old_connections()
@@ -154,7 +180,7 @@ class DjangoRun:
         close_old_connections()
         send = functools.partial(self._send, error, value)
         if has_receivers("task_finished"):
-            finish.when_stored(self._backend.client, self._run, send)
+            _when_stored(self._backend.client, self._run, send)
         else:
             send(None)  # only for Django's log, which is not worth a request
 
@@ -188,8 +214,64 @@ class DjangoRun:
     def _status(self) -> TaskStatus | None:
         """None if the cluster does not tell it, for example to a key that may only work."""
         try:
-            return self._backend.client.status(
-                self._run.id, args=False, timeout=finish.ASK_TIMEOUT_SECS
-            )
+            return self._backend.client.status(self._run.id, args=False, timeout=ASK_TIMEOUT_SECS)
         except TaskqError:
             return None
+
+
+class _Slot(threading.local):
+    """What belongs to one of the threads in which runs begin and end."""
+
+    def __init__(self) -> None:
+        self.sender = ThreadPoolExecutor(1, thread_name_prefix="taskq-task-finished")
+        self.last: list[Future[None]] = []
+
+
+_slot = _Slot()
+_pending: set[Future[None]] = set()
+
+
+def _when_stored(client: Client, run: Current, send: Callable[[TaskStatus | None], None]) -> None:
+    """Calls `send` in another thread if this run has ended its task. It gets the task's status, or
+    None if the cluster does not tell it, for example to a key that may only work."""
+    sending = _slot.sender.submit(copy_context().run, _watch, client, run, send)
+    _slot.last = [sending]
+    _pending.add(sending)
+    sending.add_done_callback(_pending.discard)
+
+
+def wait_for_signals() -> None:
+    """Waits for the signals that are still due, as the process ends."""
+    wait(_pending.copy(), ASK_TIMEOUT_SECS)
+
+
+def _watch(client: Client, run: Current, send: Callable[[TaskStatus | None], None]) -> None:
+    try:
+        status = _settled(client, run)
+        if status is None or (status.finished and status.attempt == run.attempt):
+            close_old_connections()
+            send(status)
+            close_old_connections()
+    except Exception:  # noqa: BLE001 - outermost in its thread
+        _log.exception("task_finished was not sent for the task %s.", run.id)
+
+
+def _settled(client: Client, run: Current) -> TaskStatus | None:
+    """The status as soon as the run holds the task no more. Raises TimeoutError."""
+    deadline, pause = time.monotonic() + GIVE_UP_SECS, PAUSE_SECS
+    while time.monotonic() < deadline:
+        time.sleep(pause)
+        pause = min(2 * pause, PAUSE_SECS_MAX)
+        try:
+            status = client.status(run.id, args=False, timeout=ASK_TIMEOUT_SECS)
+        except (ConnectionFailed, Unavailable):
+            if not threading.main_thread().is_alive():
+                raise
+            continue
+        except TaskqError:
+            return None
+        if status.state is not TaskState.LEASED or status.attempt != run.attempt:
+            return status
+        if not threading.main_thread().is_alive():
+            break
+    raise TimeoutError("the cluster has not stored the outcome of the run")

@@ -13,10 +13,10 @@ from django.conf import settings
 from django.db import connections
 
 from taskq.app.application import App
-from taskq.contrib.django import discovery, finish
+from taskq.contrib.django import discovery
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import PACKAGES, Task, task_backends
-from taskq.contrib.django.run import runner, tell_crash
+from taskq.contrib.django.run import runner, tell_crash, wait_for_signals
 from taskq.functions.failure import describe
 from taskq.functions.target import WorkerError
 from taskq.worker.executors import signals as process_signals
@@ -39,7 +39,7 @@ class ProjectApp(App):
             if task.backend == backend.alias:
                 self._add_django_task(task.module_path, task)
         self.on_failure(functools.partial(tell_crash, backend))
-        self.on_process_stop(finish.wait_for_all)
+        self.on_process_stop(wait_for_signals)
         _log_once()
 
     def _add_django_task(self, name: str, task: Task[..., Any]) -> None:

@@ -6,8 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from taskq.backup.reading import BackupReader
-from taskq.backup.writing import BackupWriter
+from taskq.backup.file_format import BackupReader, BackupWriter
 from taskq.client.backup import open_backup
 from taskq.commands import ClaimTask, SubmitTask, TaskResult
 from tests.integration.config.live_node import running

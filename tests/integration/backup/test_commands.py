@@ -15,7 +15,8 @@ from click.testing import CliRunner
 from cluster.storage.folder.unfinished import put_mark
 from taskq.backup.folder import Folder, NewFile
 from taskq.backup.store import StoreError
-from taskq.cli.backup import create, feed
+from taskq.cli.backup import create
+from taskq.cli.backup import create as feed
 from taskq.cli.main import cli
 from taskq.client.backup import BackupInterrupted
 from taskq.primitives.pairs import pack_pair

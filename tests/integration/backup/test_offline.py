@@ -30,8 +30,7 @@ from cluster.storage.folder.identity import IDENTITY_NAME, read_identity
 from cluster.storage.folder.unfinished import MARK_NAME
 from cluster.storage.offline.log_end import end_log
 from cluster.storage.offline.new_folder import NewFolder, discard_folder
-from taskq.backup.file_format import NotWhole
-from taskq.backup.reading import BackupReader
+from taskq.backup.file_format import BackupReader, NotWhole
 from taskq.cli.main import cli
 from taskq.commands import ClaimTask, GetCluster, QueryStatus, SubmitTask, TaskResult
 from taskq.limits import SKIPPED_TOKEN_COUNT

@@ -12,8 +12,8 @@ import botocore.session
 import pytest
 
 from taskq import Client
+from taskq.backup import bucket
 from taskq.backup.location import locate
-from taskq.backup.s3 import bucket
 from taskq.backup.store import StoreError
 from taskq.cli.backup.files import opened
 from taskq.cli.command import Failure

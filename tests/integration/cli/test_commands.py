@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.members.cluster import ask
+from taskq.cli.members.survey import ask
 from taskq.client import Client
 from taskq.errors import TaskqError
 from taskq.results import ClusterStatus, TaskState

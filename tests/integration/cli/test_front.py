@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
-from taskq.cli.local.usual_ports import take
+from taskq.cli.local.ports import take
 from taskq.cli.local.wordcount import count_directly, count_file, standard_library
 from tests.unit.cli.documented import check
 

@@ -31,7 +31,7 @@ def state(monkeypatch: pytest.MonkeyPatch, pool: type) -> Any:
     monkeypatch.setitem(sys.modules, "celery.worker.state", made)
     tasks = {name: SimpleNamespace(acks_late=name == "late") for name in NAMES}
     monkeypatch.setattr("celery.current_app", SimpleNamespace(tasks=tasks))
-    monkeypatch.setattr("taskq.contrib.celery.acks.HOLD_SECONDS", 3600)
+    monkeypatch.setattr("taskq.contrib.celery.leases.HOLD_SECONDS", 3600)
     monkeypatch.setattr("taskq.contrib.celery.internals._has_pool_processes", threading.Event())
     worker_ready.send(sender=Mock(pool=Mock(spec=pool)))
     return made
@@ -73,7 +73,7 @@ def test_none_is_held_where_the_next_task_could_block_it(
 def test_they_are_sent_after_a_while(
     messages: list[Any], completed: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("taskq.contrib.celery.acks.HOLD_SECONDS", 0.001)
+    monkeypatch.setattr("taskq.contrib.celery.leases.HOLD_SECONDS", 0.001)
     for count, message in enumerate(messages, 1):
         message.ack()
         until(lambda count=count: completed() == count)

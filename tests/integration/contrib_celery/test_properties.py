@@ -121,7 +121,7 @@ os._exit(0)
 def test_the_queues_of_a_killed_program_are_ended_by_another(
     url: str, connection: Any, client: Client, prefix: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("taskq.contrib.celery.queues.upkeep.ROUND_SECONDS", 0.2)
+    monkeypatch.setattr("taskq.contrib.celery.upkeep.ROUND_SECONDS", 0.2)
     command = [sys.executable, "-c", KILLED, f"{url}?lease=3"]
     upkeep, bindings = (client.maps[f"{prefix}.celery.{one}"] for one in ("upkeep", "exchange.all"))
     with (

@@ -12,19 +12,30 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from taskq.backup.contents import Contents
-from taskq.backup.file_format import CHUNK, END, MAGIC, RECORD, START, Head, NotWhole, pack_record
-from taskq.backup.reading import BackupReader
-from taskq.backup.writing import BackupWriter
+from taskq.backup.file_format import (
+    CHUNK,
+    END,
+    MAGIC,
+    RECORD,
+    START,
+    BackupHead,
+    BackupReader,
+    BackupWriter,
+    NotWhole,
+    pack_record,
+)
+from taskq.backup.folder import NewFile
+from taskq.backup.store import StandardOutput
 from taskq.machine.records import keys
 from taskq.primitives.pairs import pack_pair
 from tests.small_files import no_file_beyond
 from tests.unit.server.rig import Rig, claim, submit
 
-HEAD = Head("c" * 32, "node1", "1.2.3", 77, (4, 5), 2**32 - 1, 3, 1, False, 1_800_000_000_000)
+HEAD = BackupHead("c" * 32, "node1", "1.2.3", 77, (4, 5), 2**32 - 1, 3, 1, False, 1_800_000_000_000)
 
 
 def written(path: Path, chunks: list[bytes]) -> bytes:
-    with BackupWriter(path) as writer:
+    with BackupWriter(NewFile(path, overwrite=False)) as writer:
         writer.begin(HEAD)
         for chunk in chunks:
             writer.add(chunk)
@@ -143,7 +154,7 @@ def test_a_later_version_may_add_to_the_head(tmp_path: Path, whole: bytes) -> No
 
 def test_who_is_interrupted_leaves_nothing(tmp_path: Path) -> None:
     def interrupted() -> None:
-        with BackupWriter(tmp_path / "b") as writer:
+        with BackupWriter(NewFile(tmp_path / "b", overwrite=False)) as writer:
             writer.begin(HEAD)
             writer.add(b"chunk")
             assert not (tmp_path / "b").exists()
@@ -169,9 +180,9 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(tmp_path: Path) -> None
     path = tmp_path / "b"
     first = written(path, [b"first"])
     with pytest.raises(FileExistsError):
-        BackupWriter(path)
+        BackupWriter(NewFile(path, overwrite=False))
     assert path.read_bytes() == first
-    with BackupWriter(path, overwrite=True) as writer:
+    with BackupWriter(NewFile(path, overwrite=True)) as writer:
         writer.begin(HEAD)
         assert path.read_bytes() == first
         writer.finish()
@@ -181,17 +192,17 @@ def test_what_is_there_stays_unless_it_is_to_be_replaced(tmp_path: Path) -> None
 
 def test_a_folder_that_will_not_do_is_named_and_no_partial_file(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError) as raised:
-        BackupWriter(tmp_path / "no" / "such" / "x")
+        BackupWriter(NewFile(tmp_path / "no" / "such" / "x", overwrite=False))
     assert raised.value.filename == str(tmp_path / "no" / "such")
     (tmp_path / "file").touch()
     with pytest.raises(NotADirectoryError) as refused:
-        BackupWriter(tmp_path / "file" / "x", overwrite=True)
+        BackupWriter(NewFile(tmp_path / "file" / "x", overwrite=True))
     assert refused.value.filename == str(tmp_path / "file")
 
 
 def test_a_name_that_is_taken_meanwhile_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "b"
-    with BackupWriter(path) as writer:
+    with BackupWriter(NewFile(path, overwrite=False)) as writer:
         writer.begin(HEAD)
         path.write_text("of somebody else")
         with pytest.raises(FileExistsError):
@@ -205,7 +216,7 @@ def test_standard_output(monkeypatch: pytest.MonkeyPatch) -> None:
         buffer = io.BytesIO()
 
     monkeypatch.setattr(sys, "stdout", Out)
-    with BackupWriter(None) as writer:
+    with BackupWriter(StandardOutput()) as writer:
         writer.begin(HEAD)
         writer.add(b"x")
         writer.finish()

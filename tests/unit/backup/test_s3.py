@@ -12,11 +12,10 @@ from botocore.awsrequest import AWSResponse
 from botocore.exceptions import EndpointConnectionError, SSLError
 from urllib3.exceptions import ProtocolError
 
-from taskq.backup import series
+from taskq.backup import bucket, series
+from taskq.backup.bucket import Bucket
 from taskq.backup.file_format import END_SIZE
-from taskq.backup.s3 import upload
-from taskq.backup.s3.bucket import Bucket
-from taskq.backup.s3.service import Service
+from taskq.backup.s3_service import Service
 from taskq.backup.store import StoreError
 from taskq.limits import MIB
 
@@ -117,7 +116,7 @@ def write(store, *pieces):
 
 @pytest.mark.parametrize("expected", [0, 2**30, 2**40])
 def test_ten_thousand_parts_hold_the_largest_object_whatever_was_expected(expected):
-    sizes = [upload.part_size(number, expected) for number in range(1, 10_001)]
+    sizes = [bucket.part_size(number, expected) for number in range(1, 10_001)]
     assert sum(sizes) >= 5 * 2**40
     assert 5 * MIB <= min(sizes) <= max(8 * MIB, expected // 2000)
     assert max(sizes) <= 5 * 2**30
@@ -125,7 +124,7 @@ def test_ten_thousand_parts_hold_the_largest_object_whatever_was_expected(expect
 
 
 def test_parts_are_equal_and_have_only_what_all_servers_accept(store, server, monkeypatch):
-    monkeypatch.setattr(upload, "PART_SIZE_MIN", 40)
+    monkeypatch.setattr(bucket, "PART_SIZE_MIN", 40)
     parts = [answer(etag=number) for number in range(3)]
     server.answers = [*begun(), *parts, answer(status=404), answer("<R/>")]
     write(store, CONTENT[:5], CONTENT[5:90], CONTENT[90:])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from taskq.cli.top.top_look import Look
+from taskq.cli.top.sample import Sample
 from taskq.client.views import QueueStatus, WorkerStatus
 from taskq.results import ClusterStatus, MemberRole, MemberView, Stats
 
@@ -68,11 +68,11 @@ def workers() -> list[WorkerStatus]:
     return [*known, WorkerStatus("f" * 32, "", 4, 0.2, 0, 0.0, 0, None)]
 
 
-def look(at: float = 0.0, **changes: Any) -> Look:
+def look(at: float = 0.0, **changes: Any) -> Sample:
     seen: dict[str, Any] = {
         "status": cluster(),
         "stats": stats(at),
         "queues": queues(),
         "workers": workers(),
     }
-    return Look(at, **(seen | changes))
+    return Sample(at, **(seen | changes))

@@ -4,7 +4,7 @@ from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
-    """See the module."""
+    """Creates the table of the outbox, with its indexes."""
 
     initial = True
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskq.cli.command import Failure
-from taskq.cli.local import environment, up
+from taskq.cli.local import ports
 
 ENDS = contextlib.ExitStack()
 
@@ -19,24 +19,24 @@ ENDS = contextlib.ExitStack()
 def _only_port_7105_is_in_use(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in [name for name in os.environ if name.startswith("TASKQ_")]:
         monkeypatch.delenv(name)
-    monkeypatch.setattr(up, "take", lambda ports, _: True)
-    monkeypatch.setattr(environment, "is_free", lambda port: port != 7105)
+    monkeypatch.setattr(ports, "take", lambda *_: True)
+    monkeypatch.setattr(ports, "is_free", lambda port: port != 7105)
 
 
 def test_its_ports_take_the_place_of_the_usual_ones(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert up.other_ports(3, ENDS) == ([9091, 9092, 9093], [8080, 8081, 8082], [9090, 0, 0])
+    assert ports.other_ports(3, ENDS) == ([9091, 9092, 9093], [8080, 8081, 8082], [9090, 0, 0])
     monkeypatch.setenv("TASKQ_MONITORING__PROMETHEUS_PORT", "0")
     monkeypatch.setenv("TASKQ_API__REST_PORT", "7100")
     monkeypatch.setenv("TASKQ_API__GRPC_PORT", "7200")
-    assert up.other_ports(1, ENDS) == ([0], [7100], [7200])
-    assert up.other_ports(3, ENDS) == ([0, 0, 0], [7100, 7101, 7102], [7200, 0, 0])
+    assert ports.other_ports(1, ENDS) == ([0], [7100], [7200])
+    assert ports.other_ports(3, ENDS) == ([0, 0, 0], [7100, 7101, 7102], [7200, 0, 0])
 
 
 def test_the_flag_goes_before_its_client_port(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TASKQ_BROKER__PORT", "7000")
-    assert up.choose_port(None, ENDS) == 7000
-    assert up.choose_ports(None, 3, ENDS) == [7000, 7001, 7002]
-    assert up.choose_port(0, ENDS) == 0
+    assert ports.choose_port(None, ENDS) == 7000
+    assert ports.choose_ports(None, 3, ENDS) == [7000, 7001, 7002]
+    assert ports.choose_port(0, ENDS) == 0
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_the_flag_goes_before_its_client_port(monkeypatch: pytest.MonkeyPatch) -
 def test_a_port_that_cannot_be_used(monkeypatch: pytest.MonkeyPatch, port: str, words: str) -> None:
     monkeypatch.setenv("TASKQ_API__REST_PORT", port)
     with pytest.raises(Failure, match=words) as caught:
-        up.other_ports(3, ENDS)
+        ports.other_ports(3, ENDS)
     assert "TASKQ_API__REST_PORT" in str(caught.value)
 
 
@@ -53,9 +53,9 @@ def test_a_variable_without_effect_is_named(monkeypatch: pytest.MonkeyPatch, cap
     monkeypatch.setenv("TASKQ_BROKER__HOST", "127.0.0.1")
     monkeypatch.setenv("TASKQ_PERSISTENCE__DATA_DIR", "tasks")
     monkeypatch.setenv("TASKQ_MONITORING__LOG_LEVEL", "info")
-    environment.note_overridden(Path("tasks"), "info")
+    ports.note_overridden(Path("tasks"), "info")
     assert capsys.readouterr().err == ""
     monkeypatch.setenv("TASKQ_BROKER__HOST", "::1")
-    environment.note_overridden(Path("data"), "error")
+    ports.note_overridden(Path("data"), "error")
     said = capsys.readouterr().err
     assert all(name in said for name in ("__HOST", "__DATA_DIR", "__LOG_LEVEL"))

@@ -11,9 +11,17 @@ from typing import Any
 import pytest
 
 from taskq.cli.command import Failure
-from taskq.cli.local import local_cluster, local_folder, up
-from taskq.cli.local.local_cluster import LIVED_SECS, SHORT_LIVES_MAX, LocalCluster
-from taskq.cli.local.local_folder import claim, free_ports, log_of, nodes_in, ports_from, secret_of
+from taskq.cli.local import local_cluster, ports
+from taskq.cli.local.local_cluster import (
+    LIVED_SECS,
+    SHORT_LIVES_MAX,
+    LocalCluster,
+    claim,
+    log_of,
+    nodes_in,
+    secret_of,
+)
+from taskq.cli.local.ports import free_ports, ports_from
 from taskq.cli.local.process import Member
 
 
@@ -44,7 +52,7 @@ class FakeBroker:
 
 @pytest.fixture(autouse=True)
 def all_ports_free(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_folder, "is_free", lambda port: True)
+    monkeypatch.setattr(ports, "is_free", lambda port: True)
 
 
 class Clock:
@@ -59,7 +67,7 @@ class Clock:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(local_cluster, "time", made)
-    monkeypatch.setattr(local_cluster, "Broker", FakeBroker)
+    monkeypatch.setattr(local_cluster, "NodeProcess", FakeBroker)
     return made
 
 
@@ -165,7 +173,7 @@ def test_a_node_that_cannot_be_started_ends_the_others(
         made.append(FakeBroker(*args, **more))
         return made[-1]
 
-    monkeypatch.setattr(local_cluster, "Broker", make)
+    monkeypatch.setattr(local_cluster, "NodeProcess", make)
     with pytest.raises(OSError, match="no more processes"):
         LocalCluster(tmp_path, tmp_path, [1, 2, 3], held=contextlib.nullcontext)
     assert [broker.deeds for broker in made] == [["terminate", "stop"]] * 2
@@ -215,7 +223,7 @@ def test_the_secret_is_random_kept_and_private(tmp_path: Path) -> None:
 
 
 def test_a_large_log_is_put_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_folder, "LOG_SIZE_MAX", 4)
+    monkeypatch.setattr(local_cluster, "LOG_SIZE_MAX", 4)
     path = log_of(tmp_path, "node1")
     path.write_text("1234")
     assert log_of(tmp_path, "node1").exists()
@@ -228,18 +236,18 @@ def test_a_large_log_is_put_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 def test_ports_are_free_and_different(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_folder, "is_free", lambda port: port % 2 == 0)
-    ports = free_ports(5)
-    assert len(set(ports)) == 5
-    assert all(port % 2 == 0 for port in ports)
-    monkeypatch.setattr(local_folder, "_PORTS", range(100, 104))
+    monkeypatch.setattr(ports, "is_free", lambda port: port % 2 == 0)
+    found = free_ports(5)
+    assert len(set(found)) == 5
+    assert all(port % 2 == 0 for port in found)
+    monkeypatch.setattr(ports, "_PORTS", range(100, 104))
     assert free_ports(1, {100}) == [102]
     with pytest.raises(Failure, match="no free ports"):
         free_ports(3)
 
 
 def test_ports_from_the_one_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_folder, "is_free", lambda port: port != 7005)
+    monkeypatch.setattr(ports, "is_free", lambda port: port != 7005)
     assert ports_from(7000, 3) == [7000, 7001, 7002]
     with pytest.raises(Failure, match="Port 7005 is in use by another program"):
         ports_from(7003, 3)
@@ -249,12 +257,12 @@ def test_ports_from_the_one_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_usual_ports_or_any(monkeypatch: pytest.MonkeyPatch, capsys: Any) -> None:
     ends = contextlib.ExitStack()
-    monkeypatch.setattr(up, "take", lambda ports, _: True)
-    assert up.choose_ports(None, 3, ends) == [6379, 6380, 6381]
+    monkeypatch.setattr(ports, "take", lambda *_: True)
+    assert ports.choose_ports(None, 3, ends) == [6379, 6380, 6381]
     assert capsys.readouterr().err == ""
-    assert set(up.choose_ports(0, 3, ends)).isdisjoint([6379, 6380, 6381])
-    monkeypatch.setattr(up, "take", lambda ports, _: False)
-    assert len(set(up.choose_ports(None, 3, ends))) == 3
+    assert set(ports.choose_ports(0, 3, ends)).isdisjoint([6379, 6380, 6381])
+    monkeypatch.setattr(ports, "take", lambda *_: False)
+    assert len(set(ports.choose_ports(None, 3, ends))) == 3
     assert "One of the ports 6379 to 6381 is in use" in capsys.readouterr().err
 
 

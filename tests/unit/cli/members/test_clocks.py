@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.members.clocks import clock_text
+from taskq.cli.members.status import clock_text
 from taskq.results import ClockState, ClusterStatus
 
 HOUR_MS = 3_600_000

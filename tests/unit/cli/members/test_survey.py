@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from taskq.cli.members import survey
-from taskq.cli.members.cluster import document_of, leader_text, verdict
+from taskq.cli.members.status import document_of, leader_text, verdict
 from taskq.client.network.address import Address, parse_address
 from taskq.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.members.upgrade import level_text
+from taskq.cli.members.status import level_text
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.errors import ErrorCode, RequestRefused
 from taskq.results import ClusterStatus, MemberRole, MemberView, Upgraded

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from taskq.cli.terminal.events import Events
+from taskq.cli.terminal.output import Events
 from taskq.cli.workers.worker import JsonLines
 
 

@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.text import Text
 
 from taskq.cli.terminal import table as tables
-from taskq.cli.terminal.long_table import LongTable
+from taskq.cli.terminal.table import LongTable
 
 COLUMNS = ("queue", "", "state", "ready", "lease")
 ROWS = [

@@ -11,10 +11,9 @@ import pytest
 from rich.console import Console, Group
 from rich.text import Text
 
-from taskq.cli.members.cluster import verdict
-from taskq.cli.terminal.graph import bar, curve, short
-from taskq.cli.top.top_frame import Picture, frame
-from taskq.cli.top.top_look import Look, Rates, take_look
+from taskq.cli.members.status import verdict
+from taskq.cli.top.frame import FrameContent, bar, curve, frame, short
+from taskq.cli.top.sample import Rates, Sample, take_sample
 from taskq.commands import ExplainQueues, GetCluster, GetStats, ListQueues, ListWorkers
 from taskq.errors import ConnectionFailed
 from taskq.results import (
@@ -32,14 +31,14 @@ from tests.unit.cli.busy_cluster import cluster, look, member, queue, stats
 LOST = cluster("", member(1, MemberRole.UNREACHABLE, None), member(2, MemberRole.CANDIDATE))
 
 
-def picture(seen: Look, *earlier: Look) -> Picture:
+def picture(seen: Sample, *earlier: Sample) -> FrameContent:
     rates = Rates()
     for one in (*earlier, seen):
         rates.add(one)
-    return Picture(seen, rates, "22:31:05", "2 s")
+    return FrameContent(seen, rates, "22:31:05", "2 s")
 
 
-def shown(seen: Look, width: int = 80, height: int = 24, *earlier: Look) -> list[str]:
+def shown(seen: Sample, width: int = 80, height: int = 24, *earlier: Sample) -> list[str]:
     return [line.plain for line in frame(picture(seen, *earlier), width, height)]
 
 
@@ -65,7 +64,7 @@ def test_lost_leases_are_those_of_dead_workers_as_well() -> None:
 def test_a_look_without_counts_leaves_a_mean_over_the_gap() -> None:
     rates = Rates()
     rates.add(look(0.0))
-    rates.add(Look(2.0, trouble="nobody there"))
+    rates.add(Sample(2.0, trouble="nobody there"))
     rates.add(look(4.0))
     assert rates.now["submitted"] == 2_500
     assert list(rates.curves["submitted"]) == [2_500]
@@ -138,7 +137,7 @@ def test_it_fills_80_by_24_and_says_what_matters() -> None:
 @pytest.mark.parametrize("width", [20, 60, 79, 80, 133, 250])
 @pytest.mark.parametrize("height", [3, 10, 24, 25, 60])
 def test_no_line_is_too_wide_and_none_too_many(width: int, height: int) -> None:
-    for seen in (look(), look(status=LOST), look(queues=[], workers=[]), Look(0.0, trouble="x")):
+    for seen in (look(), look(status=LOST), look(queues=[], workers=[]), Sample(0.0, trouble="x")):
         lines = frame(picture(seen), width, height)
         assert len(lines) <= height
         assert max(line.cell_len for line in lines) <= max(width, 60)
@@ -232,7 +231,7 @@ def naps(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 def test_a_look_reads_every_page(fake: Any) -> None:
     serve(fake)
-    seen = take_look(fake(None, 5.0, ""), 1.0)
+    seen = take_sample(fake(None, 5.0, ""), 1.0)
     assert [one.name for one in seen.queues] == ["a", "b"]
     assert [one.name for one in seen.workers] == ["w1"]
     assert (seen.at, seen.trouble) == (1.0, "")
@@ -241,7 +240,7 @@ def test_a_look_reads_every_page(fake: Any) -> None:
 @pytest.mark.parametrize(("leader", "stale"), [("node2", False), ("", True)])
 def test_stale_answers_are_taken_while_nobody_leads(fake: Any, leader: str, stale: bool) -> None:
     asked = serve(fake, leader)
-    take_look(fake(None, 5.0, ""), 1.0)
+    take_sample(fake(None, 5.0, ""), 1.0)
     assert [command.stale for command in asked[1:]] == [stale] * 5
 
 

@@ -14,8 +14,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 
-from taskq.cli.local.reloader import run_reloading
-from taskq.cli.local.source_files import folders_of
+from taskq.cli.local.reloader import folders_of, run_reloading
 from taskq.cli.main import run
 from taskq.cli.workers.worker import worker_command
 from taskq.contrib.django import worker

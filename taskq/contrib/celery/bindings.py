@@ -65,7 +65,7 @@ def matches_topic(pattern: str, routing_key: str) -> bool:
 
 
 class Bindings:
-    """See the module. `seconds`: the deadline of each request."""
+    """Reads and writes exchanges and bindings. `seconds`: the deadline of each request."""
 
     def __init__(self, location: Location, seconds: float) -> None:
         self._location = location

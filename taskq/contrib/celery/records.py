@@ -22,9 +22,9 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from taskq.commands import CancelTask, ListTasks, ListWorkers
+from taskq.contrib.celery.bindings import Bindings
 from taskq.contrib.celery.location import Location
-from taskq.contrib.celery.queues.bindings import Bindings
-from taskq.contrib.celery.queues.properties import Properties, is_for_results
+from taskq.contrib.celery.properties import Properties, is_for_results
 from taskq.errors import NotFound
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import Pair
@@ -41,7 +41,7 @@ _PAGE_COUNT = 500
 _is_unmarked_consumer = re.compile(r"celery@.*-\d+").fullmatch
 
 
-class Record(NamedTuple):
+class QueueRecord(NamedTuple):
     """`queue` is kombu's name. `consumed`: it has had a consumer."""
 
     queue: str
@@ -50,15 +50,15 @@ class Record(NamedTuple):
     ended: bool = False
 
 
-class State(NamedTuple):
+class QueueState(NamedTuple):
     """A queue at one moment. `version` is that of its record, 0 without one."""
 
-    record: Record | None
+    record: QueueRecord | None
     version: int
     marks: dict[str, Pair]
 
     @property
-    def alive(self) -> Record | None:
+    def alive(self) -> QueueRecord | None:
         """The record, unless the queue has ended."""
         return None if self.record is None or self.record.ended else self.record
 
@@ -80,20 +80,21 @@ class State(NamedTuple):
         )
 
 
-class Records:
-    """See the module. `seconds`: the deadline of each request."""
+class QueueRecords:
+    """Reads and writes the records and marks of queues, and ends those that are due. `seconds`:
+    the deadline of each request."""
 
     def __init__(self, location: Location, seconds: float) -> None:
         self._location = location
         self._seconds = seconds
         self._map = location.map("queues")
 
-    async def read(self, queue: str) -> State:
+    async def read(self, queue: str) -> QueueState:
         """The state of a queue, which may be due."""
         pairs = self._map.pairs(prefix=self._key(queue, ""), timeout=self._seconds)
         return _state([pair async for pair in pairs])
 
-    async def current(self, queue: str) -> State:
+    async def current(self, queue: str) -> QueueState:
         """The state of a queue. If it is due, it is ended first."""
         state = await self.read(queue)
         if state.record and state.is_due and not await self._has_unmarked_consumer(state.record):
@@ -109,7 +110,7 @@ class Records:
         states = map(_state, by_queue.values())
         return [state.record.queue for state in states if state.record and state.is_due]
 
-    async def store(self, record: Record, version: int | None) -> bool:
+    async def store(self, record: QueueRecord, version: int | None) -> bool:
         """Stores a record. False if the stored one has another version."""
         fields = {**record._asdict(), "properties": record.properties._asdict()}
         stored = await self._map.set(
@@ -154,7 +155,7 @@ class Records:
             if name in worker.queues or worker.queue_count > len(worker.queues)
         ]
 
-    async def _end(self, queue: str, due: State) -> None:
+    async def _end(self, queue: str, due: QueueState) -> None:
         """Removes messages and bindings. Another process may end the queue at the same time, and
         declare it anew. So only that is removed which was seen before the queue was still due."""
         bindings = Bindings(self._location, self._seconds)
@@ -173,7 +174,7 @@ class Records:
             await asyncio.gather(*(bindings.remove(*one) for one in bound))
             await self.store(due.record._replace(ended=True), due.version)
 
-    async def _is_still(self, queue: str, due: State) -> bool:
+    async def _is_still(self, queue: str, due: QueueState) -> bool:
         state = await self.read(queue)
         return state.is_due and state.version == due.version
 
@@ -183,7 +184,7 @@ class Records:
         except NotFound:
             pass  # it has ended, and is not kept
 
-    async def _has_unmarked_consumer(self, record: Record) -> bool:
+    async def _has_unmarked_consumer(self, record: QueueRecord) -> bool:
         queue, properties = record.queue, record.properties
         if properties.exclusive or is_for_results(queue, properties):
             return False  # only the program that has declared it consumes it
@@ -193,11 +194,11 @@ class Records:
         return f"{self._location.name(queue)} {mark}"
 
 
-def _state(pairs: Iterable[Pair]) -> State:
+def _state(pairs: Iterable[Pair]) -> QueueState:
     marks = {pair.key.partition(" ")[2]: pair for pair in pairs}
     if (stored := marks.pop(_RECORD, None)) is None:
-        return State(None, 0, marks)
+        return QueueState(None, 0, marks)
     fields = json.loads(stored.value)
     properties = Properties(*(fields["properties"][name] for name in Properties._fields))
-    record = Record(fields["queue"], properties, fields["consumed"], fields["ended"])
-    return State(record, stored.version, marks)
+    record = QueueRecord(fields["queue"], properties, fields["consumed"], fields["ended"])
+    return QueueState(record, stored.version, marks)

@@ -5,27 +5,28 @@
     members           one row each
     queues, workers   the busiest first; the others are counted
 
-Pure: the same look, rates and size give the same picture.
+Pure: the same sample, rates and size give the same picture.
 """
 
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from heapq import nsmallest
 from typing import NamedTuple
 
 from rich.text import Text
 
-from taskq.cli.members.cluster import leader_text, verdict
+from taskq.cli.members.status import known_text, leader_text, verdict
+from taskq.cli.members.survey import nodes_of
 from taskq.cli.queues.stats import by_state
-from taskq.cli.terminal.graph import BAR_SIZE, Cell, Column, bar, curve, rows_of, short
 from taskq.cli.terminal.quantity import count_text, size_text
-from taskq.cli.top.top_look import RATES, Look, Rates
+from taskq.cli.top.sample import RATES, Rates, Sample
 from taskq.client.views import QueueStatus, WorkerStatus
 from taskq.quorum import voters
-from taskq.results import ClusterStatus, MemberRole, MemberView, Stats, WaitCode
+from taskq.results import ClusterStatus, MemberRole, Stats, WaitCode
 from taskq.text.duration import duration_text
+from taskq.text.visible import visible_line
 
 WIDTH_MIN = 60
 CURVE_SIZE = 20
@@ -60,31 +61,40 @@ _ROLE_STYLES = {
 }
 
 
-class Picture(NamedTuple):
-    """The content of a picture: a look, the rates, and the `time` of day and `interval` as text."""
+BAR_SIZE = 10
+_BLOCKS = " ▁▂▃▄▅▆▇█"
+_EIGHTHS = " ▏▎▍▌▋▊▉"
 
-    look: Look
+Cell = Text | str
+
+
+class FrameContent(NamedTuple):
+    """What a frame shows: a sample, the rates, and the `time` of day and `interval` as text."""
+
+    sample: Sample
     rates: Rates
     time: str
     interval: str
 
 
-def frame(picture: Picture, width: int, height: int) -> list[Text]:
+def frame(content: FrameContent, width: int, height: int) -> list[Text]:
     """At most `height` lines, each at most `width` wide. A `width` below `WIDTH_MIN` counts as
     that."""
     width = max(width, WIDTH_MIN)
-    look = picture.look
-    lines = _head(picture, width)
-    if look.stats is not None:
-        lines += [Text(), *_tasks(look.stats, picture.rates)]
-    if look.status is not None:
-        lines += [Text(), *_members(look.status, width)]
-    if look.stats is not None:
+    sample = content.sample
+    lines = _head(content, width)
+    if sample.stats is not None:
+        lines += [Text(), *_tasks(sample.stats, content.rates)]
+    if sample.status is not None:
+        lines += [Text(), *_members(sample.status, width)]
+    if sample.stats is not None:
         # Each of the two tables has a blank line, a line of titles, and at least one row.
         room = max(2, height - len(lines) - 4)
-        queue_room = max(1, min(len(look.queues), max(room - room // 2, room - len(look.workers))))
-        lines += [Text(), *_queues(look, width, queue_room)]
-        lines += [Text(), *_workers(look.workers, width, room - queue_room)]
+        queue_room = max(
+            1, min(len(sample.queues), max(room - room // 2, room - len(sample.workers)))
+        )
+        lines += [Text(), *_queues(sample, width, queue_room)]
+        lines += [Text(), *_workers(sample.workers, width, room - queue_room)]
     for line in lines:
         line.truncate(width, overflow="ellipsis")
         # On an even narrower terminal a line is cut, not wrapped, so that the others keep their
@@ -96,19 +106,19 @@ def frame(picture: Picture, width: int, height: int) -> list[Text]:
 # --- what matters ---------------------------------------------------------------------------------
 
 
-def _head(picture: Picture, width: int) -> list[Text]:
-    look, status = picture.look, picture.look.status
+def _head(content: FrameContent, width: int) -> list[Text]:
+    sample, status = content.sample, content.sample.status
     title = Text().append("taskq top", style="bold")
     if status is not None:
         title.append("  cluster ", style="dim").append(status.cluster_id[:8] or "being founded")
         title.append("  leader ", style="dim")
         title.append(leader_text(status), style="bold green" if status.leader else "bold red")
         title.append("  term ", style="dim").append(str(status.term))
-    right = f"every {picture.interval}  {picture.time}"
+    right = f"every {content.interval}  {content.time}"
     title.append(" " * max(2, width - title.cell_len - len(right))).append(right, style="dim")
-    if look.trouble or status is None:
-        return [title, *_wrapped(look.trouble, "bold red", width)]
-    members = [MemberView(*member) for member in status.members]
+    if sample.trouble or status is None:
+        return [title, *_wrapped(sample.trouble, "bold red", width)]
+    members = nodes_of(status)
     whole = all(
         member.role in (MemberRole.LEADER.value, MemberRole.FOLLOWER.value)
         for member in voters(members)
@@ -153,22 +163,22 @@ def _rate_text(rate: float) -> str:
 
 
 def _members(status: ClusterStatus, width: int) -> list[Text]:
-    columns = [Column("member", 0, left=True), Column("role", 11, left=True)]
-    columns += [Column("applied", 12), Column("lag", 7), Column("heard", 7)]
-    columns += [Column("free", 9), Column("log", 9)]
+    columns = [_Column("member", 0, left=True), _Column("role", 11, left=True)]
+    columns += [_Column("applied", 12), _Column("lag", 7), _Column("heard", 7)]
+    columns += [_Column("free", 9), _Column("log", 9)]
     rows: list[Sequence[Cell]] = [
         (
             member.node_id,
             Text(member.role, style=_ROLE_STYLES.get(member.role, "yellow")),
-            _known(member.applied_index, count_text),
-            _known(member.lag, count_text),
-            _known(member.heard_ms_ago, lambda ms: _brief(ms / 1000)),
-            _known(member.free_bytes, size_text),
-            _known(member.log_bytes, size_text),
+            known_text(member.applied_index, count_text),
+            known_text(member.lag, count_text),
+            known_text(member.heard_ms_ago, lambda ms: _brief(ms / 1000)),
+            known_text(member.free_bytes, size_text),
+            known_text(member.log_bytes, size_text),
         )
-        for member in (MemberView(*one) for one in status.members)
+        for member in nodes_of(status)
     ]
-    return rows_of(columns, rows, min(width, MEMBERS_WIDTH_MAX), len(rows))
+    return _rows_of(columns, rows, min(width, MEMBERS_WIDTH_MAX), len(rows))
 
 
 def _brief(secs: float) -> str:
@@ -176,49 +186,45 @@ def _brief(secs: float) -> str:
     return " ".join(duration_text(round(secs, 1) if secs > 1 else secs).split()[:2])
 
 
-def _known(value: int | None, as_text: Callable[[int], str]) -> str:
-    return "" if value is None else as_text(value)
-
-
-def depth(queue: QueueStatus) -> int:
+def _depth(queue: QueueStatus) -> int:
     """The number of tasks in a queue that wait for a worker or for their time."""
     return queue.ready + queue.scheduled - queue.suspended + queue.retrying
 
 
-def _queues(look: Look, width: int, room: int) -> list[Text]:
+def _queues(sample: Sample, width: int, room: int) -> list[Text]:
     """The queues, the deepest first. In place of the bar stands why the tasks wait, unless the
     workers are just busy."""
-    queues = look.queues
+    queues = sample.queues
     if not queues:
         return [Text("  queue", style="bold"), Text("  none yet", style="dim")]
     has_room = width >= _SUSPENDED_WIDTH_MIN
     suspended = ("susp.",) if has_room and any(queue.suspended for queue in queues) else ()
     names = ("high", "normal", "low", "sched.", *suspended, "running", "dead")
-    columns = [Column("queue", 0, left=True), Column("waiting", BAR_SIZE, left=True)]
-    columns += [Column(name, max(6, len(name))) for name in names]
-    ordered = nsmallest(room, queues, key=lambda queue: (-depth(queue), -queue.leased, queue.name))
-    deepest = max(depth(ordered[0]), 1)
+    columns = [_Column("queue", 0, left=True), _Column("waiting", BAR_SIZE, left=True)]
+    columns += [_Column(name, max(6, len(name))) for name in names]
+    ordered = nsmallest(room, queues, key=lambda queue: (-_depth(queue), -queue.leased, queue.name))
+    deepest = max(_depth(ordered[0]), 1)
     rows: list[Sequence[Cell]] = []
     for queue in ordered:
         name = Text().append("paused " if queue.paused else "", style="yellow").append(queue.name)
-        waiting = Text(bar(depth(queue) / deepest), style="blue")
-        if not queue.paused and look.reasons.get(queue.name) in _REASONS:
-            waiting = Text(_REASONS[look.reasons[queue.name]], style="red")
-        later = [depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
+        waiting = Text(bar(_depth(queue) / deepest), style="blue")
+        if not queue.paused and sample.reasons.get(queue.name) in _REASONS:
+            waiting = Text(_REASONS[sample.reasons[queue.name]], style="red")
+        later = [_depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
         counts = (queue.ready_high, queue.ready_normal, queue.ready_low, *later, queue.leased)
         cells = [Text(short(count), style="" if count else "dim") for count in counts]
         dead = Text(short(queue.dead), style="red" if queue.dead else "dim")
         rows.append((name, waiting, *cells, dead))
-    return rows_of(columns, rows, width, room, len(queues))
+    return _rows_of(columns, rows, width, room, len(queues))
 
 
 def _workers(workers: Sequence[WorkerStatus], width: int, room: int) -> list[Text]:
     """The workers, the busiest first."""
     if not workers:
         return [Text("  worker", style="bold"), Text("  none", style="dim")]
-    columns = [Column("worker", 0, left=True), Column("busy", BAR_SIZE, left=True)]
-    columns += [Column("running", 7), Column("slots", 7), Column("CPU", 7), Column("memory", 9)]
-    columns += [Column("seen", 8)]
+    columns = [_Column("worker", 0, left=True), _Column("busy", BAR_SIZE, left=True)]
+    columns += [_Column("running", 7), _Column("slots", 7), _Column("CPU", 7), _Column("memory", 9)]
+    columns += [_Column("seen", 8)]
     ordered = nsmallest(room, workers, key=lambda worker: (-worker.leased, worker.name, worker.id))
     rows: list[Sequence[Cell]] = [
         (
@@ -233,4 +239,81 @@ def _workers(workers: Sequence[WorkerStatus], width: int, room: int) -> list[Tex
         )
         for worker in ordered
     ]
-    return rows_of(columns, rows, width, room, len(workers))
+    return _rows_of(columns, rows, width, room, len(workers))
+
+
+# --- curves, bars and aligned columns -------------------------------------------------------------
+
+
+class _Column(NamedTuple):
+    """A column. `size` 0: it takes the width that the others leave."""
+
+    title: str
+    size: int
+    left: bool = False
+
+
+def curve(values: Sequence[float], count: int) -> str:
+    """The last `count` values as blocks. The largest is a full block. Empty if all are 0."""
+    last = list(values)[-count:]
+    most = max(last, default=0.0)
+    if most <= 0:
+        return ""
+    full = len(_BLOCKS) - 1
+    return "".join(_BLOCKS[max(1, round(one / most * full)) if one else 0] for one in last)
+
+
+def bar(share: float) -> str:
+    """A bar of `BAR_SIZE` columns. It is full for 1 or more, and never empty for more than 0."""
+    eighths = round(min(max(share, 0.0), 1.0) * BAR_SIZE * 8)
+    if share > 0:
+        eighths = max(eighths, 1)
+    full, part = divmod(eighths, 8)
+    return ("█" * full + (_EIGHTHS[part] if part else "")).ljust(BAR_SIZE)
+
+
+def short(count: int) -> str:
+    """At most six columns: 99,999 in full, then 100k, 1.2M."""
+    if count < 100_000:
+        return count_text(count)
+    if count < 1_000_000:
+        return f"{count // 1_000}k"
+    sizes = ((10**15, "P"), (10**12, "T"), (10**9, "G"), (10**6, "M"))
+    size, unit = next((size, unit) for size, unit in sizes if count >= size)
+    return f"{count / size:.1f}{unit}" if count < 100 * size else f"{count // size}{unit}"
+
+
+def _rows_of(
+    columns: Sequence[_Column],
+    rows: Sequence[Sequence[Cell]],
+    width: int,
+    room: int,
+    count: int | None = None,
+) -> list[Text]:
+    """A line of titles, and a line for each row, at most `room`. If there are more rows, the last
+    line says how many. `count`: the number of all rows, if `rows` has only the first `room` of
+    them. There are two blanks before each column. A cell that is too long is cut."""
+    count = len(rows) if count is None else count
+    shown = rows if count <= room else rows[: max(0, room - 1)]
+    taken = sum(column.size for column in columns) + 2 * len(columns)
+    sizes = [column.size or max(8, width - taken) for column in columns]
+    titles = [Text(column.title, style="bold") for column in columns]
+    lines = [_line(columns, sizes, row) for row in (titles, *shown)]
+    if len(shown) < count:
+        lines.append(Text(f"  and {count_text(count - len(shown))} more", style="dim"))
+    return lines
+
+
+def _line(columns: Sequence[_Column], sizes: Sequence[int], cells: Sequence[Cell]) -> Text:
+    line = Text()
+    for column, size, given in zip(columns, sizes, cells, strict=True):
+        # `Text`, so that Rich does not take a queue named [red] for markup.
+        cell = given.copy() if isinstance(given, Text) else Text(visible_line(given))
+        cell.truncate(size, overflow="ellipsis")
+        blanks = " " * (size - cell.cell_len)
+        line.append("  ")
+        line.append_text(cell if column.left else Text(blanks)).append_text(
+            Text(blanks) if column.left else cell
+        )
+    line.rstrip()
+    return line

@@ -18,50 +18,57 @@ from uuid import uuid4
 from amqp.exceptions import ResourceLocked
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
+from taskq.contrib.celery.bindings import Binding, Bindings, Exchange
 from taskq.contrib.celery.location import Location
-from taskq.contrib.celery.queues.bindings import Binding, Bindings, Exchange
-from taskq.contrib.celery.queues.properties import (
+from taskq.contrib.celery.properties import (
     Properties,
     is_broadcast,
     is_mailbox,
     only_listens,
     warn_once,
 )
-from taskq.contrib.celery.queues.records import CONSUMER, OWNER, USED, Record, Records, State
-from taskq.contrib.celery.streams import Listener
+from taskq.contrib.celery.records import (
+    CONSUMER,
+    OWNER,
+    USED,
+    QueueRecord,
+    QueueRecords,
+    QueueState,
+)
+from taskq.contrib.celery.streams import StreamListener
 from taskq.errors import TaskqError
 
 _RENEWALS_PER_LEASE = 3
 _STREAM_RENEW_SECONDS = 30.0
 # How often a consumer looks whether the client works with another cluster.
 _LOOK_SECONDS = 1.0
-# How long the record of a lasting queue that another connection has declared is believed.
-_BELIEF_SECONDS = 1.0
+# How long the record of a lasting queue that another connection has declared is cached.
+_CACHE_SECONDS = 1.0
 _PREDECLARED = {f"amq.{kind}": Exchange(kind, None) for kind in ("direct", "topic", "fanout")}
 
 _log = logging.getLogger("taskq.celery")
 
 
 class Declarations:
-    """See the module. Queues go by kombu's names. `lease`: how long the marks of a silent
-    connection last. `seen` is told of each queue that is used."""
+    """The queues, exchanges, bindings and consumers of one connection. Queues go by kombu's names.
+    `lease`: how long the marks of a silent connection last. `seen` gets each queue that is used."""
 
     def __init__(
         self,
         location: Location,
         lease: float,
         wake: Callable[[], None],
-        seen: Callable[[Record], None],
+        seen: Callable[[QueueRecord], None],
     ) -> None:
         self.queues: dict[str, Properties] = {}
-        self.listeners: dict[str, dict[Binding, Listener]] = {}
+        self.listeners: dict[str, dict[Binding, StreamListener]] = {}
         self._exchanges: dict[str, Exchange] = {}
         self._bindings: defaultdict[str, set[Binding]] = defaultdict(set)
         self._consumers: Counter[str] = Counter()
         self._held: dict[str, Properties] = {}  # temporary queues that it owns or consumes
         self._owed: set[str] = set()  # queues whose declaration has not reached the cluster
-        self._believed: dict[str, Record] = {}
-        self._believed_until = 0.0
+        self._cached: dict[str, QueueRecord] = {}
+        self._cached_until = 0.0
         self._cluster_id = ""  # where all was declared
         self._id = uuid4().hex
         self._location = location
@@ -107,7 +114,7 @@ class Declarations:
         queue. Raises ResourceLocked."""
         count = 0
         if not only_listens(queue, properties):
-            count = await self._declare(queue, properties, Records(self._location, seconds))
+            count = await self._declare(queue, properties, QueueRecords(self._location, seconds))
             if properties.exclusive:
                 self._held[queue] = properties
                 self._keep()
@@ -120,7 +127,7 @@ class Declarations:
         self.queues[queue] = properties
         self._owed.add(queue)
 
-    async def _declare(self, queue: str, properties: Properties, records: Records) -> int:
+    async def _declare(self, queue: str, properties: Properties, records: QueueRecords) -> int:
         while True:  # once more if a mark has run out, or another connection was faster
             state = await self._unlocked(queue, records)
             known = state.alive
@@ -133,7 +140,7 @@ class Declarations:
                 warn_once(f"queue {queue!r} {text}")
             if not await self._mark(queue, properties, state, records):
                 continue
-            record = Record(queue, properties, known is not None and state.consumer_count > 0)
+            record = QueueRecord(queue, properties, known is not None and state.consumer_count > 0)
             is_stored = known is not None and known.properties == properties
             if is_stored or await records.store(record, state.version):
                 self._note_cluster()
@@ -141,7 +148,7 @@ class Declarations:
                 return state.consumer_count
 
     async def _mark(
-        self, queue: str, properties: Properties, state: State, records: Records
+        self, queue: str, properties: Properties, state: QueueState, records: QueueRecords
     ) -> bool:
         """Marks a queue as owned and used. False if `state` is out of date."""
         versions = {mark: pair.version for mark, pair in state.marks.items()}
@@ -153,7 +160,7 @@ class Declarations:
             return True
         return await records.use(queue, properties.expires_ms / 1000, versions.get(USED))
 
-    async def _unlocked(self, queue: str, records: Records) -> State:
+    async def _unlocked(self, queue: str, records: QueueRecords) -> QueueState:
         state = await records.current(queue)
         owner = state.marks.get(OWNER)
         if owner is not None and owner.value.decode() != self._id:
@@ -161,17 +168,17 @@ class Declarations:
             raise ResourceLocked(f"{text}, until that closes or its lease ends")
         return state
 
-    async def look(self, queue: str, seconds: float) -> State:
+    async def look(self, queue: str, seconds: float) -> QueueState:
         """The state of a queue that this connection is about to use. Raises ResourceLocked."""
-        return await self._unlocked(queue, Records(self._location, seconds))
+        return await self._unlocked(queue, QueueRecords(self._location, seconds))
 
     async def use(self, queue: str, seconds: float) -> None:
         """A message is about to be fetched, which puts off `x-expires`. Raises ResourceLocked."""
         if self._lasting(queue) is None:
-            records = Records(self._location, seconds)
+            records = QueueRecords(self._location, seconds)
             state = await self._unlocked(queue, records)
             if (record := state.alive) is not None:
-                self._believe(record)
+                self._remember(record)
                 await self._mark(queue, record.properties._replace(exclusive=False), state, records)
 
     async def delete(self, queue: str, seconds: float) -> None:
@@ -180,13 +187,16 @@ class Declarations:
             properties = self.queues.pop(queue, Properties())
             own = self._bindings.pop(queue, set())
             self._held.pop(queue, None)
-            self._believed.pop(queue, None)
+            self._cached.pop(queue, None)
             self._owed.discard(queue)
             for listener in self.listeners.pop(queue, {}).values():
                 listener.pause()
             if only_listens(queue, properties):
                 return
-            bindings, records = Bindings(self._location, seconds), Records(self._location, seconds)
+            bindings, records = (
+                Bindings(self._location, seconds),
+                QueueRecords(self._location, seconds),
+            )
             bound = {*own, *(binding for binding, _ in await bindings.of_queue(queue))}
             await asyncio.gather(*(bindings.remove(one) for one in bound if one.queue))
             state = await records.read(queue)
@@ -204,7 +214,7 @@ class Declarations:
             await bindings.add(binding)
         elif binding not in self.listeners.get(queue, ()):
             version = await bindings.add_stream(binding)
-            listener = Listener(self._location, binding.stream, version, self._wake)
+            listener = StreamListener(self._location, binding.stream, version, self._wake)
             self.listeners.setdefault(queue, {})[binding] = listener
             self._keep()
         self._bindings[queue].add(binding)
@@ -236,34 +246,34 @@ class Declarations:
 
     # --- publishing ------------------------------------------------------------------------------
 
-    def known_record(self, queue: str) -> Record | None:
+    def known_record(self, queue: str) -> QueueRecord | None:
         """The record of a lasting queue that this connection has declared, unless `restore` has
         something to do. For any thread."""
         properties = self.queues.get(queue)
         if properties is None or properties.is_temporary or self._owed or self._has_moved():
             return None
-        return Record(queue, properties)
+        return QueueRecord(queue, properties)
 
-    async def record_of(self, queue: str, seconds: float) -> Record | None:
+    async def record_of(self, queue: str, seconds: float) -> QueueRecord | None:
         """The record of a queue to which a message is about to go. It may have ended."""
         if (record := self._lasting(queue)) is None:
-            record = (await Records(self._location, seconds).current(queue)).record
+            record = (await QueueRecords(self._location, seconds).current(queue)).record
             if record is not None and not record.ended:
-                self._believe(record)
+                self._remember(record)
         return record
 
-    def _lasting(self, queue: str) -> Record | None:
+    def _lasting(self, queue: str) -> QueueRecord | None:
         """The record of a queue that is known not to end by itself."""
         if (properties := self.queues.get(queue)) is not None:
-            return None if properties.is_temporary else Record(queue, properties)
-        if time.monotonic() > self._believed_until:
-            self._believed.clear()
-            self._believed_until = time.monotonic() + _BELIEF_SECONDS
-        return self._believed.get(queue)
+            return None if properties.is_temporary else QueueRecord(queue, properties)
+        if time.monotonic() > self._cached_until:
+            self._cached.clear()
+            self._cached_until = time.monotonic() + _CACHE_SECONDS
+        return self._cached.get(queue)
 
-    def _believe(self, record: Record) -> None:
+    def _remember(self, record: QueueRecord) -> None:
         if not record.properties.is_temporary:
-            self._believed[record.queue] = record
+            self._cached[record.queue] = record
         self._seen(record)
 
     async def restore(self, seconds: float) -> bool:
@@ -294,7 +304,7 @@ class Declarations:
     async def _declare_again(self, queue: str, seconds: float) -> None:
         properties = self.queues.get(queue) or self._held.get(queue)
         if properties is not None and not only_listens(queue, properties):
-            await self._declare(queue, properties, Records(self._location, seconds))
+            await self._declare(queue, properties, QueueRecords(self._location, seconds))
         bindings = Bindings(self._location, seconds)
         for binding in list(self._bindings.get(queue, ())):
             await (bindings.add(binding) if binding.queue else bindings.add_stream(binding))
@@ -315,7 +325,7 @@ class Declarations:
         properties = self.queues.get(queue, Properties())
         if only_listens(queue, properties) or self._lasting(queue) is not None:
             return
-        records = Records(self._location, seconds)
+        records = QueueRecords(self._location, seconds)
         async with self._changing:
             if (record := (await self._unlocked(queue, records)).alive) is not None:
                 properties = record.properties
@@ -332,7 +342,7 @@ class Declarations:
                 return
             if not properties.exclusive:
                 del self._held[queue]
-            records = Records(self._location, seconds)
+            records = QueueRecords(self._location, seconds)
             if properties.expires_ms is not None:
                 await records.mark(queue, USED, properties.expires_ms / 1000)
             await records.unmark(queue, CONSUMER + self._id)
@@ -346,7 +356,7 @@ class Declarations:
         """Ends the exclusive queues, and renews nothing any more."""
         if self._keeping is not None:
             self._keeping.cancel()
-        records = Records(self._location, seconds)
+        records = QueueRecords(self._location, seconds)
         async with self._changing:
             held, self._held, self._keeping = self._held, {}, None
             self._consumers.clear()
@@ -355,7 +365,7 @@ class Declarations:
                 await self._disown(queue, records)
                 await records.current(queue)
 
-    async def _disown(self, queue: str, records: Records) -> None:
+    async def _disown(self, queue: str, records: QueueRecords) -> None:
         owner = (await records.read(queue)).marks.get(OWNER)
         if owner is not None and owner.value.decode() == self._id:
             await records.unmark(queue, OWNER, owner.version)
@@ -398,7 +408,7 @@ class Declarations:
 
     async def _renew(self, queue: str, seconds: float, *, consumes: bool) -> None:
         """The marks come first: if they ran out and nobody has seen it, no message is lost."""
-        properties, records = self._held[queue], Records(self._location, seconds)
+        properties, records = self._held[queue], QueueRecords(self._location, seconds)
         if consumes:
             await records.mark(queue, CONSUMER + self._id, self._lease)
             if properties.expires_ms is not None:

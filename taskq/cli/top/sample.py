@@ -1,4 +1,4 @@
-"""One look at a cluster, and the rates per second between two looks.
+"""One sample of a cluster, and the rates per second between two samples.
 
 Without a leader the connected node answers from its own state (`stale`), so that the view also
 works when something is wrong.
@@ -12,7 +12,7 @@ from heapq import nlargest
 from typing import Any
 
 from taskq.cli.command import sentence
-from taskq.cli.members.cluster import ask
+from taskq.cli.members.survey import ask
 from taskq.client import Client
 from taskq.client.views import QueueStatus, WorkerStatus, queue_status, worker_status
 from taskq.commands import ExplainQueues, GetStats, ListQueues, ListWorkers
@@ -33,7 +33,7 @@ CURVE_COUNT = 40
 
 
 @dataclass(frozen=True)
-class Look:
+class Sample:
     """The cluster at `at` (seconds of a monotonic clock). If not everything could be read,
     `trouble` is a sentence about the error, and the missing fields are None or empty."""
 
@@ -46,7 +46,7 @@ class Look:
     reasons: dict[str, str] = field(default_factory=dict)  # queue -> `WaitCode` of its next task
 
 
-def take_look(client: Client, at: float) -> Look:
+def take_sample(client: Client, at: float) -> Sample:
     """Reads everything. Never raises TaskqError: an error goes into `trouble`."""
     status: ClusterStatus | None = None
     try:
@@ -57,8 +57,8 @@ def take_look(client: Client, at: float) -> Look:
         workers = _all(client, ListWorkers(limit=LIST_LIMIT_MAX, stale=stale))
         reasons = _reasons(client, queues, stale=stale)
     except TaskqError as error:
-        return Look(at, status, trouble=sentence(error))
-    return Look(
+        return Sample(at, status, trouble=sentence(error))
+    return Sample(
         at=at,
         status=status,
         stats=stats,
@@ -95,25 +95,25 @@ def _all(client: Client, command: Any) -> list[Any]:
 
 
 class Rates:
-    """Counts per second between the last two looks with counts, and the values before them."""
+    """Counts per second between the last two samples with counts, and the values before them."""
 
     def __init__(self) -> None:
         self.now: dict[str, float] = {}
         self.curves: dict[str, deque[float]] = {name: deque(maxlen=CURVE_COUNT) for name in RATES}
         self._before: tuple[float, dict[str, int]] | None = None
 
-    def add(self, look: Look) -> None:
-        """Adds the next look."""
-        if look.stats is None:
+    def add(self, sample: Sample) -> None:
+        """Adds the next sample."""
+        if sample.stats is None:
             return  # the next rates are means over the gap
-        if not look.stats.totals:
+        if not sample.stats.totals:
             return  # a key for some queues gets no totals: the rates are unknown, not 0
-        totals = look.stats.totals
+        totals = sample.stats.totals
         counts = {name: sum(totals.get(one, 0) for one in parts) for name, parts in RATES.items()}
-        before, self._before = self._before, (look.at, counts)
-        if before is None or look.at <= before[0]:
+        before, self._before = self._before, (sample.at, counts)
+        if before is None or sample.at <= before[0]:
             return
-        secs = look.at - before[0]
+        secs = sample.at - before[0]
         for name, count in counts.items():
             # Never below 0: a stale answer may be older than the last one.
             self.now[name] = max(0, count - before[1][name]) / secs

@@ -57,7 +57,7 @@ _REQUESTS = {
 
 
 class Service:
-    """See the module. Methods raise the errors of a `Store`."""
+    """Sends the requests for one bucket, with retries. Methods raise the errors of a `Store`."""
 
     def __init__(self, bucket: str, warn: Callable[[str], None] = lambda text: None) -> None:
         """`warn` is told why a request takes long. Raises ModuleNotFoundError without the extra."""

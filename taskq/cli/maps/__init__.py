@@ -1,1 +1,0 @@
-"""`taskq maps`: the keys and values of the replicated maps."""

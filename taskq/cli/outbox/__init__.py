@@ -1,1 +1,0 @@
-"""The command for the outbox in an application's database."""
