@@ -184,7 +184,7 @@ def state_text(name: str) -> Any:
 
 
 def state_name(task: Any) -> str:
-    """The state of a task for people, who are told a suspended one from a scheduled one."""
+    """The state of a task for people. A suspended workflow is not called scheduled."""
     return "suspended" if task.suspended else str(task.state.name.lower())
 
 

@@ -121,16 +121,16 @@ def working(done_word: str, total: int | None) -> Iterator[Work]:
 
 def _lines(labels: list[str], total: int) -> Step:
     counts = dict.fromkeys(labels, 0)
-    began = told = time.monotonic()
+    began = printed_at = time.monotonic()
 
     def step(label: str, count: int) -> None:
-        nonlocal told
+        nonlocal printed_at
         counts[label] = count
         now = time.monotonic()
         done = all(count == total for count in counts.values())
-        if now - told < LINE_INTERVAL_SECS and not done:
+        if now - printed_at < LINE_INTERVAL_SECS and not done:
             return
-        told = now
+        printed_at = now
         parts = [f"{name} {count_text(counts[name])}/{count_text(total)}" for name in labels]
         rate = counts[labels[-1]] / max(now - began, 1e-3)
         note(f"{', '.join(parts)}, {rate:,.0f}/s")
