@@ -8,12 +8,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from cluster.config.mistakes import Mistake
-from cluster.config.model import DEFAULT
 from cluster.config.places import join_address
 from cluster.listening import EVERY_IPV4, has_ipv6_alone
 
 if TYPE_CHECKING:
     from cluster.config.model import Config
+
+# The source of a setting that nobody has set.
+DEFAULT = "default"
 
 
 def cross_check(config: Config) -> list[Mistake]:

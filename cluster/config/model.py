@@ -9,11 +9,10 @@ from typing import Any
 from pydantic import BaseModel, PrivateAttr
 from pydantic.fields import FieldInfo
 
+from cluster.config.checks import DEFAULT, warnings_of
 from cluster.config.groups import Api, Auth, Broker, Group, Monitoring, Persistence, Worker
 from cluster.config.raft import Raft
 from cluster.config.webhooks import Webhooks
-
-DEFAULT = "default"
 
 
 class Config(Group):
@@ -42,9 +41,6 @@ class Config(Group):
 
     def warnings(self) -> list[str]:
         """What works but is probably not meant, one sentence each; the node logs them at start."""
-        # Imported here because the checks are written on this class.
-        from cluster.config.checks import warnings_of
-
         return [*self._warnings, *warnings_of(self)]
 
     @property

@@ -19,9 +19,9 @@ from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import AsyncClient, Client
-from taskq.client.core import run_for
+from taskq.client.core import blocking, on_loop
 from taskq.client.features.search import FoundTask
-from taskq.client.output import Follower, log_of_async
+from taskq.client.output import Follower, read_log
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted
@@ -96,13 +96,13 @@ def _needs(client: Client, tasks: Iterable[FoundTask]) -> Iterator[tuple[str, se
     """For each task its column, the ids of its keys, "" for none, and whether those are all. It
     leaves out the deliveries of webhooks, which no app runs."""
 
-    async def of_all(some: list[FoundTask]) -> list[tuple[str, set[str], bool]]:
-        statuses = await client.core.statuses([one.id for one in some], args=False)
-        return await asyncio.gather(*map(partial(_need, client.core), some, statuses))
+    async def of_all(some: list[FoundTask], core: AsyncClient) -> list[tuple[str, set[str], bool]]:
+        statuses = await core.statuses([one.id for one in some], args=False)
+        return await asyncio.gather(*map(partial(_need, core), some, statuses))
 
     left = (one for one in tasks if one.queue != WEBHOOK_QUEUE)
     while some := list(islice(left, _READ_COUNT)):
-        yield from run_for(client.core, of_all(some))
+        yield from blocking(on_loop)(client, partial(of_all, some), client.core.channel.timeout)
 
 
 async def _need(
@@ -139,5 +139,5 @@ async def _written_keys(client: AsyncClient, status: TaskStatus) -> set[str]:
     while status.has_output and not follower.is_current:
         follower.take(await client.send(follower.request(0)))
     if status.has_log:
-        await log_of_async(client, status.id.bytes, None, note_key)
+        await read_log(client, status.id.bytes, None, note_key)
     return found

@@ -39,7 +39,8 @@ from taskq.cli.terminal.output import (
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_text, size_text
 from taskq.client import Client
-from taskq.client.output import TaskLog, log_of
+from taskq.client.core import blocking
+from taskq.client.output import TaskLog, read_log
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
 from taskq.errors import TaskError
@@ -131,7 +132,7 @@ def report_task(
     args = keys.arguments(client, status)
     log = None
     if status.has_log and values:
-        log = log_of(
+        log = blocking(read_log)(
             client, status.id.bytes, None, lambda data, _: keys.text(data, sealed.LOG, status.id)
         )
     if as_json:

@@ -26,10 +26,10 @@ from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
 from taskq.client import Client
+from taskq.client.core import blocking
 from taskq.client.features.actions import ActionResult
 from taskq.client.features.actions import purge as purge_all
 from taskq.client.features.search import TaskCount
-from taskq.client.operations.steps import waited
 from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.messages.actions import LEVEL, Action, SkipReason
@@ -182,7 +182,7 @@ def purge(client: Client, queue: str, *, yes: bool) -> Outcome:
         confirm(question, "purge", "purged")
     outcome = Outcome(PURGE, waiting)
     with working(PURGE.done, waiting) as work:
-        outcome.add(waited(purge_all)(client, queue, work.reach))
+        outcome.add(blocking(purge_all)(client, queue, work.reach))
     return outcome
 
 

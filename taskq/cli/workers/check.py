@@ -28,7 +28,7 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.cli.workers.replayer import Replayer, Stalled, Unchecked
 from taskq.client import AsyncClient, Client
-from taskq.client.core import run_for
+from taskq.client.core import blocking, on_loop
 from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
 from taskq.errors import NotFound
@@ -105,7 +105,7 @@ def _check_all(app: App, target: str, client: Client) -> _Report:
     with status_line() as tell:
         found = _candidates(client, Examined("Searching", tell))
         with Replayer(workload) as replayer:
-            checker = _Checker(workload, {app._queue, *workload.queues}, replayer)
+            checker = _Checker(workload, {app.worker_graph().queue, *workload.queues}, replayer)
             for number, workflow in enumerate(_read_all(client, found)):
                 tell(f"Checking: {count_text(number)} of {counted(len(found), 'task')}")
                 if workflow is not None and checker.is_workflow(workflow):
@@ -131,12 +131,12 @@ def _candidates(client: Client, progress: Examined) -> list[UUID]:
 
 
 def _read_all(client: Client, task_ids: list[UUID]) -> Iterator[_Workflow | None]:
-    async def of_all(some: list[UUID]) -> list[_Workflow | None]:
-        return await asyncio.gather(*(_read(client.core, one.bytes) for one in some))
+    async def of_all(some: list[UUID], core: AsyncClient) -> list[_Workflow | None]:
+        return await asyncio.gather(*(_read(core, one.bytes) for one in some))
 
     left = iter(task_ids)
     while some := list(islice(left, _READ_COUNT)):
-        yield from run_for(client.core, of_all(some))
+        yield from blocking(on_loop)(client, partial(of_all, some), client.core.channel.timeout)
 
 
 async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:

@@ -172,11 +172,11 @@ def worker_command(
         raise click.UsageError(str(error)) from None
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint=f"--url / {URL_VARIABLE}") from None
-    relays = make_relays(outbox, worker._url, max_age=outbox_max_age)
+    relays = make_relays(outbox, worker.url, max_age=outbox_max_age)
     # After the app's modules were loaded: they may have configured logging.
     asked = ctx.get_parameter_source("log_level") is not ParameterSource.DEFAULT
     start_log(as_json, log_level.upper() if asked else None)
-    _warn_of_two_clusters(url, worker._workload.url)
+    _warn_of_two_clusters(url, worker.workload.url)
     with running(relays, outbox_metrics):
         worker.run()
     counts = {name: worker.counts[name] for name in ("completed", "failed", "dropped")}

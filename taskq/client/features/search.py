@@ -165,12 +165,6 @@ async def search(
         limit = None if limit is None else limit - len(page.tasks)
 
 
-async def cluster_time(core: Core) -> datetime:
-    """The `as_of` for an action on tasks that are read next."""
-    page = await core.call(SearchTasks(limit=1, payload_size_max=0))
-    return _with_page(None, page, 0).as_of
-
-
 async def count(
     self: Core,
     *,

@@ -23,7 +23,6 @@ from taskq.client.asynchronous import TIMEOUT_SECONDS, AsyncClient
 from taskq.client.features.maps import AsyncMap
 from taskq.client.network.address import parse_url
 from taskq.client.network.tls import TlsFiles
-from taskq.client.request import request
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.errors import ConnectionFailed, OutcomeUnknown, Unavailable
@@ -71,8 +70,8 @@ class Location:
 
     def call(self, command: Any, seconds: float, **how: Any) -> Any:
         """Sends one command and waits for its reply. That costs less than `wait_for`, because the
-        caller's thread usually does it alone. `how`: see `request`."""
-        return request(self.client.channel, command, seconds, **how)
+        caller's thread usually does it alone. `how`: see `Channel.request`."""
+        return self.client.channel.request(command, seconds, **how)
 
     def name(self, text: str) -> str:
         """The name in the cluster of one of Celery's queues or maps."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from taskq.cli import command
 from taskq.client import Client
-from taskq.commands import GetCluster
+from taskq.client.core import Core
 from taskq.errors import NotFound
 from taskq.results import Purged, TaskState
 from taskq.testing import Broker
@@ -90,9 +91,7 @@ def older(fake: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     """It has no `client.actions`. Somebody answers every question with yes."""
     fake.questions = []
     monkeypatch.setattr(command, "ask", lambda text: not fake.questions.append(text))
-    fake.answers["call"] = lambda asked, *_: (
-        SimpleNamespace(level=2) if isinstance(asked, GetCluster) else Purged(3, False)
-    )
+    fake.answers["call"] = SimpleNamespace(level=2)
     return fake
 
 
@@ -107,6 +106,7 @@ def test_dead_tasks_of_an_older_cluster(older: Any, taskq: Any) -> None:
 
 def test_a_purge_of_an_older_cluster(older: Any, taskq: Any) -> None:
     older.answers["queues"] = [queue("mails", ready_low=2, scheduled=1)]
-    older._client = property(lambda own: own)  # operations look for it
+    older.core = Core()
+    older.core.call = AsyncMock(return_value=Purged(3, False))
     assert taskq("queues", "purge", "mails").stdout == "Queue mails purged, 3 tasks cancelled.\n"
     assert older.questions == ["Cancel all waiting tasks of mails (3 at the moment)?"]
