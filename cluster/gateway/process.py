@@ -27,8 +27,8 @@ from typing import NamedTuple
 import structlog
 
 from cluster.config import Config
+from cluster.config.checks import DEFAULT
 from cluster.config.groups import ApiKey
-from cluster.config.model import DEFAULT
 from cluster.gateway.upstream.channel import (
     Beat,
     Bounds,

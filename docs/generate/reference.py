@@ -91,7 +91,7 @@ CHAPTERS = {
     "Schedules": ["Schedules", "Schedule", "ScheduleStatus", "ScheduledRun"],
     "Maps": ["Maps", "Map", "Pair", "MapView"],
     "Flow control": ["Limits", "LimitStatus", "Lanes", "LaneStatus", "Blocks", "BlockStatus"],
-    "Low-level worker API": ["WorkerSession", "ClaimedTask", "HeartbeatReply"],
+    "Low-level worker API": ["WorkerSession", "CancelNotice", "ClaimedTask", "HeartbeatReply"],
     "Status objects": [
         "TaskStatus",
         "TaskState",

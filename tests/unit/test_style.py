@@ -123,3 +123,13 @@ def test_good_snippets_pass() -> None:
     assert violations("taskq/database.py", source) == []
     assert violations("taskq/a.py", "try:\n    f()\nexcept OSError:\n    pass\n") == []
     assert violations("taskq/a.py", LONG.removesuffix("    x = 1\n")) == []
+
+
+def test_a_class_name_has_one_meaning_in_a_package() -> None:
+    places: dict[tuple[str, ...], list[str]] = {}
+    for path in (path for top in ("taskq", "cluster") for path in (ROOT / top).rglob("*.py")):
+        parts = path.relative_to(ROOT).parts
+        package = parts[: 3 if parts[1] == "contrib" else 2]
+        for name in re.findall(r"^class ([A-Z]\w*)", path.read_text("utf-8"), re.MULTILINE):
+            places.setdefault((*package, name), []).append(path.name)
+    assert {key: files for key, files in places.items() if len(files) > 1} == {}

@@ -27,7 +27,7 @@ LIVELY_SECS = 2.5
 REMEMBERED_MAX = 64
 
 
-class Verdict(Enum):
+class Admittance(Enum):
     """What happens to a process that connects."""
 
     ADMITTED = auto()
@@ -57,14 +57,14 @@ class Copies:
 
     def judge(
         self, node_id: str, arriving: bytes, present: bytes | None, heard_at: float, now: float
-    ) -> Verdict:
+    ) -> Admittance:
         """`arriving`: the process that connects. `present`: the process that is connected with this
         id, or None. `heard_at`: when `present` was last heard. Times are seconds of one clock."""
         known = self._known.get(node_id)
         rival = present is not None and present != arriving
         if known is None:
             if not rival:
-                return Verdict.ADMITTED  # nearly always
+                return Admittance.ADMITTED  # nearly always
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
             known = self._known[node_id] = _Processes()
@@ -72,14 +72,14 @@ class Copies:
         if arriving == found:
             known.copies.discard(arriving)
         elif arriving in known.copies:
-            return Verdict.COPY
+            return Admittance.COPY
         elif rival and present is not None:
             place = self._beside(known, arriving, present, found, heard_at, now)
-            if place is not Verdict.ADMITTED:
+            if place is not Admittance.ADMITTED:
                 return place
         if rival and present is not None:
             self._remember(known.displaced, present)
-        return Verdict.ADMITTED
+        return Admittance.ADMITTED
 
     def is_copy(self, node_id: str, process: bytes) -> bool:
         """Whether the process was found to run beside the node."""
@@ -93,19 +93,19 @@ class Copies:
         found: bytes | None,
         heard_at: float,
         now: float,
-    ) -> Verdict:
+    ) -> Admittance:
         """Another process is connected, and the arriving one is not at the node's address."""
         if present != found:
             if arriving in known.displaced:
                 self._remember(known.copies, present)  # the arriving process was connected before
-            return Verdict.ADMITTED
+            return Admittance.ADMITTED
         if len(known.came) >= REMEMBERED_MAX:
             known.came.clear()
         since = known.came.setdefault(arriving, now)
         if arriving in known.displaced or heard_at > since:
             self._remember(known.copies, arriving)
-            return Verdict.COPY
-        return Verdict.WAITS if now - heard_at < LIVELY_SECS else Verdict.ADMITTED
+            return Admittance.COPY
+        return Admittance.WAITS if now - heard_at < LIVELY_SECS else Admittance.ADMITTED
 
     @staticmethod
     def _remember(processes: set[bytes], one: bytes) -> None:

@@ -19,8 +19,8 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from cluster.listening import listen
+from cluster.replication.peers.copies import Admittance as Place
 from cluster.replication.peers.copies import Copies
-from cluster.replication.peers.copies import Verdict as Place
 from cluster.replication.peers.errors import FrameError
 from cluster.replication.peers.handshake import (
     Accepting,
