@@ -129,6 +129,8 @@ def test_a_class_name_has_one_meaning_in_a_package() -> None:
     places: dict[tuple[str, ...], list[str]] = {}
     for path in (path for top in ("taskq", "cluster") for path in (ROOT / top).rglob("*.py")):
         parts = path.relative_to(ROOT).parts
+        if "management" in parts:  # Django looks for a class `Command`
+            continue
         package = parts[: 3 if parts[1] == "contrib" else 2]
         for name in re.findall(r"^class ([A-Z]\w*)", path.read_text("utf-8"), re.MULTILINE):
             places.setdefault((*package, name), []).append(path.name)
