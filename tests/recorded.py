@@ -6,8 +6,7 @@ all others run as programs without OpenTelemetry do.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -38,13 +37,6 @@ class Recorded:
         """The only span of this name."""
         (span,) = self.spans(name)
         return span
-
-    def until(self, ready: Callable[[], bool], secs: float = 20.0) -> None:
-        """Waits for spans that end in another thread."""
-        deadline = time.monotonic() + secs
-        while not ready():
-            assert time.monotonic() < deadline, [span.name for span in self.spans()]
-            time.sleep(0.01)
 
     def metric(self, name: str) -> list[Any]:
         """The data points of a metric."""

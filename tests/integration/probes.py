@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-POLL_SECS = 0.05
+from tests.waiting import until_async
 
 
 async def asked(address: str, path: str, timeout_secs: float = 5.0) -> tuple[int, str]:
@@ -20,10 +20,16 @@ async def asked(address: str, path: str, timeout_secs: float = 5.0) -> tuple[int
     return int(head.split()[1]), body.strip()
 
 
-async def until(address: str, path: str, status: int, within_secs: float) -> tuple[float, str]:
-    """Asks until the status is that; seconds it took, and the text. Fails the test else."""
-    began = time.monotonic()
-    while (found := await asked(address, path))[0] != status:
-        assert time.monotonic() - began < within_secs, f"{path} never said {status}: {found}"
-        await asyncio.sleep(POLL_SECS)
-    return time.monotonic() - began, found[1]
+async def until_status(
+    address: str, path: str, status: int, within_secs: float
+) -> tuple[float, str]:
+    """Asks until the page has this status. Returns the seconds that it took, and the text."""
+    began, answers = time.monotonic(), []
+
+    async def has_status() -> bool:
+        answers.append(await asked(address, path))
+        return answers[-1][0] == status
+
+    what = f"{path} says {status}"
+    await until_async(has_status, what, within_secs=within_secs, seen=answers.pop)
+    return time.monotonic() - began, answers[-1][1]

@@ -7,8 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -17,6 +16,7 @@ import pytest
 
 from tests.integration import warm
 from tests.integration.serving import serving_node
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from tests.integration.app.lab import Lab
@@ -143,14 +143,6 @@ class Shop:
             if worker.poll() is None:
                 worker.send_signal(signal.SIGKILL)
             worker.wait()
-
-
-def until(condition: Callable[[], object], within_secs: float = 30.0) -> None:
-    """Waits until a condition holds; fails the test where it does not in time."""
-    deadline = time.monotonic() + within_secs
-    while not condition():
-        assert time.monotonic() < deadline, "did not happen in time"
-        time.sleep(0.02)
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,8 @@ from typing import Any
 
 import taskq
 from tests.integration import warm
-from tests.integration.app.conftest import ROOT, until
+from tests.integration.app.conftest import ROOT
+from tests.waiting import until
 
 
 class Lab:

@@ -6,8 +6,8 @@ import pytest
 
 from taskq import TaskSpec
 from taskq.testing import Broker
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

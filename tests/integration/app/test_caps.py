@@ -4,7 +4,7 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
-from tests.integration.app.conftest import until
+from tests.waiting import until
 
 JOBS = """
 app = taskq.App(queue=os.environ["Q"], timeout=20)

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from taskq import TaskFailed, TaskState
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab, processes
+from tests.waiting import until
 
 EXECUTORS = ["process", "thread"]
 ODD = """
@@ -186,4 +186,4 @@ def test_programs_end_with_the_run_that_started_them(
         worker.terminate()
         time.sleep(0.3)
         worker.terminate()
-    until(lambda: not processes("sleep", mark), 15)
+    until(lambda: not processes("sleep", mark), within_secs=15)

@@ -11,7 +11,7 @@ import pytest
 import taskq
 from taskq import TaskState
 from taskq.testing import Broker
-from tests.integration.worker.conftest import eventually
+from tests.waiting import until_async
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ async def test_after_a_pause_nothing_of_the_limit_starts(
     async with working(app):
         await app.submit_many([short.spec()] * 50)[-1]  # runs are short: worth claiming ahead
         handles = app.submit_many([ask.options(limits=["api"]).spec()] * 30)
-        await eventually(lambda: app.limits.list()[0].holding == "limit_closed")
+        await until_async(lambda: app.limits.list()[0].holding == "limit_closed")
         await short.submit()
         broker.advance(10)
         await asyncio.gather(*handles)
@@ -83,11 +83,11 @@ async def test_a_retry_that_counts_comes_at_its_time(app: taskq.App, broker: Bro
 
     handle = busy.submit()
     async with working(app):
-        await eventually(lambda: handle.status().state is TaskState.RETRYING)
+        await until_async(lambda: handle.status().state is TaskState.RETRYING)
         broker.advance(9.9)
         assert (handle.status().state, handle.status().attempt) == (TaskState.RETRYING, 1)
         broker.advance(0.1)
-        await eventually(lambda: handle.status().state is TaskState.DEAD)
+        await until_async(lambda: handle.status().state is TaskState.DEAD)
 
 
 async def test_every_kind_of_handle_says_that_it_joined(app: taskq.App) -> None:
@@ -113,7 +113,7 @@ async def test_a_unique_task_submits_its_own_successor(app, broker, batch):
     handles = [poll.submit(feed) for feed in "abc"[: batch or 1]]
     async with working(app):
         await asyncio.gather(*handles)
-        await eventually(lambda: broker.advance(0.01) or len(runs) > 1)
+        await until_async(lambda: broker.advance(0.01) or len(runs) > 1)
 
 
 async def test_a_parent_that_fills_the_lane_of_its_child_fails_with_the_reason(app):

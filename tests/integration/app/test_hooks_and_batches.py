@@ -14,8 +14,8 @@ import pytest
 
 import taskq
 from taskq.testing import Broker
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 KINDS = ("plain", "async")
 

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 import taskq
-from tests.integration.app.conftest import Shop, until
+from tests.integration.app.conftest import Shop
 from tests.integration.serving import whole_cluster
+from tests.waiting import until
 
 COUNT = 300
 
@@ -26,7 +27,7 @@ def test_tasks_survive_a_killed_leader(tmp_path: Path, executor: str) -> None:
             path.touch()
             specs = [shop.module.append.spec(str(path), number) for number in range(COUNT)]
             handles = shop.module.app.submit_many(specs)
-            until(lambda: len(path.read_text().splitlines()) > COUNT / 5)
+            until(lambda: len(path.read_text().splitlines()) > COUNT / 5, within_secs=30)
             cluster.kill(asyncio.run(cluster.leader()))
             after = [shop.module.add.submit(number) for number in range(10)]
             assert [handle.result(timeout=40)["sum"] for handle in after] == list(range(1, 11))

@@ -3,7 +3,7 @@
 import pytest
 
 import taskq
-from tests.integration.app.conftest import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ import time
 import pytest
 
 from taskq import TaskFailed
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 EXECUTORS = ["process", "thread"]
 SHOP = """

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from taskq import TaskFailed
-from tests.integration.app.conftest import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

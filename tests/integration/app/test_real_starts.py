@@ -8,7 +8,7 @@ import pytest
 
 import taskq
 from taskq.functions.target import WorkerError
-from tests.integration.app.conftest import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

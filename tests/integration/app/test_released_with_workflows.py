@@ -15,9 +15,9 @@ from taskq.commands import UpgradeCluster
 from taskq.errors import QueueFull, RequestRefused
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Wait
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
 from tests.integration.config import live_node
+from tests.waiting import until
 
 APP = """
 assert not hasattr(taskq.Client, "steps"), "the released version"

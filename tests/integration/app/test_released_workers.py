@@ -17,8 +17,8 @@ import taskq
 from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 OLD = """
 from decimal import Decimal
@@ -107,12 +107,12 @@ def test_producers_then_workers_then_the_node(
             old_worker = lab.work("old:app", "--executor=thread", **released)
             assert shipped_by() == "old"
             unknown = new.years.submit(DAY)
-            until(lambda: "does not know" in lab.log(0))
+            until(lambda: "does not know" in lab.log(0), within_secs=30)
             with pytest.raises(taskq.RequestRefused, match=r"(?i)upgrade"):
                 ship.options(unique=True).submit(order)
 
             lab.work("new:app", "--concurrency=1")
-            until(lambda: shipped_by() == "acme", 60)
+            until(lambda: shipped_by() == "acme", within_secs=60)
             old_worker.terminate()
             assert old_worker.wait(30) == 0
             assert unknown.result(timeout=60) == 2030

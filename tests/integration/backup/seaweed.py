@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from chaos.ports import free_ports
-from tests.integration.cli.conftest import wait_for
+from tests.waiting import until
 
 HOST = "127.0.0.1"
 BUCKET = "backups"
@@ -53,7 +53,7 @@ class Seaweed:
             self._process = subprocess.Popen(
                 command, cwd=self._home, env=variables, stdout=log, stderr=log
             )
-        wait_for(self._serves, 60, "SeaweedFS serves")
+        until(self._serves, 60, "SeaweedFS serves")
 
     def _serves(self) -> bool:
         assert self._process.poll() is None, (self._home / "log").read_text()[-2000:]

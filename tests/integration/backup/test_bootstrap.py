@@ -14,7 +14,8 @@ from cluster.replication.offline import existing
 from taskq.cli.main import cli
 from taskq.commands import GetCluster
 from tests.integration.backup.backed_up import make
-from tests.integration.config.live_node import running, until
+from tests.integration.config.live_node import running
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,7 @@ async def test_only_the_first_node_restores_and_only_for_a_new_cluster(file, tmp
             return asked.count("n3") >= 2
 
         first = asyncio.create_task(asyncio.to_thread(bootstrap, "n1"))
-        await until(waits, "n3 is asked again")
+        await until_async(waits, "n3 is asked again")
         assert not (tmp_path / "n1").exists()
         async with running(tmp_path / "n3", settings("n3")):
             restored = (await first)["restored"]
@@ -61,7 +62,7 @@ async def test_only_the_first_node_restores_and_only_for_a_new_cluster(file, tmp
             return (await second.client.call(GetCluster(stale=True))).cluster_id != ""
 
         async with running(tmp_path / "n1", settings("n1")):
-            await until(knows_the_cluster, "n2 meets n1")
+            await until_async(knows_the_cluster, "n2 meets n1")
         shutil.rmtree(tmp_path / "n1")
         again = await asyncio.to_thread(bootstrap, "n1")
     assert again["reason"] == f"n2 already belongs to cluster {restored['cluster_id']}"

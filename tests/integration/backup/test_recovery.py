@@ -17,6 +17,7 @@ from taskq.commands import AddMember, GetCluster
 from taskq.errors import NotFound, TaskqError
 from taskq.results import ChangeStage
 from tests.integration.cli.conftest import TASKQ
+from tests.waiting import until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
 
@@ -97,9 +98,7 @@ async def keeps_up(cluster: LiveCluster, leader: str, survivor: str) -> None:
 async def more(load: Load, count: int) -> None:
     """So many more tasks are acknowledged."""
     goal = len(load.acknowledged) + count
-    async with asyncio.timeout(20):
-        while len(load.acknowledged) < goal:  # noqa: ASYNC110 - the load has no event for it
-            await asyncio.sleep(0.01)
+    await until_async(lambda: len(load.acknowledged) >= goal, within_secs=20)
 
 
 async def stays_outside(cluster: LiveCluster, name: str, cluster_id: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient
 from taskq.commands import ClaimTask, GetCluster, GetStats, SubmitTask, TaskResult
 from taskq.results import ClockState
+from tests.waiting import until_async
 
 # `.ci/run` installs the library that tells wrong clocks.
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(240)]
@@ -28,23 +30,19 @@ async def states(client: AsyncClient) -> dict[str, int]:
     return {name: count for name, count in stats.states.items() if count}
 
 
-async def until(client: AsyncClient, field: str, value: Any) -> Any:
-    """The cluster's status as soon as a field of it has this value."""
-    end = time.monotonic() + FOLLOWS_SECS
-    while time.monotonic() < end:
-        status = await client.call(GetCluster())
-        if getattr(status, field) == value:
-            return status
-        await asyncio.sleep(0.5)
-    raise AssertionError(f"{field} is not {value!r}: {status}")
+async def status_when(client: AsyncClient, holds: Callable[[Any], bool], what: str) -> Any:
+    """The cluster's status as soon as something holds for it."""
+
+    async def status() -> Any:
+        found = await client.call(GetCluster())
+        return holds(found) and found
+
+    return await until_async(status, what, within_secs=FOLLOWS_SECS)
 
 
 async def followed(client: AsyncClient) -> None:
     """Waits until the cluster believes the clocks that are a year ahead."""
-    end = time.monotonic() + FOLLOWS_SECS
-    while (await client.call(GetCluster())).wall_set_by_ms < YEAR_SECS * 500:
-        assert time.monotonic() < end, "the cluster does not follow its clocks"
-        await asyncio.sleep(0.5)
+    await status_when(client, lambda one: one.wall_set_by_ms >= YEAR_SECS * 500, "it follows")
 
 
 def dated(number: int, secs: float) -> SubmitTask:
@@ -68,7 +66,7 @@ async def live_through(cluster: LiveCluster, clocks: list[Clock]) -> None:
         await end_two(client)
         for clock in clocks:
             clock.be_off(YEAR_SECS)
-        jumped = await until(client, "clock", ClockState.JUMPED)
+        jumped = await status_when(client, lambda one: one.clock == ClockState.JUMPED, "a jump")
         assert jumped.clock_ahead_ms == pytest.approx(YEAR_SECS * 1000, abs=60_000)
         await client.call(dated(3, 86_400))
         assert await states(client) == {"completed": 1, "dead": 1, "scheduled": 1}

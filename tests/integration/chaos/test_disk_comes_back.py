@@ -29,6 +29,7 @@ from taskq.machine.features import FAMILIES
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.messages.schedules import PutSchedule
 from taskq.messages.steps import PutSteps, StepResult, Timer, Wait
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.root
 
@@ -57,13 +58,15 @@ def leave_free(place: Path, size: int) -> None:
     subprocess.run(["mount", "-o", f"remount,size={total}", place], check=True)
 
 
-async def until(node: LiveNode, holds: Callable[[dict[str, float]], object]) -> None:
-    for _ in range(300):
-        if holds(found := await metrics(node)):
-            return
-        await asyncio.sleep(0.1)
-    sizes = {name: value for name, value in found.items() if name.endswith("_bytes")}
-    pytest.fail(f"{sizes}\n{node.log_tail()}")
+async def until_metrics(node: LiveNode, holds: Callable[[dict[str, float]], object]) -> None:
+    sizes: dict[str, float] = {}
+
+    async def is_so() -> object:
+        found = await metrics(node)
+        sizes.update({name: value for name, value in found.items() if name.endswith("_bytes")})
+        return holds(found)
+
+    await until_async(is_so, within_secs=30, seen=lambda: f"{sizes}\n{node.log_tail()}")
 
 
 class Load:
@@ -140,13 +143,13 @@ class Load:
 
 async def make_full(node: LiveNode) -> None:
     """Shrinks the volume until the space of the log alone does not lift it above its reserve."""
-    await until(node, lambda found: found["tq_state_disk_bytes"] > STATE_SIZE - MIB)
+    await until_metrics(node, lambda found: found["tq_state_disk_bytes"] > STATE_SIZE - MIB)
     leave_free(node.folder, RESERVE - folder_bytes(node.folder / "log") - MIB)
-    await until(node, lambda found: found["tq_growth_refused"])
+    await until_metrics(node, lambda found: found["tq_growth_refused"])
 
 
 async def comes_back(node: LiveNode) -> None:
-    await until(
+    await until_metrics(
         node,
         lambda found: (
             not found["tq_growth_refused"]
@@ -221,11 +224,13 @@ async def test_all_members_get_their_space_back_and_the_log_stays_for_an_absent_
             present = [node for node in cluster.nodes.values() if node is not absent]
             await asyncio.gather(*map(make_full, present))
             for node in present:
-                await until(node, lambda found: found["tq_state_live_bytes"] > STATE_SIZE)
+                await until_metrics(node, lambda found: found["tq_state_live_bytes"] > STATE_SIZE)
                 assert folder_bytes(node.folder / "log") > 2 * STATE_SIZE - MIB
             absent.spawn()
             await absent.serving()
-            await until(absent, lambda found: found["tq_state_disk_bytes"] > 2 * STATE_SIZE - MIB)
+            await until_metrics(
+                absent, lambda found: found["tq_state_disk_bytes"] > 2 * STATE_SIZE - MIB
+            )
             await make_full(absent)
             await load.delete()
             await asyncio.gather(*map(comes_back, cluster.nodes.values()))
@@ -245,7 +250,9 @@ async def test_what_an_earlier_process_left_on_a_volume_that_is_nearly_at_zero(
             await leveled(client)
             await load.fill(Load.output)
             await load.fill(Load.steps)
-            await until(node, lambda found: found["tq_state_disk_bytes"] > 2 * STATE_SIZE - MIB)
+            await until_metrics(
+                node, lambda found: found["tq_state_disk_bytes"] > 2 * STATE_SIZE - MIB
+            )
             await load.delete()
             node.terminate()
             node.settings["persistence.auto_compact"] = True
@@ -269,8 +276,8 @@ async def test_a_small_reserve_leaves_room_to_merge(
                 while True:
                     await client.submit("q", 4 * VALUE, retry_full=False)
             await Load(client).delete()
-            await until(node, lambda found: found["tq_state_disk_bytes"] < MIB)
-            await until(node, lambda found: not found["tq_growth_refused"])
+            await until_metrics(node, lambda found: found["tq_state_disk_bytes"] < MIB)
+            await until_metrics(node, lambda found: not found["tq_growth_refused"])
             await client.submit("q", VALUE)
 
 

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,6 +15,7 @@ from chaos.live.node import LiveNode
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 from taskq.limits import MIB
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.root
 
@@ -74,11 +74,11 @@ class Submitter:
         self.acknowledged.add(str(handle.id))
         return True
 
-    async def until(self, *, taken: bool) -> None:
-        deadline = time.monotonic() + PATIENCE_SECS
-        while await self.one() is not taken:
-            assert time.monotonic() < deadline, f"never {'taken' if taken else 'refused'}"
-            await asyncio.sleep(0)
+    async def fill(self) -> None:
+        """Submits without a pause until one is refused."""
+        async with asyncio.timeout(PATIENCE_SECS):
+            while await self.one():
+                pass
 
 
 async def held(client: AsyncClient) -> set[str]:
@@ -93,8 +93,8 @@ async def test_a_disk_that_is_really_full_loses_nothing_and_is_used_again(
         await node.serving()
         async with AsyncClient(node.url) as client:
             submitter = Submitter(client)
-            await submitter.until(taken=True)
-            await submitter.until(taken=False)
+            await until_async(submitter.one, "a submit is taken", within_secs=PATIENCE_SECS)
+            await submitter.fill()
             first = min(submitter.acknowledged)
             assert (await client.cancel(first)).state.name == "CANCELLED", "what drains goes on"
             filler = fill_up(small_disk)
@@ -105,7 +105,7 @@ async def test_a_disk_that_is_really_full_loses_nothing_and_is_used_again(
             filler.unlink()
             remount = f"remount,size={LARGER}"
             await asyncio.to_thread(mount, "-o", remount, small_disk)
-            await submitter.until(taken=True)
+            await until_async(submitter.one, "a submit is taken", within_secs=PATIENCE_SECS)
             assert submitter.acknowledged <= await held(client)
         node.kill()
         node.spawn()

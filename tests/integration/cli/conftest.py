@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -15,18 +14,10 @@ from pathlib import Path
 import pytest
 
 from tests.integration import warm
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[3]
 TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
-
-
-def wait_for(condition: Callable[[], object], within: float = 20.0, what: str = "") -> None:
-    """Waits until a condition holds; fails the test where it does not in time."""
-    deadline = time.monotonic() + within
-    while not condition():
-        if time.monotonic() > deadline:
-            pytest.fail(f"did not happen within {within} s: {what or condition}")
-        time.sleep(0.02)
 
 
 class Shell:
@@ -146,11 +137,6 @@ def new_shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[],
         made.close()
 
 
-@pytest.fixture(scope="session")
-def until() -> Callable[..., None]:
-    return wait_for
-
-
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node that serves for the tests of a module."""
@@ -171,7 +157,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         stderr=log,
     )
     try:
-        wait_for(lambda: ready.exists() or node.poll() is not None, 40)
+        until(lambda: ready.exists() or node.poll() is not None, within_secs=40)
         assert node.poll() is None, (folder / "log").read_text()
         yield "taskq://" + json.loads(ready.read_text())["broker"]
     finally:

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +44,7 @@ def end(up: Any, shell: Any) -> None:
     assert list(shell.scratch.iterdir()) == []
 
 
-def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any, until: Any) -> None:
+def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any) -> None:
     up, leader = start(shell)
     task_id = shell.run("submit", "q").stdout.strip()
     os.kill(shell.node(leader), signal.SIGKILL)
@@ -57,7 +58,7 @@ def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any, un
         members = json.loads(told).get("members", [])
         return sorted(one["role"] for one in members) == ["follower", "follower", "leader"]
 
-    until(whole, 20)
+    until(whole)
     end(up, shell)
     secret = shell.folder / "kept" / "raft-secret"
     assert stat.S_IMODE(secret.stat().st_mode) == 0o600

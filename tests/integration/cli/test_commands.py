@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -20,6 +20,7 @@ from taskq.client import Client
 from taskq.errors import TaskqError
 from taskq.results import ClusterStatus, TaskState
 from tests.unit.cli.documented import check
+from tests.waiting import until
 
 WORK = """
 import time
@@ -36,9 +37,8 @@ QUEUE = "worked"
 class Cluster:
     """`taskq up --nodes 3 --json` and a worker, with a shell to ask them."""
 
-    def __init__(self, shell: Any, until: Callable[..., None]) -> None:
+    def __init__(self, shell: Any) -> None:
         self.shell = shell
-        self.until = until
         self.run = shell.run
         (shell.folder / "work.py").write_text(WORK)
         self.up = shell.start("up", "--nodes", "3", "--data", "kept", "--port", "0", "--json")
@@ -69,7 +69,7 @@ class Cluster:
     def dead(self) -> str:
         """The id of a task that has died."""
         task_id = self.submit("fail")
-        self.until(lambda: self.is_dead(task_id))
+        until(lambda: self.is_dead(task_id))
         return task_id
 
     def is_dead(self, task_id: str) -> bool:
@@ -91,7 +91,7 @@ class Cluster:
 
     def kill_leader(self) -> str:
         """Kills the process of the node that leads; its name. All three were there."""
-        self.until(self.is_whole)
+        until(self.is_whole)
         status = self.status()
         assert status is not None
         os.kill(self.shell.node(status.leader), signal.SIGKILL)
@@ -99,8 +99,8 @@ class Cluster:
 
 
 @pytest.fixture(scope="module")
-def cluster(new_shell: Any, until: Callable[..., None]) -> Iterator[Cluster]:
-    made = Cluster(new_shell(), until)
+def cluster(new_shell: Any) -> Iterator[Cluster]:
+    made = Cluster(new_shell())
     yield made
     made.client.close()
 
@@ -175,7 +175,7 @@ def test_queues_from_beginning_to_end(cluster: Cluster, queue: str) -> None:
 def test_dead_tasks_are_redriven_and_deleted(cluster: Cluster) -> None:
     first, second = cluster.dead(), cluster.dead()
     assert cluster.json("dead redrive", first)["redriven"] == 1
-    cluster.until(lambda: cluster.is_dead(first))
+    until(lambda: cluster.is_dead(first))
     assert cluster.json("dead delete", first, second, "--yes")["deleted"] == 2
     refused = cluster.json("dead delete", first, "--yes", code=1)
     assert (refused["deleted"], list(refused["errors"])) == (0, [first])
@@ -193,7 +193,7 @@ def test_the_cluster_is_told_of_while_its_leader_is_killed(cluster: Cluster) -> 
     assert seen["stats"]["worker_count"] == 1
     check("stats", seen["stats"])
     assert check("cluster status", seen["cluster"])["term"] > 1
-    cluster.until(cluster.is_whole)
+    until(cluster.is_whole)
     assert cluster.json("cluster status")["leader"] == seen["cluster"]["leader"]
     moved = cluster.json("cluster transfer", killed)
     assert moved["leader"] == killed
@@ -252,8 +252,8 @@ def test_ctrl_c_ends_a_wait_and_all_of_it(cluster: Cluster, queue: str) -> None:
     check("worker", json.loads(counts), 1)
     for line in (cluster.log, *log.splitlines()):
         check("worker", {"error": None, **json.loads(line)})
-    cluster.until(cluster.is_whole)
+    until(cluster.is_whole)
     os.killpg(cluster.up.pid, signal.SIGINT)
     assert cluster.up.wait(30) == 0
-    cluster.until(lambda: bool(cluster.events) and cluster.events[-1]["event"] == "stopping")
+    until(lambda: bool(cluster.events) and cluster.events[-1]["event"] == "stopping")
     assert cluster.shell.left() == []

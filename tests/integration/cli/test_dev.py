@@ -12,8 +12,9 @@ import pytest
 
 import taskq
 from taskq.cli.main import run
-from tests.integration.examples.conftest import PROGRAMS, Started, until
+from tests.integration.examples.conftest import PROGRAMS, Started
 from tests.unit.cli.documented import check
+from tests.waiting import until
 
 # Nothing listens at the app's own url: only the broker of `taskq dev` can take the inner submit.
 APP = """
@@ -90,7 +91,7 @@ def test_a_second_signal_gives_tasks_back_and_data_keeps_them(dev: Start) -> Non
         assert client.status(task_id).state.name == "READY"
     children = psutil.Process(process.process.pid).children(recursive=True)
     process.process.kill()
-    until(lambda: all(map(has_ended, children)), what="the children end with their parent")
+    until(lambda: all(map(has_ended, children)), "the children end with their parent")
 
 
 @pytest.mark.parametrize(

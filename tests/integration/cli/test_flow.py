@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from taskq.testing import Broker
-from tests.integration.cli.conftest import wait_for
+from tests.waiting import until
 
 WORK = """
 import time
@@ -77,7 +77,7 @@ def test_failure_is_told_with_its_traceback(work: Any, queue: str) -> None:
     assert work.json("dead", "list", "--queue", queue)["tasks"] == []
 
 
-def test_running_task_is_cancelled_at_its_worker(work: Any, queue: str, until: Any) -> None:
+def test_running_task_is_cancelled_at_its_worker(work: Any, queue: str) -> None:
     start_worker(work, "sleep", queue, "--concurrency", "1", "--cancel-grace", "200ms")
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "leased")
@@ -174,7 +174,7 @@ def test_worker_without_a_cluster_gives_up(work: Any) -> None:
 
 
 @pytest.mark.slow
-def test_second_signal_gives_running_tasks_back(work: Any, queue: str, until: Any) -> None:
+def test_second_signal_gives_running_tasks_back(work: Any, queue: str) -> None:
     worker = start_worker(work, "sleep", queue, "--concurrency", "1")
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "leased")
@@ -195,6 +195,6 @@ def test_a_worker_warns_if_its_app_submits_elsewhere(work: Any, *, same: bool) -
         (work.folder / "fixed.py").write_text(code)
         worker = work.start("worker", "fixed:app", "--url", broker.url, "--executor", "thread")
         client = broker.client()
-        wait_for(lambda: list(client.workers()))
+        until(lambda: list(client.workers()))
         worker.terminate()
         assert ("but its app submits to" in worker.communicate()[1]) != same

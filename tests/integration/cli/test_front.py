@@ -16,6 +16,7 @@ from chaos.ports import free_ports
 from taskq.cli.local.ports import take
 from taskq.cli.local.wordcount import count_directly, count_file, standard_library
 from tests.unit.cli.documented import check
+from tests.waiting import until
 
 
 def read_until(stream: Any, text: str) -> str:
@@ -48,7 +49,7 @@ def test_demo_counts_as_a_direct_count_does(shell: Any) -> None:
 
 
 @pytest.mark.slow
-def test_demo_stays_in_front_until_ctrl_c(shell: Any, until: Any) -> None:
+def test_demo_stays_in_front_until_ctrl_c(shell: Any) -> None:
     demo = shell.start("demo", "--files", "20")
     shown = read_until(demo.stdout, "Ctrl-C stops everything.")
     assert "The totals are equal" in shown
@@ -78,9 +79,7 @@ def test_demo_stays_in_front_until_ctrl_c(shell: Any, until: Any) -> None:
 )
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_demo_interrupted_leaves_nothing(
-    shell: Any, moment: str, number: int, code: int, until: Any
-) -> None:
+def test_demo_interrupted_leaves_nothing(shell: Any, moment: str, number: int, code: int) -> None:
     demo = shell.start("demo")
     if moment:
         read_until(demo.stderr, moment)
@@ -97,14 +96,14 @@ def test_demo_interrupted_leaves_nothing(
 
 @pytest.mark.slow
 @pytest.mark.thorough
-def test_children_end_with_a_demo_that_is_killed(shell: Any, until: Any) -> None:
+def test_children_end_with_a_demo_that_is_killed(shell: Any) -> None:
     demo = shell.start("demo")
     read_until(demo.stderr, "Counting")
     assert len(shell.left()) >= 5
     demo.kill()
     demo.communicate(timeout=20)
-    until(lambda: shell.left() == [], 20)
-    until(lambda: list(shell.scratch.iterdir()) == [], 20)
+    until(lambda: shell.left() == [])
+    until(lambda: list(shell.scratch.iterdir()) == [])
 
 
 @pytest.mark.slow

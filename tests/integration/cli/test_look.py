@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import until
+
 WORK = """
 import time
 
@@ -37,7 +39,7 @@ def queue() -> str:
 
 
 @pytest.mark.slow
-def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str, until: Any) -> None:
+def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str) -> None:
     work.start("worker", "work:fail", "--queue", queue, "--concurrency", "1")
     arguments = ["--json-args", '["no luck"]', "--max-retries", "0"]
     task_id = work.run("submit", queue, *arguments).stdout.strip()
@@ -49,7 +51,7 @@ def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str, until: Any) ->
 
 
 @pytest.mark.slow
-def test_top_and_workers_tell_of_a_worker(work: Any, queue: str, until: Any) -> None:
+def test_top_and_workers_tell_of_a_worker(work: Any, queue: str) -> None:
     name = f"worker of {queue}"
     work.start("worker", "work:sleep", "--queue", queue, "--concurrency", "3", "--name", name)
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()

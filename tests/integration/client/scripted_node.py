@@ -51,12 +51,6 @@ Action = Drop | Delayed | Raw | Silent | Refusal | tuple | None
 Script = Callable[[Any], Any]
 
 
-async def settled(condition: Callable[[], Any]) -> None:
-    """Waits until a condition holds; the test's time-out ends it otherwise."""
-    while not condition():  # noqa: ASYNC110  # what is waited for happens at the other end
-        await asyncio.sleep(0.005)
-
-
 class ScriptedNode:
     """One node. `script(command)` returns an action, a reply, or None to behave."""
 

@@ -10,7 +10,8 @@ import pytest
 from taskq import AsyncClient, Unavailable
 from taskq import commands as c
 from taskq.errors import ErrorCode, refuse
-from tests.integration.client.scripted_node import Drop, ScriptedNode, settled
+from tests.integration.client.scripted_node import Drop, ScriptedNode
+from tests.waiting import until_async
 
 REFUSED = refuse(ErrorCode.TOO_MANY_CONNECTIONS, "1000 connections are open", 100)
 
@@ -69,7 +70,7 @@ async def test_the_client_goes_to_the_leader():
         a.hello.update(leader="b", members=[["a", a.address], ["b", b.address]])
         async with AsyncClient(a.url, timeout=5) as client:
             await client.ping()
-            await settled(lambda: b.connection_count == 1 and not a.peers)
+            await until_async(lambda: b.connection_count == 1 and not a.peers)
             await client.submit("q")
             assert (len(a.tasks), len(b.tasks)) == (0, 1)
 
@@ -95,7 +96,7 @@ async def test_a_new_leader_is_followed_and_open_calls_end_where_they_are():
             held = asyncio.get_running_loop().create_future()
             a.script = lambda command: held if isinstance(command, c.SubmitTask) else None
             open_call = asyncio.create_task(client.submit("q"))
-            await settled(lambda: a.count(c.SubmitTask) == 1)
+            await until_async(lambda: a.count(c.SubmitTask) == 1)
             a.hello["leader"] = "b"
             # A refusal makes the client ask who leads.
             a.script = lambda command: (
@@ -105,13 +106,13 @@ async def test_a_new_leader_is_followed_and_open_calls_end_where_they_are():
             )
             asking = asyncio.create_task(client.stats())
             # What was refused is asked again there: then the client has moved.
-            await settled(lambda: b.count(c.GetStats))
+            await until_async(lambda: b.count(c.GetStats))
             await client.submit("q")
             assert len(b.tasks) == 1
             held.set_result(None)
             await open_call
             assert len(a.tasks) == 1
-            await settled(lambda: not a.peers)
+            await until_async(lambda: not a.peers)
             asking.cancel()
 
 
@@ -141,7 +142,7 @@ async def test_a_leader_without_room_is_reached_through_a_member():
         a.hello.update(leader="b", members=[["a", a.address], ["b", b.address]])
         async with AsyncClient(a.url, timeout=2) as client:
             await client.submit("q")
-            await settled(lambda: b.connection_count == 1)
+            await until_async(lambda: b.connection_count == 1)
             await client.submit("q")
             assert len(a.tasks) == 2
 
@@ -159,7 +160,7 @@ async def test_room_again_within_the_deadline():
         a.greeting = REFUSED
         async with AsyncClient(a.url, timeout=5) as client:
             call = asyncio.create_task(client.submit("q"))
-            await settled(lambda: a.connection_count >= 2)
+            await until_async(lambda: a.connection_count >= 2)
             a.greeting = None
             await call
 

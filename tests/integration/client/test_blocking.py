@@ -8,7 +8,6 @@ import subprocess
 import sys
 import textwrap
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
@@ -18,6 +17,7 @@ import pytest
 import taskq
 from taskq import commands as c
 from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, ThreadedNode
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -220,8 +220,7 @@ def test_ctrl_c_ends_a_call_and_leaves_the_client_usable(node):
     command = [sys.executable, "-c", textwrap.dedent(program), node.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout.readline() == "ready\n"
-        while not node.count(c.GetStats):
-            time.sleep(0.01)
+        until(lambda: node.count(c.GetStats))
         process.send_signal(signal.SIGINT)
         assert process.stdout.readline() == "ended\n"
         assert process.wait(10) == 0
@@ -251,8 +250,7 @@ def test_a_thread_waits_for_its_own_answer_only(node):
     with taskq.Client(node.url) as client, ThreadPoolExecutor(1) as pool:
         client.ping()
         slow = pool.submit(pytest.raises, taskq.InvalidRequest, client.stats)
-        while not node.count(c.GetStats):
-            time.sleep(0.01)
+        until(lambda: node.count(c.GetStats))
         client.submit("q")
         assert not slow.done()
         loop.call_soon_threadsafe(held.set_result, None)

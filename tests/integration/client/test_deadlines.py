@@ -11,8 +11,9 @@ import uvloop
 
 from taskq import AsyncClient, ConnectionFailed, OutcomeUnknown, TaskqError, TaskState
 from taskq import commands as c
-from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent, settled
+from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent
 from tests.integration.steady_clock import now
+from tests.waiting import until_async
 
 # Beyond the deadline: what the client may compute.
 SLACK_SECONDS = 0.1
@@ -154,7 +155,7 @@ async def test_parked_questions_leave_room_for_others():
         handle = await client.submit("q")
         node.script = lambda command: Silent() if isinstance(command, c.QueryStatus) else None
         waiting = [asyncio.create_task(handle.result()) for _ in range(50)]
-        await settled(lambda: node.count(c.QueryStatus) == 50)
+        await until_async(lambda: node.count(c.QueryStatus) == 50)
         await asyncio.gather(*(client.submit("q", timeout=1) for _ in range(50)))
         assert node.connection_count == 13  # four questions on each
         for task in waiting:
@@ -218,14 +219,14 @@ async def test_close_ends_open_calls_and_can_be_repeated():
         arrived = []
         node.script = lambda command: arrived.append(command) or Silent()
         task = asyncio.create_task(client.submit("q"))
-        await settled(lambda: arrived)
+        await until_async(lambda: arrived)
         await client.close()
         await client.close()
         with pytest.raises(OutcomeUnknown):
             await task
         with pytest.raises(ConnectionFailed, match="closed"):
             await client.submit("q")
-        await settled(lambda: not node.peers)
+        await until_async(lambda: not node.peers)
 
 
 async def test_an_unclosed_client_only_warns():
@@ -237,7 +238,7 @@ async def test_an_unclosed_client_only_warns():
             del client
             gc.collect()
         assert {w.category for w in caught} == {ResourceWarning}
-        await settled(lambda: not node.peers)
+        await until_async(lambda: not node.peers)
 
 
 def test_a_client_lives_through_several_loops():
@@ -279,7 +280,7 @@ async def test_many_idle_reads_are_renewed_seldom_and_apart():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         node.script = lambda command: Silent() if isinstance(command, c.QueryStatus) else None
         waiting = [asyncio.create_task(client.result(n.to_bytes(16))) for n in range(2_500)]
-        await settled(lambda: node.count(c.QueryStatus) == len(waiting))
+        await until_async(lambda: node.count(c.QueryStatus) == len(waiting))
         waits = [one.wait_ms for one in node.received if isinstance(one, c.QueryStatus)]
         assert waits[0] == 20_000 < min(waits[-100:]) < max(waits[-100:]) - 10_000
         for task in waiting:

@@ -18,6 +18,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.results import TaskState
 from tests.integration.client.scripted_node import Drop, Raw, Silent, ThreadedNode
 from tests.integration.tls.files import Files
+from tests.waiting import until
 
 
 @pytest.fixture(autouse=True)
@@ -55,11 +56,6 @@ def make_busy(client):
         client.submit("q")
     with client.core.channel._link.direct._using:
         pass
-
-
-def until(condition):
-    while not condition():
-        time.sleep(0.002)
 
 
 def first_submit_gets(node, action):

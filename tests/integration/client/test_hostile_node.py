@@ -11,8 +11,9 @@ import pytest
 
 from taskq import AsyncClient, ConnectionFailed, OutcomeUnknown
 from taskq import commands as c
-from tests.integration.client.scripted_node import Raw, ScriptedNode, settled
+from tests.integration.client.scripted_node import Raw, ScriptedNode
 from tests.integration.steady_clock import now
+from tests.waiting import until_async
 
 
 def frame(kind: int, value: object) -> bytes:
@@ -94,7 +95,7 @@ async def test_a_flood_holds_no_more_than_a_frame():
                 if peer.transport.is_closing():
                     break
                 peer.transport.write(b"\x91" * (1 << 20))
-                await settled(
+                await until_async(
                     lambda: (
                         peer.transport.is_closing() or not peer.transport.get_write_buffer_size()
                     )

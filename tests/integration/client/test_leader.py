@@ -13,8 +13,9 @@ from taskq import commands as c
 from taskq.client.calls import call
 from taskq.client.network import leader_search, race
 from taskq.errors import ErrorCode, Refusal, refuse
-from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent, settled
+from tests.integration.client.scripted_node import Drop, ScriptedNode, Silent
 from tests.integration.steady_clock import now
+from tests.waiting import until_async
 
 OUT_OF_REACH = "127.0.0.1:1"
 PAUSE_SECS = 3.0
@@ -55,7 +56,7 @@ async def test_a_new_leader_that_is_announced_is_followed():
             await client.submit("q")
             group(a, b, leader=b)
             a.announce()
-            await settled(lambda: b.connection_count == 1 and not a.peers)
+            await until_async(lambda: b.connection_count == 1 and not a.peers)
             await client.submit("q")
             assert (a.count(c.SubmitTask), b.count(c.SubmitTask)) == (1, 1)
             assert a.count(c.Ping) == 0, "nobody had to ask"
@@ -67,7 +68,7 @@ async def test_an_announcement_carries_members_that_were_not_known():
         await client.submit("q")
         group(a, b, leader=b)
         a.announce()
-        await settled(lambda: b.connection_count == 1)
+        await until_async(lambda: b.connection_count == 1)
 
 
 async def test_a_leader_whose_address_was_not_known_is_found_later():
@@ -78,7 +79,7 @@ async def test_a_leader_whose_address_was_not_known_is_found_later():
             await client.submit("q")
             assert (a.count(c.SubmitTask), b.connection_count) == (1, 0)
             a.hello["members"] = [["a", a.address], ["b", b.address]]
-            await settled(lambda: b.connection_count == 1)
+            await until_async(lambda: b.connection_count == 1)
 
 
 async def test_a_node_that_knew_no_leader_is_asked_again():
@@ -88,7 +89,7 @@ async def test_a_node_that_knew_no_leader_is_asked_again():
         async with AsyncClient(a.url, timeout=5) as client:
             await client.submit("q")
             a.hello["leader"] = "b"
-            await settled(lambda: b.connection_count >= 1 and not a.peers)
+            await until_async(lambda: b.connection_count >= 1 and not a.peers)
 
 
 @pytest.fixture
@@ -116,10 +117,10 @@ async def test_an_idle_connection_that_breaks_costs_no_pause_either():
         async with AsyncClient(a.url, timeout=5) as client:
             worker = client.worker()
             claiming = asyncio.create_task(worker.claim(["q"], wait=5))
-            await settled(lambda: a.count(c.ClaimTask) == 1)
+            await until_async(lambda: a.count(c.ClaimTask) == 1)
             started = now()
             await a.stop()
-            await settled(lambda: b.count(c.ClaimTask) == 1)
+            await until_async(lambda: b.count(c.ClaimTask) == 1)
             assert now() - started < PAUSE_SECS / 2
             claiming.cancel()
 
@@ -175,7 +176,7 @@ async def test_a_node_without_a_leader_is_left_for_one_that_has_one():
             a.hello["leader"] = ""
             a.announce()
             call = asyncio.create_task(client.submit("q"))
-            await settled(lambda: b.connection_count >= 1)
+            await until_async(lambda: b.connection_count >= 1)
             await asyncio.sleep(0.2)
             assert not call.done()
             assert a.connection_count == 1, "b takes a for the leader still"
@@ -183,7 +184,7 @@ async def test_a_node_without_a_leader_is_left_for_one_that_has_one():
             a.hello["leader"] = ""
             await asyncio.wait_for(call, 2.5)
             assert b.count(c.SubmitTask) == 1
-            await settled(lambda: not a.peers)
+            await until_async(lambda: not a.peers)
 
 
 async def test_nobody_is_left_for_a_node_that_has_no_leader_either():
@@ -194,7 +195,7 @@ async def test_nobody_is_left_for_a_node_that_has_no_leader_either():
             for node in (a, b):
                 node.hello.update(leader="", term=2)
             a.announce()
-            await settled(lambda: b.connection_count >= 2)
+            await until_async(lambda: b.connection_count >= 2)
             await client.submit("q")
             assert (a.count(c.SubmitTask), a.connection_count) == (2, 1)
 
@@ -224,7 +225,7 @@ async def test_a_node_that_has_found_a_leader_meanwhile_is_not_left():
             await client.submit("q")
             knows_no_leader(a)
             call = asyncio.create_task(client.submit("q"))
-            await settled(lambda: a.count(c.Ping) >= 1)
+            await until_async(lambda: a.count(c.Ping) >= 1)
             led_from_out_of_reach(a, b, leader=a, term=2)
             a.announce()
             await asyncio.sleep(0.5)
@@ -241,7 +242,7 @@ async def test_a_node_that_is_behind_does_not_call_the_client_away():
             held = asyncio.get_running_loop().create_future()
             a.script = lambda command: Silent() if isinstance(command, c.Ping) else held
             call = asyncio.create_task(client.submit("q"))
-            await settled(lambda: b.connection_count >= 2)
+            await until_async(lambda: b.connection_count >= 2)
             assert not call.done()
             held.set_result(None)
             await call

@@ -18,9 +18,10 @@ import uvloop
 from taskq import AsyncClient, ConnectionFailed
 from taskq.errors import ErrorCode, Refusal
 from tests.integration.black_hole import black_hole
-from tests.integration.client.scripted_node import ScriptedNode, Silent, settled
+from tests.integration.client.scripted_node import ScriptedNode, Silent
 from tests.integration.serving import serving_node
 from tests.integration.tls.files import Files
+from tests.waiting import until_async
 
 SILENT = "127.0.0.2"
 
@@ -89,7 +90,7 @@ async def test_the_other_node_behind_a_name_takes_over(names: dict[str, list[str
         async with AsyncClient(f"taskq://queue.test:{a.port}", timeout=5) as client:
             await client.submit("q")
             a.drop_all()
-            await settled(lambda: not a.peers)
+            await until_async(lambda: not a.peers)
             await client.submit("q")
             assert b.connection_count == 1, "the node that hung up was asked first"
         await b.stop()
@@ -272,7 +273,7 @@ async def test_another_cluster_at_a_members_old_address_is_passed_over(
             await client.submit("q")
             await node.stop()
             submit = asyncio.ensure_future(client.submit("q"))
-            await settled(lambda: other.connection_count > 1 or submit.done())
+            await until_async(lambda: other.connection_count > 1 or submit.done())
             await node.start()
             await submit
         assert (len(node.tasks), len(other.tasks)) == (2, 0)

@@ -15,8 +15,9 @@ from taskq import AsyncClient, Client, ConnectionFailed, OutcomeUnknown
 from taskq import commands as c
 from taskq.client.network import known_cluster
 from taskq.errors import ErrorCode, refuse
-from tests.integration.client.scripted_node import Drop, ScriptedNode, settled
+from tests.integration.client.scripted_node import Drop, ScriptedNode
 from tests.integration.serving import serving_node
+from tests.waiting import until_async
 
 TASK = b'{"args": ["x"], "kwargs": {}}'
 
@@ -60,7 +61,7 @@ async def test_what_the_former_cluster_may_have_done_is_not_sent_to_the_next(req
                 "complete": lambda: worker.complete(task),
             }[request_]()
         )
-        await settled(lambda: not node.server.is_serving())
+        await until_async(lambda: not node.server.is_serving())
         other = await replaced(node)
         with pytest.raises(OutcomeUnknown, match=r"cluster red did not answer.* only cluster blue"):
             await call
@@ -78,7 +79,7 @@ async def test_as_long_as_the_known_cluster_answers_anywhere_it_is_used(caplog):
             for _ in range(3):
                 await client.submit("q")
                 b.drop_all()
-                await settled(lambda: not b.peers)
+                await until_async(lambda: not b.peers)
             assert (len(b.tasks), other.received) == (3, [])
         told = [message for message in caplog.messages if "blue" in message]
         assert len(told) <= 1, "each connection said it again"
@@ -98,7 +99,7 @@ async def test_a_cluster_that_is_away_is_waited_for_before_another_takes_its_pla
             await client.submit("q")
             assert (len(b.tasks), other.received) == (1, [])
             await b.stop()
-            await settled(lambda: not client.channel.connected)
+            await until_async(lambda: not client.channel.connected)
             await client.submit("q", timeout=10)
             assert len(other.tasks) == 1
         await other.stop()

@@ -14,7 +14,8 @@ from taskq.client.network import link
 from taskq.client.network.dial import Dialer
 from taskq.client.runtime.loop_thread import LoopThread, loop_thread
 from taskq.errors import ErrorCode, refuse
-from tests.integration.client.scripted_node import ScriptedNode, settled
+from tests.integration.client.scripted_node import ScriptedNode
+from tests.waiting import until_async
 
 # Doubling a float so often overflows.
 MANY = 1_100
@@ -33,7 +34,7 @@ async def test_after_any_number_of_rounds_the_client_is_back(monkeypatch, unused
     monkeypatch.setattr(link, "_pause", pause)
     async with AsyncClient(f"taskq://127.0.0.1:{unused_tcp_port}", timeout=60) as client:
         waiting = asyncio.create_task(client.submit("q"))
-        await settled(lambda: len(pauses) > MANY)
+        await until_async(lambda: len(pauses) > MANY)
         async with ScriptedNode(port=unused_tcp_port) as node:
             await waiting
             assert len(node.tasks) == 1

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
@@ -21,6 +20,7 @@ from taskq.errors import ErrorCode, refuse
 from taskq.messages.flow import Enqueue
 from taskq.testing import Broker
 from tests.integration.client.scripted_node import Drop, Silent, ThreadedNode
+from tests.waiting import until
 
 FULL = refuse(ErrorCode.QUEUE_FULL, "the queue is full")
 
@@ -63,11 +63,6 @@ def submit_all(client, count, start=0):
 def in_pipeline(client, body, **options):
     with client.pipeline(**options):
         return body()
-
-
-def until(condition):
-    while not condition():
-        time.sleep(0.002)
 
 
 def test_submits_return_at_once_and_are_there_at_the_end(client, node):

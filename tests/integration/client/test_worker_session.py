@@ -12,8 +12,9 @@ from taskq import commands as c
 from taskq import results as r
 from taskq.client.worker_session import completed, failed
 from taskq.errors import ErrorCode, refuse
-from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent, settled
+from tests.integration.client.scripted_node import Delayed, Drop, ScriptedNode, Silent
 from tests.integration.steady_clock import now
+from tests.waiting import until_async
 
 STALE = refuse(ErrorCode.STALE_TOKEN, "someone else owns the task")
 
@@ -89,7 +90,7 @@ async def test_a_repeated_claim_parks_for_the_rest_of_its_time_only():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         node.script = lambda command: Silent() if len(claims(node)) == 1 else None
         claim = asyncio.create_task(client.worker().claim(["q"], wait=10))
-        await settled(lambda: claims(node))
+        await until_async(lambda: claims(node))
         await asyncio.sleep(0.2)
         node.drop_all()
         assert await claim == []
@@ -135,7 +136,7 @@ async def test_tasks_that_come_after_the_caller_has_gone_are_released(ends):
             claim.cancel()
         with pytest.raises((asyncio.CancelledError, OutcomeUnknown)):
             await claim
-        await settled(lambda: node.count(c.Nack))
+        await until_async(lambda: node.count(c.Nack))
         assert node.received[-1] == c.Nack(next(iter(node.tasks)), 1, 0)
 
 
@@ -153,19 +154,19 @@ async def test_tasks_of_a_cancelled_claim_are_released_though_its_answer_is_lost
         node.script = lambda command: Silent() if isinstance(command, c.ClaimTask) else None
         worker = client.worker()
         claim = asyncio.create_task(worker.claim(["q"], 2, wait=wait))
-        await settled(lambda: claims(node))
+        await until_async(lambda: claims(node))
         granted = node.claim(claims(node)[0]).tasks
         if cancel == "before the loss":
             await cancelled(claim)
             await worker.heartbeat([])
             assert node.received[-1].lowest_unanswered == 1, "the cluster would forget the claim"
         await node.stop()
-        await settled(lambda: not client.channel.connected)
+        await until_async(lambda: not client.channel.connected)
         if cancel == "during the outage":
             await cancelled(claim)
         node.script = lambda command: None
         await node.start()
-        await settled(lambda: node.count(c.Nack) == 2)
+        await until_async(lambda: node.count(c.Nack) == 2)
         assert node.received[-2:] == [c.Nack(task.task_id, task.token) for task in granted]
         assert [(one.claim_number, one.wait_ms) for one in claims(node)[1:]] == [(1, 0)]
         assert worker.lowest_unanswered == 2
@@ -187,7 +188,7 @@ async def test_a_cancelled_claim_is_not_repeated_after_the_deregistration():
         node.script = lambda command: Silent() if isinstance(command, c.ClaimTask) else None
         worker = client.worker()
         claim = asyncio.create_task(worker.claim(["q"], wait=20))
-        await settled(lambda: claims(node))
+        await until_async(lambda: claims(node))
         await cancelled(claim)
         await worker.deregister()
         node.drop_all()

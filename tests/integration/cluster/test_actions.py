@@ -18,8 +18,8 @@ from taskq import commands as c
 from taskq.client.identifier import new_task_id
 from taskq.messages.actions import ActOnTasks, ListTaskNames, StopWorker
 from taskq.messages.search import CountTasks
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,6 @@ import asyncio
 import random
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from chaos.live.rot import FLIP, LAST_BLOCK, damage
 from taskq import AsyncClient
+from tests.waiting import until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -59,6 +59,13 @@ async def restart(cluster: LiveCluster) -> None:
     await cluster.whole()
 
 
+async def sets_its_state_aside(node: LiveNode) -> None:
+    aside = node.folder / "set-aside"
+    await until_async(
+        lambda: list(aside.glob("*-state")), within_secs=HEALED_SECS, seen=node.log_tail
+    )
+
+
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
     with LiveCluster(tmp_path, settings=CUT_EARLY) as made:
@@ -83,10 +90,7 @@ async def test_a_leader_with_a_damaged_state_and_a_member_with_an_empty_disk(
     flip_at_the_end(cluster.nodes[leader])
     cluster.start([empty])
     await cluster.whole()
-    deadline = time.monotonic() + HEALED_SECS
-    while not list((cluster.nodes[leader].folder / "set-aside").glob("*-state")):
-        assert time.monotonic() < deadline, cluster.nodes[leader].log_tail()
-        await asyncio.sleep(0.1)
+    await sets_its_state_aside(cluster.nodes[leader])
     await cluster.whole()
     cluster.kill(await cluster.leader())  # it gave its state to both others
     await cluster.leader()
@@ -112,10 +116,7 @@ async def test_no_backup_is_made_of_a_damaged_member_and_it_heals(
     done = await asyncio.to_thread(backup, cluster.url, tmp_path / "b", "--node", name)
     assert done.returncode != 0, done.stdout
     assert not (tmp_path / "b").exists()
-    deadline = time.monotonic() + HEALED_SECS
-    while not list((cluster.nodes[name].folder / "set-aside").glob("*-state")):
-        assert time.monotonic() < deadline, cluster.nodes[name].log_tail()
-        await asyncio.sleep(0.1)
+    await sets_its_state_aside(cluster.nodes[name])
     await cluster.whole()
     done = await asyncio.to_thread(backup, cluster.url, tmp_path / "b", "--node", name)
     assert done.returncode == 0, done.stderr

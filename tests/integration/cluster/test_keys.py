@@ -22,7 +22,8 @@ from taskq import AsyncClient, commands
 from taskq.cli.node.keys import entry_of, hash_of
 from taskq.errors import Refusal
 from taskq.results import HelloReply, Submitted, TaskState
-from tests.integration.config.live_node import PATIENCE_SECS, Link, until
+from tests.integration.config.live_node import PATIENCE_SECS, Link
+from tests.waiting import until_async
 
 OURS, THEIRS = "mail.out", "sms"
 ROOT, MAILER, WORKER, LATER = (f"tq_{name}-{uuid4().hex}" for name in ("r", "p", "w", "l"))
@@ -128,7 +129,7 @@ async def test_acts_are_noted_where_they_were_asked_for(cluster: LiveCluster) ->
         found.update(((line["message"], line["who"]), line) for line in audited(cluster))
         return ("PurgeQueue", "mailer") in found
 
-    await until(last_is_written, "the thread of the log has written all acts")
+    await until_async(last_is_written, "the thread of the log has written all acts")
     paused = found["PauseQueue", "operators"]
     assert (paused["queue"], paused["outcome"]) == (OURS, "done")
     assert paused["client"].startswith("127.0.0.1:")
@@ -168,8 +169,8 @@ async def test_a_revoked_key_is_out_at_once_and_its_claims_with_it(
             leader = cluster.nodes[await cluster.leader()]
             return (await metrics(leader))["tq_parked_claims"] > len(callers)
 
-        await until(all_wait, "the worker has registered")
-        await until(ours_wait, "each claim waits at the leader, and the worker's")
+        await until_async(all_wait, "the worker has registered")
+        await until_async(ours_wait, "each claim waits at the leader, and the worker's")
         write_keys(cluster, ROOT, LATER)
         for node in cluster.nodes.values():
             os.kill(node.pid, signal.SIGHUP)
@@ -178,7 +179,7 @@ async def test_a_revoked_key_is_out_at_once_and_its_claims_with_it(
             assert (told.request_id, told.value.code) == (0, "UNAUTHENTICATED"), claim
             with pytest.raises(EOFError):
                 await caller.link.reply()
-        await until(none_wait, "the leader hears of it from the other nodes")
+        await until_async(none_wait, "the leader hears of it from the other nodes")
         task_id = (await client.submit("mail.x")).id
         await asyncio.sleep(0.3)
         assert (await client.status(task_id)).state == TaskState.READY

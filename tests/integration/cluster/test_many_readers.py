@@ -20,6 +20,8 @@ from taskq import AsyncClient, TaskCancelled
 from taskq.client.calls.call import Call
 from taskq.client.network.address import Address
 from taskq.testing import Broker
+from tests.integration.probes import asked
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
 
@@ -48,16 +50,12 @@ async def key(client: AsyncClient, task_id: Any) -> None:
 
 
 async def until_gauge(node: LiveNode, name: str, wanted: int) -> None:
-    host, port = node.addresses()["monitoring"].split(":")
-    while True:
-        reader, writer = await asyncio.open_connection(host, port)
-        writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
-        lines = (await reader.read()).decode().splitlines()
-        writer.close()
-        (value,) = [line.split()[1] for line in lines if line.startswith(f"{name} ")]
-        if float(value) == wanted:
-            return
-        await asyncio.sleep(0.05)
+    async def has_value() -> bool:
+        _, page = await asked(node.addresses()["monitoring"], "/metrics", timeout_secs=30)
+        (value,) = [line.split()[1] for line in page.splitlines() if line.startswith(f"{name} ")]
+        return float(value) == wanted
+
+    await until_async(has_value, f"{name} is {wanted}", within_secs=60)
 
 
 @asynccontextmanager

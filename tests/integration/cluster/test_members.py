@@ -26,6 +26,7 @@ from taskq import AsyncClient
 from taskq.commands import AddMember, GetStats, RemoveMember, TransferLeadership
 from taskq.errors import NotFound, OutcomeUnknown, RequestRefused, Unavailable
 from taskq.results import MemberRole, MemberView
+from tests.waiting import until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
 
@@ -239,9 +240,11 @@ async def test_no_request_fails_at_a_node_that_is_removed_with_a_grace(tmp_path:
         monitoring = f"http://{cluster.nodes['n1'].addresses()['monitoring']}"
         async with httpx.AsyncClient(trust_env=False, timeout=20) as web:
 
-            async def until(page: str, words: str) -> None:
-                while words not in (await web.get(page)).text:  # noqa: ASYNC110
-                    await asyncio.sleep(0.05)
+            async def shown(page: str, words: str) -> None:
+                async def has_words() -> bool:
+                    return words in (await web.get(page)).text
+
+                await until_async(has_words, f"{page} says {words}", within_secs=30)
 
             async def submit() -> int:
                 """The local port of the connection."""
@@ -252,15 +255,15 @@ async def test_no_request_fails_at_a_node_that_is_removed_with_a_grace(tmp_path:
                     await answer.aread()
                     return port
 
-            await until(f"{monitoring}/sparez", "ok")
+            await shown(f"{monitoring}/sparez", "ok")
             os.kill(node.addresses()["pid"], signal.SIGURG)
-            await until(f"{monitoring}/sparez", "n3: is about to stop")
+            await shown(f"{monitoring}/sparez", "n3: is about to stop")
             first = await submit()
             await change(cluster, RemoveMember("n3", 8_000))
-            await until(f"http://{node.addresses()['monitoring']}/readyz", "was removed")
+            await shown(f"http://{node.addresses()['monitoring']}/readyz", "was removed")
             assert await submit() == first
             await cluster.ask("n3", GetStats())
-            await until(f"http://{node.addresses()['monitoring']}/metrics", "tq_gateway_up 0")
+            await shown(f"http://{node.addresses()['monitoring']}/metrics", "tq_gateway_up 0")
             await change(cluster, RemoveMember("n3"))
             with pytest.raises(Unavailable, match="removed from the cluster"):
                 await _asked_for_ever(cluster, "n3")

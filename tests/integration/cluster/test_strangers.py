@@ -17,6 +17,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from cluster.replication.links.channels import FORWARD, FOUNDING, NOTE, RAFT, SNAPSHOT
 from taskq import Client
+from tests.waiting import until_async
 
 WAIT_SECS = 20.0
 ALONE = {"raft.enabled": False, "raft.peers": ""}
@@ -84,22 +85,15 @@ def logged(node: LiveNode, text: str) -> bool:
     return text in node.log.read_text()
 
 
-async def until(condition: Callable[[], bool], what: str) -> None:
-    async with asyncio.timeout(WAIT_SECS):
-        while not condition():  # noqa: ASYNC110  # a file
-            await asyncio.sleep(0.05)
-    assert condition(), what
-
-
 async def test_a_wrong_secret_keeps_a_node_out_until_it_is_right(cluster: LiveCluster) -> None:
     cluster.nodes["n3"].terminate()
     with cluster.make("n3", {"raft.secret": "quite another secret"}) as wrong:
         wrong.log.unlink()
         wrong.spawn()
         await wrong.serving()
-        await until(lambda: logged(wrong, "secret"), "it hears why")
+        await until_async(lambda: logged(wrong, "secret"), "it hears why")
         others = [cluster.nodes["n1"], cluster.nodes["n2"]]
-        await until(lambda: any(logged(one, "secret") for one in others), "they say why")
+        await until_async(lambda: any(logged(one, "secret") for one in others), "they say why")
         status = await cluster.status("n1")
         assert status is not None
         roles = {member.node_id: member.role for member in status.members}
@@ -170,8 +164,10 @@ async def test_a_folder_of_another_cluster_is_kept_out(
         stranger.spawn()
         await stranger.serving()
         told = [stranger, cluster.nodes["n1"], cluster.nodes["n2"]]
-        await until(lambda: logged(stranger, '"other_cluster"'), "it hears why")
-        await until(lambda: any(logged(one, '"other_cluster"') for one in told[1:]), "they know")
+        await until_async(lambda: logged(stranger, '"other_cluster"'), "it hears why")
+        await until_async(
+            lambda: any(logged(one, '"other_cluster"') for one in told[1:]), "they know"
+        )
         words = f"belongs to cluster {cluster_id}, this node to"
         turned = f"this node to {cluster_id}"
         assert any(logged(one, words) or logged(one, turned) for one in told)

@@ -11,7 +11,6 @@ import contextlib
 import json
 import shutil
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -23,6 +22,7 @@ from taskq import Client, TaskqError
 from taskq.cli.main import cli
 from tests.integration.tls.cluster import running
 from tests.integration.tls.files import Files
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
 
@@ -41,14 +41,6 @@ def conditions(url: str, field: str = "condition") -> dict[str, str]:
     """Node id -> what is wrong with it, as a code; or another field."""
     shown = CliRunner().invoke(cli, ["cluster", "status", "--url", url, "--json"])
     return {one["node_id"]: one[field] for one in json.loads(shown.stdout)["members"]}
-
-
-def until(condition: Callable[[], object]) -> None:
-    """Waits for something that must come."""
-    deadline = time.monotonic() + WAIT_SECS
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
 
 
 def warnings(node: LiveNode, since: int, text: str) -> list[str]:

@@ -5,8 +5,7 @@ from outside: a client, a bare connection, the monitoring port.
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -122,11 +121,3 @@ async def hello(node: Node) -> HelloReply:
     link.close()
     assert isinstance(reply, HelloReply), reply
     return reply
-
-
-async def until(condition: Callable[[], Awaitable[bool]], what: str) -> None:
-    """Waits until a condition holds; fails the test where it never does."""
-    deadline = time.monotonic() + PATIENCE_SECS
-    while not await condition():
-        assert time.monotonic() < deadline, f"never happened: {what}"
-        await asyncio.sleep(POLL_SECS)

@@ -8,13 +8,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from tests.integration import warm
 from tests.integration.config.live_node import LOCAL, PATIENCE_SECS, POLL_SECS
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[3]
 TQ_BROKER = [sys.executable, "-P", "-m", "cluster.node"]
@@ -49,15 +50,6 @@ def outcome(
     said = done.stdout + done.stderr
     assert "Traceback" not in said, said
     return done.returncode, said
-
-
-def until(condition: Callable[[], Any], what: str) -> Any:
-    """What the condition says once it is true; fails the test if it never is."""
-    deadline = time.monotonic() + PATIENCE_SECS
-    while not (found := condition()):
-        assert time.monotonic() < deadline, f"never happened: {what}"
-        time.sleep(POLL_SECS)
-    return found
 
 
 class NodeProcess:

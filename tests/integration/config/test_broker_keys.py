@@ -17,8 +17,9 @@ from taskq.limits import KIB, LEASE_MS_MIN
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.messages.steps import Wait
 from taskq.results import TaskState
-from tests.integration.config.live_node import Link, hello, running, until
+from tests.integration.config.live_node import Link, hello, running
 from tests.integration.config.tested_keys import acts
+from tests.waiting import until_async
 
 WORKER = bytes(16)
 
@@ -196,7 +197,7 @@ async def test_expiries_beyond_the_limit_are_death(
         async def ended() -> bool:
             return (await node.client.status(handle.id)).state != TaskState.LEASED
 
-        await until(ended, "the end of the lease")
+        await until_async(ended, "the end of the lease")
         assert (await node.client.status(handle.id)).state == state
 
 

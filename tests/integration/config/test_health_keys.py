@@ -12,7 +12,7 @@ import pytest
 from cluster.storage.log.log_store import LogStore
 from tests.integration.config.live_node import running
 from tests.integration.config.tested_keys import acts
-from tests.integration.probes import asked, until
+from tests.integration.probes import asked, until_status
 
 
 @acts("monitoring.stall_limit_secs")
@@ -33,11 +33,11 @@ async def test_a_disk_that_hangs_is_seen_after_so_long(
         monkeypatch.setattr(LogStore, "write", hanging)
         try:
             submit = asyncio.create_task(node.client.submit("q", b""))
-            secs, why = await until(address, "/livez", 503, 10)
+            secs, why = await until_status(address, "/livez", 503, 10)
             assert "a write to the log is stalled" in why
             assert secs >= 1
             assert not submit.done()
         finally:
             answers.set()
         await submit
-        await until(address, "/livez", 200, 2)
+        await until_status(address, "/livez", 200, 2)

@@ -11,8 +11,9 @@ import pytest
 from chaos.ports import free_ports
 from cluster.listening import has_ipv6_alone, listen
 from taskq import AsyncClient
-from tests.integration.config.live_node import running, until
+from tests.integration.config.live_node import running
 from tests.integration.config.test_raft_keys import A_SECRET, leads
+from tests.waiting import until_async
 
 
 async def answers(host: str, port: int) -> bool:
@@ -35,7 +36,7 @@ async def test_every_port_is_reached_by_ipv4_and_by_ipv6(tmp_path: Path) -> None
         "raft.secret": A_SECRET,
     }
     async with running(tmp_path, settings) as node:
-        await until(lambda: leads(node), "the only member leads")
+        await until_async(lambda: leads(node), "the only member leads")
         ports = [int(one.rpartition(":")[2]) for one in node.addresses if one]
         for address in ("127.0.0.1", "[::1]"):
             async with AsyncClient(f"taskq://{address}:{ports[0]}") as client:

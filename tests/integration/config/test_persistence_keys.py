@@ -20,9 +20,10 @@ from taskq import NotFound, RequestRefused
 from taskq.errors import ErrorCode
 from taskq.limits import KIB, MIB
 from taskq.results import TaskState
-from tests.integration.config.live_node import Node, running, until
+from tests.integration.config.live_node import Node, running
 from tests.integration.config.node_process import serving
 from tests.integration.config.tested_keys import acts
+from tests.waiting import until_async
 
 
 @acts("persistence.data_dir")
@@ -124,7 +125,7 @@ async def test_ended_tasks_go_after_their_days(
 ) -> None:
     async with running(tmp_path, {f"persistence.{key}": 0}) as node:
         kept, dropped = await other(node), await ended(node)
-        await until(lambda: is_gone(node, dropped), "the end of its retention")
+        await until_async(lambda: is_gone(node, dropped), "the end of its retention")
         assert not await is_gone(node, kept)
 
 
@@ -143,7 +144,7 @@ async def test_ended_tasks_go_when_they_are_too_large(
         kept, first = await other(node), await ended(node)
         assert not await is_gone(node, first)
         others = [await ended(node) for _ in range(4)]
-        await until(lambda: is_gone(node, first), "the oldest making room")
+        await until_async(lambda: is_gone(node, first), "the oldest making room")
         assert not await is_gone(node, kept)
         assert not await is_gone(node, others[-1])
 
@@ -156,7 +157,7 @@ async def test_a_repeat_is_recognised_within_its_window(
     given = {"persistence.dedup_window_secs": secs, "persistence.retention_max_bytes": 0}
     async with running(tmp_path, given) as node:
         task_id = await completed(node)
-        await until(lambda: is_gone(node, task_id), "dropped by the byte limit")
+        await until_async(lambda: is_gone(node, task_id), "dropped by the byte limit")
         await node.client.submit("q", task_id=task_id)
         assert (await node.client.stats()).totals["submitted"] == submitted
 

@@ -16,8 +16,9 @@ from chaos.ports import free_ports
 from cluster.config import Config, ConfigError, load_config
 from cluster.config_translation import group_of
 from cluster.node import CannotStart
-from tests.integration.config.live_node import LOCAL, hello, running, until
+from tests.integration.config.live_node import LOCAL, hello, running
 from tests.integration.config.tested_keys import acts
+from tests.waiting import until_async
 
 ALONE = {"raft.enabled": "true", "raft.peers": "node1=127.0.0.1:1", "raft.port": "0"}
 A_SECRET = "0123456789abcdef"
@@ -71,7 +72,7 @@ async def test_the_nodes_of_the_list_found_a_cluster_and_serve(tmp_path: Path) -
 @pytest.mark.slow
 async def test_a_folder_is_that_of_a_member_or_of_a_group_of_one(tmp_path: Path) -> None:
     async with running(tmp_path / "member", ALONE) as node:
-        await until(lambda: leads(node), "the only member leads")
+        await until_async(lambda: leads(node), "the only member leads")
     with pytest.raises(CannotStart, match=r"without it this node would be a second cluster"):
         async with running(tmp_path / "member"):
             pass
@@ -81,7 +82,7 @@ async def test_a_folder_is_that_of_a_member_or_of_a_group_of_one(tmp_path: Path)
         async with running(tmp_path / "one", ALONE):
             pass
     async with running(tmp_path / "member", ALONE) as node:
-        await until(lambda: leads(node), "the only member leads again")
+        await until_async(lambda: leads(node), "the only member leads again")
 
 
 @acts("raft.secret")
@@ -113,8 +114,8 @@ async def test_nodes_talk_while_the_secret_is_changed(tmp_path: Path) -> None:
         running(tmp_path / "1", {**both, **here}) as one,
         running(tmp_path / "2", {**both, **there}) as other,
     ):
-        await until(lambda: leads(one), "the two found a cluster")
-        await until(lambda: leads(other), "both know its leader")
+        await until_async(lambda: leads(one), "the two found a cluster")
+        await until_async(lambda: leads(other), "both know its leader")
 
 
 @acts("raft.node_id")

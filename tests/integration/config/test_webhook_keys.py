@@ -13,10 +13,11 @@ import pytest
 import taskq
 from chaos.live.cluster import LiveCluster
 from taskq.limits import WEBHOOK_QUEUE
-from tests.integration.config.node_process import ROOT, serving, until
+from tests.integration.config.node_process import ROOT, serving
 from tests.integration.config.receiver import Received, receiving
 from tests.integration.config.tested_keys import acts
 from tests.integration.tls.files import Files
+from tests.waiting import until
 
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
 PREVIOUS = "the secret of last year"

@@ -15,9 +15,10 @@ import pytest
 from taskq.cli import exits
 from taskq.results import TaskState
 from tests.integration import warm
-from tests.integration.config.live_node import PATIENCE_SECS, Node, running, until
+from tests.integration.config.live_node import PATIENCE_SECS, Node, running
 from tests.integration.config.node_process import environment
 from tests.integration.config.tested_keys import acts
+from tests.waiting import until_async
 
 # No test waits for its end.
 WORK = "import time\ndef nap():\n    time.sleep(100)\n"
@@ -50,7 +51,7 @@ async def working(
         return bool(await node.client.workers())
 
     try:
-        await until(known, "the worker makes itself known")
+        await until_async(known, "the worker makes itself known")
         yield process
     finally:
         if process.poll() is None:
@@ -64,7 +65,7 @@ async def ended(process: subprocess.Popen[bytes]) -> int:
     async def over() -> bool:
         return process.poll() is not None
 
-    await until(over, "the end of the worker")
+    await until_async(over, "the end of the worker")
     return process.returncode
 
 
@@ -79,7 +80,7 @@ async def test_so_many_tasks_run_at_once(tmp_path: Path) -> None:
             async def two_run() -> bool:
                 return "tq_tasks_in_progress 2.0" in await node.metrics()
 
-            await until(two_run, "two tasks run")
+            await until_async(two_run, "two tasks run")
 
 
 @acts("worker.heartbeat_interval_secs")
@@ -95,7 +96,7 @@ async def test_heartbeats_come_as_often_as_it_says(tmp_path: Path) -> None:
             counts = [line.removeprefix(beat) for line in lines if line.startswith(beat)]
             return any(float(count) >= 3 for count in counts)
 
-        await until(three, "three heartbeats")
+        await until_async(three, "three heartbeats")
 
 
 @acts("worker.graceful_shutdown_timeout_secs")
@@ -108,7 +109,7 @@ async def test_running_tasks_are_given_back_after_that_time(tmp_path: Path) -> N
             return (await node.client.status(handle.id)).state == TaskState.LEASED
 
         async with working(tmp_path, node, "GRACEFUL_SHUTDOWN_TIMEOUT_SECS=0.5") as process:
-            await until(runs, "the task runs")
+            await until_async(runs, "the task runs")
             process.send_signal(signal.SIGTERM)
             started = time.monotonic()
             assert await ended(process) == exits.OK

@@ -8,6 +8,8 @@ from typing import Any
 
 from docker.models.containers import Container
 
+from tests.waiting import until
+
 # What the engine gives before it kills; a node that stops as it should needs some tenths.
 GRACE_SECS = 10
 WAIT_SECS = 20.0
@@ -18,17 +20,16 @@ def said(container: Container) -> list[dict[str, Any]]:
     return [json.loads(line) for line in container.logs().decode().splitlines()]
 
 
-def until(container: Container, message: str) -> dict[str, Any]:
+def logged(container: Container, message: str) -> dict[str, Any]:
     """Waits for a line of the node's log."""
-    deadline = time.monotonic() + WAIT_SECS
-    while True:
-        for line in said(container):
-            if line["message"] == message:
-                return line
+
+    def line() -> dict[str, Any] | None:
+        found = next((one for one in said(container) if one["message"] == message), None)
         container.reload()
-        assert container.status == "running", container.logs().decode()
-        assert time.monotonic() < deadline, container.logs().decode()
-        time.sleep(0.05)
+        assert found or container.status == "running", container.logs().decode()
+        return found
+
+    return until(line, f"{message} is logged", seen=lambda: container.logs().decode())
 
 
 def address(container: Container) -> str:

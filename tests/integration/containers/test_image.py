@@ -15,13 +15,13 @@ from taskq import Client
 from taskq.commands import Ping
 from tests.integration.containers.looking import (
     GRACE_SECS,
-    WAIT_SECS,
     address,
+    logged,
     output,
     said,
     stopped,
-    until,
 )
+from tests.waiting import until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(60, func_only=True)]
 
@@ -45,7 +45,7 @@ time.sleep(60)
 
 async def test_a_node_serves_on_a_read_only_root_as_nobody_in_particular(container: Start) -> None:
     node = container()
-    until(node, "serving")
+    logged(node, "serving")
     await ask(address(node), 6379, Ping())
     assert node.exec_run(["id", "-u"]).output == b"10001\n"
     assert b"Read-only file system" in node.exec_run(["touch", "/opt/taskq/mine"]).output
@@ -59,12 +59,12 @@ def test_the_data_outlives_the_container(container: Start, engine: Any) -> None:
     mounted = {"volumes": {volume.name: {"bind": "/var/lib/taskq", "mode": "rw"}}}
     try:
         first = container(**mounted)
-        until(first, "serving")
+        logged(first, "serving")
         with Client(f"taskq://{address(first)}:6379") as client:
             task_id = client.submit("q", b"kept").id
         first.remove(force=True)
         second = container(**mounted)
-        until(second, "serving")
+        logged(second, "serving")
         with Client(f"taskq://{address(second)}:6379") as client:
             assert client.status(task_id).state.name == "READY"
         second.remove(force=True)
@@ -74,7 +74,7 @@ def test_the_data_outlives_the_container(container: Start, engine: Any) -> None:
 
 def test_sigterm_stops_a_node_within_the_grace(container: Start) -> None:
     node = container()
-    until(node, "serving")
+    logged(node, "serving")
     code, secs = stopped(node)
     assert code == 0
     assert secs < GRACE_SECS / 2
@@ -98,10 +98,7 @@ def test_what_tasks_leave_behind_is_collected(container: Start, first: str, left
     entrypoint = {"entrypoint": ["python"]} if first == "python" else {}
     words = ["-c", ORPHAN] if first == "python" else ["python", "-c", ORPHAN]
     here = container(*words, **entrypoint)
-    deadline = time.monotonic() + WAIT_SECS
-    while b"ended" not in here.logs():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    until(lambda: b"ended" in here.logs(), seen=here.logs)
     states = here.exec_run(["sh", "-c", "cat /proc/[0-9]*/stat"]).output.decode().splitlines()
     assert f"1 ({first}) S" in states[0]
     assert len([line for line in states if ") Z " in line]) == left
@@ -115,7 +112,7 @@ def test_configuration_by_file_and_environment(container: Start, tmp_path: Path)
         environment={"TASKQ_BROKER__PORT": "7002"},
         volumes={str(tmp_path): {"bind": "/etc/taskq", "mode": "ro"}},
     )
-    serving = until(node, "serving")
+    serving = logged(node, "serving")
     assert (serving["node"], serving["broker"]) == ("filed", "127.0.0.1:7002")
 
 

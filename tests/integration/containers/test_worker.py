@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -11,7 +10,8 @@ from docker.models.containers import Container
 
 import taskq
 from chaos.live.containers import IMAGE_USER
-from tests.integration.containers.looking import GRACE_SECS, WAIT_SECS, address, stopped, until
+from tests.integration.containers.looking import GRACE_SECS, WAIT_SECS, address, logged, stopped
+from tests.waiting import until
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(60, func_only=True)]
 
@@ -34,7 +34,7 @@ def slow(secs):
 def url(container: Callable[..., Container]) -> str:
     """Of a node."""
     node = container()
-    until(node, "serving")
+    logged(node, "serving")
     return f"taskq://{address(node)}:6379"
 
 
@@ -57,10 +57,7 @@ def test_it_runs_tasks_and_ends_those_that_run(url: str, worker: Container) -> N
     assert whoami.submit("hello").result(timeout=WAIT_SECS) == ["hello", IMAGE_USER]
 
     running = slow.submit(2.0)
-    deadline = time.monotonic() + WAIT_SECS
-    while running.status().state.name != "LEASED":
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    until(lambda: running.status().state.name == "LEASED")
     code, secs = stopped(worker)
     assert code == 0, worker.logs().decode()
     assert 0.5 < secs < GRACE_SECS, "it waits for what runs, and for nothing else"

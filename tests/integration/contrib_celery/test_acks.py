@@ -14,7 +14,7 @@ from celery.concurrency import prefork, solo
 from celery.signals import worker_ready
 
 from taskq import Client
-from tests.integration.contrib_celery.programs import until
+from tests.waiting import until
 
 NAMES = ("late", "late", "early", "late", "late", "late")
 

@@ -17,7 +17,8 @@ import pytest
 from amqp.exceptions import ChannelError, NotFound, ResourceLocked
 from kombu import Connection, Exchange, Queue
 
-from tests.integration.contrib_celery.programs import PATIENCE, until
+from tests.integration.contrib_celery.programs import PATIENCE
+from tests.waiting import until
 
 Connect = Callable[[], Any]
 

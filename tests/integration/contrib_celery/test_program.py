@@ -20,8 +20,9 @@ from chaos.ports import free_ports
 from taskq import Client
 from taskq.commands import ListWorkers
 from taskq.messages.actions import StopWorker
-from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app, until
+from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app
 from tests.integration.serving import whole_cluster
+from tests.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -65,13 +66,16 @@ def strike(cluster: LiveCluster, app: Any) -> list[str]:
         try:
             for name in (None, *cluster.nodes):
                 if name is None:
-                    until(lambda: expected or producing.done())
+                    until(lambda: expected or producing.done(), within_secs=PATIENCE)
                     name = asyncio.run(cluster.leader())
                     cluster.kill(name)
                 else:
                     cluster.nodes[name].terminate()
                 before = len(expected)
-                until(lambda before=before: len(expected) > before or producing.done())
+                until(
+                    lambda before=before: len(expected) > before or producing.done(),
+                    within_secs=PATIENCE,
+                )
                 cluster.start([name])
                 asyncio.run(cluster.whole())
         finally:
@@ -91,14 +95,14 @@ def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_p
             programs.start(cluster.url, "worker -n solo@shop -P solo -Q idle"),
         ]
         beat = programs.start(cluster.url, "beat")
-        until(lambda: len(app.control.ping(names)) == 2)
-        until(lambda: set(flower(port, "workers?status=1")) == set(names))
+        until(lambda: len(app.control.ping(names)) == 2, within_secs=PATIENCE)
+        until(lambda: set(flower(port, "workers?status=1")) == set(names), within_secs=PATIENCE)
         for priority in (3, 0, 9, 5):
             task(app, "echo", f"rank{priority}").apply_async(queue="ranked", priority=priority)
         revoked = task(app, "echo", "revoked").apply_async(queue="ranked", priority=9)
         revoked.revoke()
         long = task(app, "long", "long", "gate").delay()
-        until(lambda: programs.runs("long"))
+        until(lambda: programs.runs("long"), within_secs=PATIENCE)
         sent_at = time.time()
         others = [task(app, "limited", f"limited{number}").delay() for number in range(11)]
         others.append(task(app, "echo", "later").apply_async(countdown=3))
@@ -112,15 +116,15 @@ def test_through_a_killed_leader_and_a_rolling_restart(programs: Programs, tmp_p
         assert programs.timed_runs("later")[0][1] >= sent_at + 3
         assert programs.timed_runs("limited")[-1][1] >= sent_at + 1  # eleven, at five a second
         app.control.add_consumer("ranked", destination=["solo@shop"])
-        until(lambda: len(programs.runs("rank")) == 4)
+        until(lambda: len(programs.runs("rank")) == 4, within_secs=PATIENCE)
         assert programs.runs("rank") == ["rank9", "rank5", "rank3", "rank0"]
         assert revoked.state == "REVOKED"
         ticks = len(programs.runs("tick"))
-        until(lambda: len(programs.runs("tick")) > ticks)
+        until(lambda: len(programs.runs("tick")) > ticks, within_secs=PATIENCE)
         programs.kill(beat)
         bodies = [word for word in expected if word.startswith("round") and "-" not in word]
         seen = "tasks?taskname=shop.collect&state=SUCCESS"
-        until(lambda: len(flower(port, seen)) == len(bodies))
+        until(lambda: len(flower(port, seen)) == len(bodies), within_secs=PATIENCE)
         app.control.shutdown()
         assert [worker.wait(PATIENCE) for worker in workers] == [0, 0]
         expected += {*programs.runs("tick"), *programs.runs("rank")}
@@ -139,13 +143,13 @@ def test_chords_end_when_a_whole_worker_is_killed(
     victim = programs.start(f"{url}?lease=8", f"worker -c 2 {ALONE}")
     again = start_chord(app, [task(app, "long", "late", "gate")], "body")
     lost = start_chord(app, [task(app, "long_at_most_once", "early", "gate")], "never")
-    until(lambda: len(programs.runs()) == 2)
-    until(lambda: list(client.maps[f"{prefix}.celery.started"].pairs()))
+    until(lambda: len(programs.runs()) == 2, within_secs=PATIENCE)
+    until(lambda: list(client.maps[f"{prefix}.celery.started"].pairs()), within_secs=PATIENCE)
     programs.kill(victim)
     (programs.home / "gate").touch()
     programs.start(url, f"worker -P threads -c 2 {ALONE}")
     assert again.get(PATIENCE) == ["late"]
-    until(lost.ready)
+    until(lost.ready, within_secs=PATIENCE)
     assert isinstance(lost.result, ChordError)
     assert "WorkerLostError" in str(lost.result)
     assert Counter(programs.runs()) == {"late": 2, "early": 1, "body": 1}
@@ -160,10 +164,10 @@ def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
     members = [task(app, "long_at_most_once", word, "runs") for word in "ab"]
     assert start_chord(app, members, "body").get(PATIENCE) == ["a", "b"]
     results = [task(app, "long", f"long{number}", "gate").delay() for number in range(4)]
-    until(lambda: len(programs.runs("long")) == 2)
-    until(lambda: app.control.ping(["w@shop"]))
+    until(lambda: len(programs.runs("long")) == 2, within_secs=PATIENCE)
+    until(lambda: app.control.ping(["w@shop"]), within_secs=PATIENCE)
     worker.terminate()
-    until((programs.home / "stopping").exists)
+    until((programs.home / "stopping").exists, within_secs=PATIENCE)
     (programs.home / "gate").touch()
     assert worker.wait(PATIENCE) == 0
     (queue,) = [one for one in client.queues() if one.name.startswith(prefix)]
@@ -177,7 +181,7 @@ def test_a_worker_that_an_operator_stops_finishes_and_exits(
 ) -> None:
     result = task(app, "long", "long0", "gate").delay()
     worker = programs.start(url, f"worker -P threads -c 1 {ALONE}")
-    until(lambda: programs.runs("long"))
+    until(lambda: programs.runs("long"), within_secs=PATIENCE)
     (view,) = [one for one in client.call(ListWorkers()).workers if f"-{worker.pid}." in one.name]
     client.call(StopWorker(view.worker_id))
     (programs.home / "gate").touch()
@@ -214,9 +218,9 @@ def test_a_stopping_worker_gives_back_its_prefetched_tasks_at_once(
     def ready() -> int:
         return sum(one.ready for one in client.queues() if one.name.startswith(prefix))
 
-    until(lambda: programs.runs("long") and ready() == 2)
+    until(lambda: programs.runs("long") and ready() == 2, within_secs=PATIENCE)
     worker.terminate()
-    until(lambda: ready() >= 7 - more)
+    until(lambda: ready() >= 7 - more, within_secs=PATIENCE)
     (programs.home / "gate").touch()
     assert worker.wait(PATIENCE) == 0
     assert len(programs.runs("long")) == 8 - ready() <= 1 + more
@@ -229,9 +233,14 @@ def test_a_worker_leaves_a_cancelled_queue_alone_and_goes_on_with_the_others(
 ) -> None:
     programs.start(url, f"worker -P {pool} -c 2 -Q a,b -n w@shop {ALONE}")
     assert task(app, "echo", "first").apply_async(queue="a").get(PATIENCE) == "first"
-    until(lambda: app.control.cancel_consumer("a", destination=["w@shop"], reply=True))
+    until(
+        lambda: app.control.cancel_consumer("a", destination=["w@shop"], reply=True),
+        within_secs=PATIENCE,
+    )
     inspect = app.control.inspect(["w@shop"], timeout=PATIENCE)
-    until(lambda: len(inspect.active_queues()["w@shop"]) == 1)  # Celery replies before it acts
+    until(
+        lambda: len(inspect.active_queues()["w@shop"]) == 1, within_secs=PATIENCE
+    )  # Celery replies before it acts
     results = [task(app, "echo", queue).apply_async(queue=queue) for queue in "ab"]
     assert results[1].get(PATIENCE) == "b"
     assert connection.default_channel.queue_declare("a", passive=True).message_count == 1

@@ -10,7 +10,8 @@ import pytest
 from kombu import Exchange, Queue
 
 from taskq import Client, warning
-from tests.integration.contrib_celery.programs import make_app, until
+from tests.integration.contrib_celery.programs import make_app
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 from kombu import Exchange, Queue
 
-from tests.integration.contrib_celery.programs import PATIENCE, Programs, until
+from tests.integration.contrib_celery.programs import PATIENCE, Programs
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -53,9 +54,9 @@ def test_side_by_side(
     assert [app.AsyncResult(one).get(PATIENCE) for one in ids] == ["waiting", "routed", 7]
 
     released.start(url, "worker -P solo -c 1 -n old@shop")
-    until(lambda: len(app.control.ping(["new@shop", "old@shop"])) == 2)
+    until(lambda: len(app.control.ping(["new@shop", "old@shop"])) == 2, within_secs=PATIENCE)
     held = app.send_task("shop.long", ["held", "gate"])  # by either, so the other gets the next
-    until(lambda: programs.runs("held") or released.runs("held"))
+    until(lambda: programs.runs("held") or released.runs("held"), within_secs=PATIENCE)
     sent = app.send_task("shop.echo", ["beside"], exchange="old", routing_key="a")
     assert sent.get(PATIENCE) == "beside"
     for one in (programs, released):

@@ -18,8 +18,9 @@ from kombu.exceptions import OperationalError
 from chaos.live.node import LiveNode
 from taskq import Client, TaskqError
 from taskq.testing import Broker
-from tests.integration.contrib_celery.programs import PATIENCE, make_app, until
+from tests.integration.contrib_celery.programs import PATIENCE, make_app
 from tests.integration.serving import serving_node
+from tests.waiting import until
 
 JOBS = {"queue": "jobs", "routing_key": "job.mail"}
 

@@ -18,7 +18,8 @@ import pytest
 from chaos.live.node import LiveNode
 from taskq import Client
 from taskq.testing import Broker
-from tests.integration.contrib_celery.programs import PATIENCE, make_app, until
+from tests.integration.contrib_celery.programs import PATIENCE, make_app
+from tests.waiting import until
 
 
 def take(connection: Any, queue: str = "celery") -> list[Any]:

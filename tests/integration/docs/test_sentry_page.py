@@ -14,7 +14,7 @@ import pytest
 from taskq.testing import Broker
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
-from tests.integration.examples.conftest import until
+from tests.waiting import until
 
 
 @pytest.mark.slow
@@ -35,7 +35,7 @@ def test_sentry_hears_of_the_failure_once(reader: Callable[..., Reader]) -> None
             somebody = reader(PATH=beside(), TASKQ_URL=broker.url, SENTRY_DSN=dsn)
             page = (DOCS / "howto/logging.md").read_text("utf-8")
             somebody.follow(page.partition("## Sentry")[2])
-            until(lambda: events, what="an event")
+            until(lambda: events, "an event")
             somebody.terminal.interrupt()
             somebody.terminal.ended()
         finally:

@@ -15,9 +15,9 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq import Client
-from tests.integration.app.conftest import until
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.thorough, pytest.mark.timeout(240)]
 
@@ -102,7 +102,7 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
 
         def the_schedule_fires() -> None:
             runs = client.schedules["tick"].status().runs
-            until(lambda: client.schedules["tick"].status().runs > runs)
+            until(lambda: client.schedules["tick"].status().runs > runs, within_secs=30)
 
         with old.worker():
             dead, doubled, waiting, carried = old.values(
@@ -110,7 +110,7 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
             )
             assert doubled == "42"
             client.maps["stock"].set("pens", b"7")
-            until(lambda: client.status(dead).state.name == "DEAD")
+            until(lambda: client.status(dead).state.name == "DEAD", within_secs=30)
             operator.follow(steps[2])
             for node in cluster.nodes.values():
                 node.terminate()
@@ -127,7 +127,7 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
             assert (doubled, joined) == ("42", waiting)
             assert not_joined != carried
             (too_early,) = new.values("shop.order.submit(3).id")
-            until(lambda: client.status(too_early).state.name == "DEAD")
+            until(lambda: client.status(too_early).state.name == "DEAD", within_secs=30)
             operator.follow(steps[5])
             the_schedule_fires()
             client.actions.run_now([waiting])

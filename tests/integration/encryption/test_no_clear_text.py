@@ -20,12 +20,12 @@ import taskq
 from chaos.live.cluster import LiveCluster
 from chaos.ports import free_port
 from taskq.functions.encryption import seal_spec
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
 from tests.integration.app.test_released_with_workflows import environment_of
 from tests.integration.backup.backed_up import fetch, reader_of
 from tests.integration.encryption.conftest import NEW, OLD, OLD_ID
 from tests.integration.serving import serving_node
+from tests.waiting import until
 
 SHOP = """
 import logging

@@ -10,13 +10,14 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 import pytest
 
 import taskq
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[3]
 EXAMPLES = ROOT / "examples"
@@ -30,14 +31,6 @@ PROGRAMS = {
     "sh": ["sh"],
 }
 URL = re.compile(r"export TASKQ_URL=(\S+)")
-
-
-def until(condition: Callable[[], object], within_secs: float = 30.0, what: str = "") -> None:
-    """Waits until a condition holds; fails the test where it does not in time."""
-    deadline = time.monotonic() + within_secs
-    while not condition():
-        assert time.monotonic() < deadline, f"did not happen in time: {what}"
-        time.sleep(0.01)
 
 
 class Started:
@@ -63,7 +56,7 @@ class Started:
 
     def printed(self, text: str) -> None:
         """Waits until it has printed a text; fails the test where it ends without."""
-        until(lambda: text in self.log or self.process.poll() is not None, what=text)
+        until(lambda: text in self.log or self.process.poll() is not None, text, within_secs=30)
         assert text in self.log, self.log
 
     def stop(self, code: int = 0) -> None:

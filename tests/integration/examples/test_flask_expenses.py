@@ -9,7 +9,8 @@ import uuid
 import httpx
 import pytest
 
-from tests.integration.examples.conftest import Example, until
+from tests.integration.examples.conftest import Example
+from tests.waiting import until
 
 
 def report(web: httpx.Client, table: bytes) -> httpx.Response:

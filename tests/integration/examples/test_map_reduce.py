@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 import taskq
-from tests.integration.examples.conftest import Example, until
+from tests.integration.examples.conftest import Example
+from tests.waiting import until
 
 
 @pytest.mark.slow
@@ -47,7 +48,7 @@ def test_the_counts_are_the_same(example: Example) -> None:
         for _ in range(2):
             before = completed()
             worker = example.start(example.command("taskq worker"))
-            until(lambda: completed() > before + 3)  # noqa: B023
+            until(lambda: completed() > before + 3, within_secs=30)  # noqa: B023
             worker.kill()
         example.start(example.command("taskq worker"))
         up.kill_leader(client)

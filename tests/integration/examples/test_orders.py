@@ -8,7 +8,8 @@ from contextlib import closing
 import pytest
 
 import taskq
-from tests.integration.examples.conftest import Example, until
+from tests.integration.examples.conftest import Example
+from tests.waiting import until
 
 LEDGER = """\
 order 1: charged 12.50
@@ -39,7 +40,7 @@ def test_every_order_ends_right(example: Example) -> None:
         slow = "import services; services.ANSWER_SECS = 600\nfrom orders import app\n"
         (example.folder / "slow.py").write_text(slow)
         worker = example.start(example.command("taskq worker").replace("orders:", "slow:"))
-        until(lambda: has(order, event), what=event)
+        until(lambda: has(order, event), event)
         worker.kill()
 
     up = example.up()

@@ -12,7 +12,8 @@ from types import ModuleType
 import pytest
 
 import taskq
-from tests.integration.examples.conftest import Example, until
+from tests.integration.examples.conftest import Example
+from tests.waiting import until
 
 PACKAGES = ["email", "json"]
 # What the example says of itself.
@@ -65,12 +66,12 @@ def test_the_total_is_the_same_when_the_leader_is_killed(example: Example) -> No
             under_way.append(sum(stats.states.values()) - done)
             return done
 
-        until(lambda: completed() > wanted["functions"] // 8)
+        until(lambda: completed() > wanted["functions"] // 8, within_secs=30)
         leader = client.stats().leader
         (node,) = [one for one in nodes if f"raft.node_id={leader}" in " ".join(one.cmdline())]
         node.kill()
         assert pipeline.process.poll() is None, "over before the leader was killed"
-        until(lambda: completed() and pipeline.process.poll() is not None)
+        until(lambda: completed() and pipeline.process.poll() is not None, within_secs=30)
         assert pipeline.process.returncode == 0, pipeline.log
         assert completed() == wanted["functions"] + len(files)
     assert pipeline.log == (

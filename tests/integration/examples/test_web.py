@@ -12,7 +12,8 @@ import pytest
 
 import taskq
 from chaos.ports import free_ports
-from tests.integration.examples.conftest import Example, Started, until
+from tests.integration.examples.conftest import Example, Started
+from tests.waiting import until
 
 # The largest prime below 2^63: minutes of work.
 LARGE_PRIME = 9223372036854775783

@@ -11,9 +11,10 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.tls.files import Files
+from tests.waiting import until
 
 KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail.*")}
 

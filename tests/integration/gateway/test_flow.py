@@ -9,8 +9,9 @@ from urllib.parse import quote
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
+from tests.waiting import until
 
 
 class Door:

@@ -12,8 +12,9 @@ import psutil
 import pytest
 
 import taskq
-from tests.integration.config.node_process import serving, until
+from tests.integration.config.node_process import serving
 from tests.integration.gateway.rest_node import REST, gateway_of, rest_node
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

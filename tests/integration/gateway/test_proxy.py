@@ -18,9 +18,10 @@ import httpx
 import pytest
 
 from chaos.ports import free_ports
-from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving, until
+from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving
 from tests.integration.gateway.rest_node import REST
 from tests.integration.gateway.test_callers import lines
+from tests.waiting import until
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 pytestmark = [

@@ -16,8 +16,9 @@ import pytest
 import taskq
 from cluster.gateway.rest.repeats import id_of_key
 from taskq.messages.flow import Enqueue, NewTask
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")

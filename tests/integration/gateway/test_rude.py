@@ -10,8 +10,9 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import gateway_of, rest_node
+from tests.waiting import until
 
 PATIENCE_SECS = 1
 BODY_SIZE_MAX = 4 * 2**20

@@ -16,11 +16,12 @@ import pytest
 
 import taskq
 from taskq.limits import WEBHOOK_QUEUE
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.config.receiver import Receiver, receiving
 from tests.integration.config.tested_keys import acts
 from tests.integration.gateway.rest_node import gateway_of, rest_node
 from tests.integration.gateway.test_callers import auth, bearer, lines
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

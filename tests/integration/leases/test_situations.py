@@ -27,8 +27,9 @@ from taskq.commands import TransferLeadership
 from taskq.limits import WEBHOOK_QUEUE
 from tests.integration.config.node_process import ROOT
 from tests.integration.config.test_webhook_keys import settings
-from tests.integration.contrib_celery.programs import PATIENCE, until
+from tests.integration.contrib_celery.programs import PATIENCE
 from tests.integration.gateway.grpc_node import GRPC
+from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -72,7 +73,7 @@ class Four:
     def _start(self, kind: str) -> subprocess.Popen[bytes]:
         address = self.cluster.url
         if kind == "grpc":
-            until(self.node.is_serving)
+            until(self.node.is_serving, within_secs=PATIENCE)
             address = self.node.addresses()["grpc"]
         port = str(self.ports[kind].getsockname()[1])
         command = [
@@ -132,7 +133,10 @@ class Four:
 
     def expect(self, state: str, attempt: int | None, *kinds: str) -> None:
         for kind in kinds:
-            until(lambda kind=kind: self.client.status(self.ids[kind]).state.name == state)
+            until(
+                lambda kind=kind: self.client.status(self.ids[kind]).state.name == state,
+                within_secs=PATIENCE,
+            )
             assert attempt in (None, self.client.status(self.ids[kind]).attempt), kind
 
     def registered(self) -> set[str]:
@@ -160,7 +164,7 @@ def test_long_runs_outlast_the_leader(tmp_path: Path) -> None:
         spare = "n3" if delivery.worker_name == "webhooks@n2" else "n2"
         if asyncio.run(four.cluster.leader()) != spare:
             four.client.call(TransferLeadership(spare))
-            until(lambda: asyncio.run(four.cluster.leader()) == spare)
+            until(lambda: asyncio.run(four.cluster.leader()) == spare, within_secs=PATIENCE)
         four.cluster.kill(spare)
         four.finish(*KINDS)
         four.expect("COMPLETED", 1, *KINDS)
@@ -191,8 +195,11 @@ def test_a_stalled_process_loses_its_leases_and_registers_again(four: Four) -> N
     for process in stalled:
         process.send_signal(signal.SIGSTOP)
     try:
-        until(lambda: not four.registered())
-        until(lambda: four.client.status(four.ids["webhooks"]).attempts[0].outcome != "running")
+        until(lambda: not four.registered(), within_secs=PATIENCE)
+        until(
+            lambda: four.client.status(four.ids["webhooks"]).attempts[0].outcome != "running",
+            within_secs=PATIENCE,
+        )
     finally:
         for process in stalled:
             process.send_signal(signal.SIGCONT)
@@ -207,7 +214,7 @@ def test_a_stalled_process_loses_its_leases_and_registers_again(four: Four) -> N
 def test_a_revoked_key_ends_its_users_and_fails_no_task(four: Four) -> None:
     four.allow(ADMIN)
     os.kill(four.node.pid, signal.SIGHUP)
-    until(lambda: "keys replaced" in four.node.log.read_text())
+    until(lambda: "keys replaced" in four.node.log.read_text(), within_secs=PATIENCE)
     for kind in PROGRAMS:
         assert four.programs[kind].wait(PATIENCE) == 1
         assert "UNAUTHENTICATED" in four.log(kind)
@@ -221,7 +228,7 @@ def test_nothing_is_started_after_a_stop_began(four: Four) -> None:
     late = {}
     for kind in PROGRAMS:
         four.programs[kind].terminate()
-        until(lambda kind=kind: "Stopping" in four.log(kind))
+        until(lambda kind=kind: "Stopping" in four.log(kind), within_secs=PATIENCE)
         late[kind] = four.submit(kind)
     four.finish("worker", "celery")
     for kind in PROGRAMS:

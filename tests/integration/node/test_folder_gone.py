@@ -16,7 +16,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from taskq import AsyncClient, TaskqError
 from tests.integration.node.filled import Filled, start
-from tests.integration.probes import asked, until
+from tests.integration.probes import asked, until_status
 from tests.integration.storage.damage import wal
 
 # A disk that is gone is noticed at the next write, and after a second where nothing is written.
@@ -181,7 +181,7 @@ async def test_permissions_that_are_taken_away_and_given_back(tmp_path: Path) ->
             try:
                 with pytest.raises(TaskqError):
                     await client.submit("q", b"x", timeout=3)
-                await until(node.addresses()["monitoring"], "/readyz", 503, NOTICED_SECS)
+                await until_status(node.addresses()["monitoring"], "/readyz", 503, NOTICED_SECS)
             finally:
                 node.folder.chmod(0o700)
             await client.submit("q", b"x")
@@ -263,7 +263,7 @@ async def test_the_others_go_on_and_give_a_member_what_it_lacks(
             harm(node.folder)
             taken |= {str((await client.submit("q", b"x")).id) for _ in range(20)}
             if harm is not replace_by_copy:
-                _, why = await until(monitoring, "/readyz", 503, NOTICED_SECS)
+                _, why = await until_status(monitoring, "/readyz", 503, NOTICED_SECS)
                 assert "data folder is missing" in why
                 assert (await asked(monitoring, "/livez"))[0] == 200
             if harm is move:
@@ -272,7 +272,7 @@ async def test_the_others_go_on_and_give_a_member_what_it_lacks(
                 node.folder.mkdir()
             await cluster.whole()
             assert node.running
-            await until(monitoring, "/readyz", 200, 20)
+            await until_status(monitoring, "/readyz", 200, 20)
         # With one of the others gone, what this node has counts.
         cluster.kill(next(one for one in cluster.nodes if one != name))
         async with AsyncClient(node.url, timeout=20) as client:
@@ -348,7 +348,7 @@ async def test_a_member_waits_for_its_disk(tmp_path: Path) -> None:
             await cluster.whole()
             unmount(node.folder)
             monitoring = node.addresses()["monitoring"]
-            await until(monitoring, "/readyz", 503, NOTICED_SECS)
+            await until_status(monitoring, "/readyz", 503, NOTICED_SECS)
             await asyncio.sleep(3)
             assert list(node.folder.iterdir()) == [], "it writes to the disk below"
             run("mount", "-t", "tmpfs", "-o", "size=300M", "taskq", node.folder)

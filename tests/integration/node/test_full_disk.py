@@ -15,18 +15,12 @@ import pytest
 from chaos.live.node import LiveNode
 from taskq import AsyncClient, ErrorCode, QueueFull, TaskqError
 from taskq.results import TaskState
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
 
 MIB = 2**20
 RESERVE = 100 * MIB
-
-
-async def until(holds: Callable[[], Awaitable[bool]], what: str, secs: float = 15.0) -> None:
-    deadline = time.monotonic() + secs
-    while not await holds():
-        assert time.monotonic() < deadline, f"not within {secs:g} s: {what}"
-        await asyncio.sleep(0.05)
 
 
 async def test_below_the_reserve_what_grows_is_refused_and_the_rest_drains(tmp_path: Path) -> None:
@@ -54,7 +48,7 @@ async def test_below_the_reserve_what_grows_is_refused_and_the_rest_drains(tmp_p
                     return True
                 return False
 
-            await until(refuses, "submits are refused")
+            await until_async(refuses, "submits are refused")
             # Batches member by member, and redrives, too.
             (answer,) = await client.submit_many([{"queue": "q", "payload": b"x"}])
             assert isinstance(answer, QueueFull)
@@ -77,7 +71,7 @@ async def test_below_the_reserve_what_grows_is_refused_and_the_rest_drains(tmp_p
             async def accepts() -> bool:
                 return not await refuses()
 
-            await until(accepts, "submits are taken again")
+            await until_async(accepts, "submits are taken again")
 
 
 class Submitter:
@@ -123,12 +117,12 @@ async def test_writes_that_fail_lose_nothing_and_it_recovers_by_itself(
         async with AsyncClient(node.url) as client:
             submitter = Submitter(client, 400)
             running = asyncio.create_task(submitter.run())
-            await until(_grown(submitter, 50), "the first submits")
+            await until_async(_grown(submitter, 50), "the first submits")
             limit_files(node.pid, size)
-            await until(_stands_still(submitter), "nothing is taken any more")
+            await until_async(_stands_still(submitter), "nothing is taken any more")
             assert node.running, node.log_tail()
             limit_files(node.pid, resource.RLIM_INFINITY)
-            await until(_grown(submitter, 50), "submits are taken again")
+            await until_async(_grown(submitter, 50), "submits are taken again")
             submitter.stopping = True
             await running
             assert submitter.acknowledged <= await ids(client)
@@ -153,7 +147,7 @@ async def test_a_limit_that_only_the_write_ahead_file_meets_is_lived_with(tmp_pa
             submitter = Submitter(client, 20_000, repeats=2)
             running = asyncio.create_task(submitter.run())
             limit_files(node.pid, 3 * MIB)
-            await until(_grown(submitter, 120), "7 MB through files of 3 MiB", 30)
+            await until_async(_grown(submitter, 120), "7 MB through files of 3 MiB", within_secs=30)
             submitter.stopping = True
             await running
             assert submitter.acknowledged <= await ids(client)

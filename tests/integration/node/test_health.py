@@ -20,7 +20,7 @@ from cluster.watched_files import WatchedFiles
 from taskq import AsyncClient
 from tests.integration.chaos.disk_writer import shimmed
 from tests.integration.config.live_node import LOCAL, running
-from tests.integration.probes import asked, until
+from tests.integration.probes import asked, until_status
 
 # A node that is not alive is seen so much after the limit at most: looks are 0.5 s apart.
 LATE_SECS = 3.0
@@ -60,7 +60,7 @@ async def test_a_start_can_be_watched(tmp_path: Path, monkeypatch: pytest.Monkey
     goes_on.set()
     addresses: Addresses = await asyncio.wait_for(ready, 20)
     assert addresses.monitoring == address
-    await until(address, "/startupz", 200, 5)
+    await until_status(address, "/startupz", 200, 5)
     assert await asked(address, "/readyz") == (200, "ok"), "a leader is ready when it serves"
     stop.set()
     assert await node == 0
@@ -90,13 +90,13 @@ async def test_a_stalled_disk_is_a_wedge_until_it_answers(tmp_path: Path) -> Non
             await client.submit("q", b"")
             disk.stall()
             submit = asyncio.create_task(client.submit("q", b""))
-            secs, why = await until(address, "/livez", 503, 2 + LATE_SECS)
+            secs, why = await until_status(address, "/livez", 503, 2 + LATE_SECS)
             assert "is stalled" in why
             assert secs >= 2
             assert not submit.done()
             disk.heal()
             await submit
-        await until(address, "/livez", 200, LATE_SECS)
+        await until_status(address, "/livez", 200, LATE_SECS)
 
 
 @pytest.mark.slow
@@ -106,13 +106,13 @@ async def test_without_a_quorum_nobody_is_dead(tmp_path: Path) -> None:
         await cluster.whole()
         (left, *others) = cluster.nodes
         address = cluster.nodes[left].addresses()["monitoring"]
-        await until(address, "/readyz", 200, 10)
+        await until_status(address, "/readyz", 200, 10)
         cluster.kill(*others)
         began = time.monotonic()
-        _, why = await until(address, "/readyz", 503, 10)
+        _, why = await until_status(address, "/readyz", 503, 10)
         assert why == "no leader is known"
         while time.monotonic() - began < 6:
             assert await asked(address, "/livez") == (200, "ok")
             await asyncio.sleep(0.2)
         cluster.start(others)
-        await until(address, "/readyz", 200, 10)
+        await until_status(address, "/readyz", 200, 10)

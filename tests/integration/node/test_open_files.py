@@ -16,6 +16,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from taskq import AsyncClient, TaskqError
 from tests.integration.probes import asked
+from tests.waiting import until_async
 
 LIMIT = 640
 LIMITED = ("prlimit", f"--nofile={LIMIT}:{LIMIT}")
@@ -37,8 +38,7 @@ async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path
     with LiveNode(tmp_path, prefix=LIMITED) as node:
         node.spawn()
         await node.serving()
-        while SAID not in node.log.read_text():  # noqa: ASYNC110  # a thread writes the file
-            await asyncio.sleep(0.01)
+        await until_async(lambda: SAID in node.log.read_text(), seen=node.log_tail)
         (said,) = [one for one in node.log_lines() if one["message"].startswith(SAID)]
         assert (said["limit"], said["max_connections"]) == (LIMIT, 1000)
         async with AsyncClient(node.url) as first:

@@ -14,9 +14,9 @@ import pytest
 
 import taskq
 from tests.integration import warm
-from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import query, states
 from tests.integration.serving import whole_cluster
+from tests.waiting import until
 
 
 class Program:
@@ -92,10 +92,10 @@ def test_commits_make_tasks_through_kills(request, url, tmp_path, count, kill_co
         try:
             striking, kills = strikes(cluster, postgres, applications, relays), Counter()
             for moment in sorted(random.sample(range(1, count * 3 // 4), kill_count)):
-                until(lambda: submitted(client) >= moment, 60, "further tasks")  # noqa: B023
+                until(lambda: submitted(client) >= moment, "further tasks", within_secs=60)  # noqa: B023
                 kills[next(striking)] += 1
             assert [one.process.wait() for one in applications] == [0, 0]
-            until(lambda: 0 not in states(url), what="an empty outbox")
+            until(lambda: 0 not in states(url), "an empty outbox", within_secs=30)
         finally:
             for one in (*applications, *relays):
                 one.kill()

@@ -18,9 +18,9 @@ from chaos.ports import free_port
 from taskq import outbox
 from taskq.outbox import after_commit, database, relay
 from tests.integration.django_backend.test_project import PYTHON
-from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import connect, need, query, states
 from tests.integration.serving import serving_node
+from tests.waiting import until
 
 only_postgresql = pytest.mark.parametrize("empty_url", ["postgresql"], indirect=True)
 only_sqlite = pytest.mark.parametrize("empty_url", ["sqlite"], indirect=True)
@@ -95,7 +95,7 @@ def test_a_commit_neither_waits_nor_fails_without_a_cluster(url):
     with taskq.App(f"taskq://127.0.0.1:{free_port()}") as app:
         with Session(engine_of(url)) as session, session.begin():
             outbox.add(session, app.by_name("ship").spec(1))
-        until(lambda: after_commit._sending, what="a send that outlasts the commit")
+        until(lambda: after_commit._sending, "a send that outlasts the commit")
     assert states(url) == [0]
 
 
@@ -159,14 +159,14 @@ def test_drivers_and_commits_out_of_order(shop, url, monkeypatch):
             closing(psycopg2.connect(url, cursor_factory=psycopg2.extras.RealDictCursor)) as slow,
             psycopg.connect(url, autocommit=True, row_factory=psycopg.rows.dict_row) as quick,
         ):
-            until(lambda: running.census, what="the start")
+            until(lambda: running.census, "the start")
             outbox.add(slow, shop.ship.spec("first id"), wake=True)
             outbox.add(quick, shop.ship.spec("second id"), wake=True)
-            until(lambda: running.sent_count == 1, what="the second")
+            until(lambda: running.sent_count == 1, "the second")
             slow.commit()
-            until(lambda: running.sent_count == 2, what="the first")
+            until(lambda: running.sent_count == 2, "the first")
             asyncio.run(add_async())
-            until(lambda: running.sent_count == 3, what="the last")
+            until(lambda: running.sent_count == 3, "the last")
             running.stop()
             quick.execute("NOTIFY taskq_outbox")
     assert shop.run() == ["second id", "first id", "async"] * 2
@@ -183,7 +183,7 @@ def test_behind_pgbouncer_the_relay_polls(shop, url, postgres, caplog):
         for number in range(8):
             outbox.add(db, shop.ship.spec(number))
             db.commit()
-            until(lambda: running.sent_count > number, what="the row")  # noqa: B023
+            until(lambda: running.sent_count > number, "the row")  # noqa: B023
     assert "behind a connection pooler" in caplog.text
     assert "keeps trying" not in caplog.text
 

@@ -11,10 +11,10 @@ import pytest
 from taskq import outbox
 from taskq.cli.main import run
 from taskq.outbox import floor
-from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import connect, query, states
 from tests.integration.outbox.test_connections import async_engine_of
 from tests.integration.outbox.test_libraries import engine_of, only_sqlite, settled
+from tests.waiting import until
 
 on_postgresql = pytest.mark.parametrize(
     "empty_url", [pytest.param("postgresql", marks=pytest.mark.slow)], indirect=True
@@ -57,7 +57,7 @@ def test_nothing_is_read_in_a_serializable_transaction(shop, db, url):
     asyncio.run(with_asyncpg())
     assert settled(shop) == [1] * 7
     with outbox.Relay(strict, shop.app) as relay:
-        until(lambda: relay.sent_count == 7, what="the rows")
+        until(lambda: relay.sent_count == 7, "the rows")
     assert run(["outbox", "list", "--database", strict]) == 0
     assert query(url, "SELECT 1 FROM pg_locks WHERE mode = 'SIReadLock'") == []
 
@@ -122,10 +122,10 @@ class Watched:
                 outbox.add(db, self.shop.ship.spec("filler"))
         self.wait_for(goal)
         moves = self.move_count
-        until(lambda: self.move_count > moves + 2, what="the floor")
+        until(lambda: self.move_count > moves + 2, "the floor")
 
     def wait_for(self, count):
-        until(lambda: self.relay.sent_count == count, what=f"{count} rows")
+        until(lambda: self.relay.sent_count == count, f"{count} rows")
 
 
 def entries_read(table):
@@ -240,11 +240,11 @@ def test_a_row_with_an_explicit_id_is_found(shop, db, url, monkeypatch, has_dump
     with closing(connect(url)) as dump, outbox.Relay(url, shop.app) as relay:
         if has_dump:
             dump.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1")
-        until(lambda: relay.census, what="the start")
+        until(lambda: relay.census, "the start")
         outbox.add(db, shop.ship.spec(1))
         db.execute("UPDATE taskq_outbox SET id = 5")
         db.commit()
-        until(lambda: relay.sent_count, what="the row")
+        until(lambda: relay.sent_count, "the row")
 
 
 @on_postgresql

@@ -19,8 +19,8 @@ from taskq.cli.main import run
 from taskq.functions.encryption import Encrypted
 from taskq.outbox import metrics
 from taskq.outbox.table import BATCH_COUNT, Table
-from tests.integration.examples.conftest import until
 from tests.integration.outbox.conftest import Shop, connect, query, states
+from tests.waiting import until
 
 NEW, WAITING, REFUSED = range(3)
 small = pytest.mark.parametrize("shop", [{"queue_depth_threshold": 2}], indirect=True)
@@ -296,13 +296,13 @@ def test_in_workflows_and_runs(shop, url):
 def test_a_running_relay_outlasts_a_missing_table(shop, empty_url, caplog):
     caplog.set_level(logging.INFO, "taskq.outbox")
     with closing(connect(empty_url)) as db, outbox.Relay(empty_url, shop.app) as relay:
-        until(lambda: "taskq outbox schema" in caplog.text, what="the warning")
+        until(lambda: "taskq outbox schema" in caplog.text, "the warning")
         assert f'taskq_outbox_up{{database="{relay.name}"}} 0' in metrics.page([relay])
         outbox.create_table(db)
         for number in range(3):
             outbox.add(db, shop.ship.spec(number))
             db.commit()
-            until(lambda: relay.sent_count > number, what="the row")  # noqa: B023
+            until(lambda: relay.sent_count > number, "the row")  # noqa: B023
     assert shop.run() == [0, 1, 2]
 
 

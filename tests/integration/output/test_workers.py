@@ -13,10 +13,10 @@ import pytest
 import taskq
 from chaos.live.node import LiveNode
 from taskq import Again
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
 from tests.integration.app.test_released_with_workflows import environment_of
 from tests.integration.serving import whole_cluster
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -217,9 +217,9 @@ def test_a_stream_through_kills_of_leader_and_worker(
         return lab.work("shop:app", f"--executor={executor}", "--concurrency=1", "--lease=4")
 
     def wait_for_more(attempt: int) -> None:
-        until(lambda: len(attempts) == attempt or reading.done(), 60)
+        until(lambda: len(attempts) == attempt or reading.done(), within_secs=60)
         wanted = min(len(pieces) + count // 50, count - 1)
-        until(lambda: len(pieces) >= wanted or reading.done(), 60)
+        until(lambda: len(pieces) >= wanted or reading.done(), within_secs=60)
         assert not reading.done(), reading.result()
 
     with ThreadPoolExecutor(1) as pool, whole_cluster(tmp_path / "cluster") as cluster:

@@ -16,8 +16,8 @@ from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.levels import LEVEL_MAX
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +101,8 @@ class Site:
             self.handles[name] = (program[name]() if name == "graph" else program[name]).submit()
         worker = self.work(version)
         until(
-            lambda: len(self.effects()) == len(names) and not self.client.stats().states["leased"]
+            lambda: len(self.effects()) == len(names) and not self.client.stats().states["leased"],
+            within_secs=30,
         )
         worker.terminate()
         assert worker.wait(30) == 0
@@ -114,7 +115,10 @@ class Site:
             self.client.resume_queue(name)
         for version in versions:
             self.work(version, **{"TAKES_TURNS": "1"} if len(versions) > 1 else {})
-        until(lambda: all(handle.status().finished for handle in self.handles.values()))
+        until(
+            lambda: all(handle.status().finished for handle in self.handles.values()),
+            within_secs=30,
+        )
 
     def effects(self):
         """By workflow, the version and the name of each effect."""

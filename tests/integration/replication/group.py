@@ -22,6 +22,7 @@ from taskq.errors import Refusal
 from taskq.levels import Build
 from taskq.machine.settings import Settings
 from tests.integration.replication.node import Client, holds
+from tests.waiting import until_async
 
 IDS = ("n1", "n2", "n3")
 # A machine with ten other things to do takes its time. Seconds.
@@ -88,7 +89,7 @@ class Members:
 
     async def leader(self) -> Replica:
         """Waits for one that leads."""
-        await until(lambda: any(one.is_leader() for one in self.replicas.values()))
+        await until_async(lambda: any(one.is_leader() for one in self.replicas.values()))
         return next(one for one in self.replicas.values() if one.is_leader())
 
     async def follower(self) -> Replica:
@@ -99,7 +100,7 @@ class Members:
             others = (one for one in self.replicas.values() if one is not leader)
             return [one for one in others if one._core is not None]
 
-        await until(following)
+        await until_async(following)
         return following()[0]
 
     async def submit(self, *numbers: int, size: int = 0) -> None:
@@ -123,16 +124,7 @@ class Members:
                 for one in self.replicas.values()
             )
 
-        await until(done)
-
-
-async def until(condition: Any) -> None:
-    """Waits for it."""
-    loop = asyncio.get_running_loop()
-    end = loop.time() + WAIT_SECS
-    while not condition():
-        assert loop.time() < end, "it never happened"
-        await asyncio.sleep(0.01)
+        await until_async(done)
 
 
 @asynccontextmanager

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
@@ -52,15 +52,6 @@ class Client:
                 return
             await asyncio.sleep(0.01)
         raise AssertionError("the node does not go on")
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Waits for it, 10 s at most."""
-    for _ in range(1000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it never happened")
 
 
 def make(directory: DataDirectory, **changes: Any) -> Replica:

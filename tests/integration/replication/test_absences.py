@@ -8,7 +8,8 @@ import pytest
 
 from cluster.replication.peers import absences
 from cluster.replication.replica import Replica
-from tests.integration.replication.group import members, until
+from tests.integration.replication.group import members
+from tests.waiting import until_async
 
 
 def both_ways(replica: Replica) -> bool:
@@ -38,7 +39,7 @@ async def test_who_stays_away_is_told_until_it_is_back(
 ) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
-        await until(lambda: all(both_ways(one) for one in group.replicas.values()))
+        await until_async(lambda: all(both_ways(one) for one in group.replicas.values()))
         monkeypatch.setattr(absences, "STAYS_AWAY_SECS", 0.1)
         capsys.readouterr()  # not later: a warning may come before a slow stop has ended
         await group.stop("n1", "n2")
@@ -49,10 +50,10 @@ async def test_who_stays_away_is_told_until_it_is_back(
             said += capsys.readouterr().out
             return any(text in line and f"member={member}" in line for line in said.splitlines())
 
-        await until(lambda: heard("a member is still unreachable", "n1"))
-        await until(lambda: heard("a member is still unreachable", "n2"))
+        await until_async(lambda: heard("a member is still unreachable", "n1"))
+        await until_async(lambda: heard("a member is still unreachable", "n2"))
         await group.start("n1")
-        await until(lambda: heard("a member is reachable again", "n1"))
+        await until_async(lambda: heard("a member is reachable again", "n1"))
         assert not heard("a member is reachable again", "n2")
         await group.start("n2")
         await group.all_hold(1)
@@ -63,7 +64,7 @@ async def test_a_node_that_stops_says_nothing_of_the_others(
 ) -> None:
     async with members(tmp_path) as group:
         await group.submit(1)
-        await until(lambda: all(both_ways(one) for one in group.replicas.values()))
+        await until_async(lambda: all(both_ways(one) for one in group.replicas.values()))
         capsys.readouterr()
         await group.stop("n3")
         said = ""
@@ -73,5 +74,5 @@ async def test_a_node_that_stops_says_nothing_of_the_others(
             said += capsys.readouterr().out
             return said.count("member=n3") == 2
 
-        await until(heard)
+        await until_async(heard)
         assert said.count("a member is unreachable") == 2, "what the others say of n3"

@@ -15,8 +15,9 @@ from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.witness import Witness
 from taskq.errors import ErrorCode, Refusal
 from taskq.machine.machine import Machine
-from tests.integration.replication.node import Client, holds, make, running, troubled_disk, until
+from tests.integration.replication.node import Client, holds, make, running, troubled_disk
 from tests.integration.storage.damage import flip, wal
+from tests.waiting import until_async
 
 
 @pytest.mark.parametrize("folder", ["log", "state"])
@@ -33,7 +34,7 @@ async def test_a_failed_write_is_survived(tmp_path: Path, folder: str) -> None:
                     acknowledged.append(number)
                 await asyncio.sleep(0.1 if folder == "state" else 0)
             if folder == "state":
-                await until(lambda: trouble.refused > 0)
+                await until_async(lambda: trouble.refused > 0, within_secs=10)
             await client.insist(99)
             assert replica.reopened >= 1
             assert trouble.refused >= 1
@@ -73,7 +74,7 @@ async def test_a_disk_that_stays_full_is_tried_until_it_takes_writes(tmp_path: P
             await client.submit(1)
             trouble.folder, trouble.left = "log", 10**9
             assert (await client.submit(2)).unknown
-            await until(lambda: trouble.refused >= 4)
+            await until_async(lambda: trouble.refused >= 4, within_secs=10)
             trouble.left = 0
             await client.insist(3)
             assert holds(replica, 1)

@@ -12,7 +12,8 @@ from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.replica import Replica
 from cluster.storage.errors import StorageFailed
 from taskq.condition import Condition
-from tests.integration.replication.group import Members, members, until
+from tests.integration.replication.group import Members, members
+from tests.waiting import until_async
 
 
 def spoil(replica: Replica) -> None:
@@ -54,7 +55,7 @@ async def test_a_member_that_differs_ends_and_is_given_log_and_state_anew(
         await group.start(victim.node_id)
         await group.submit(*range(200, 200 + WINDOW))
         await group.all_hold(1, 100, 200)
-        await until(lambda: len(digests(group)) == 1 and digests(group) != {(0, 0)})
+        await until_async(lambda: len(digests(group)) == 1 and digests(group) != {(0, 0)})
         await asyncio.sleep(0.7)  # two heartbeats
         assert all(one.fatal is None for one in group.replicas.values())
 
@@ -99,9 +100,9 @@ async def test_one_against_one_goes_on_and_says_so(tmp_path: Path) -> None:
             words = f"its state differs from that of {differs_from.node_id}: "
             return view.condition == Condition.DIFFERS and view.state.startswith(words)
 
-        await until(lambda: seen(leader, other, leader))
+        await until_async(lambda: seen(leader, other, leader))
         assert seen(leader, leader, other)
-        await until(lambda: seen(other, leader, other))
+        await until_async(lambda: seen(other, leader, other))
         assert other.fatal is leader.fatal is None
         await group.start(third)
         await ended(other)

@@ -26,8 +26,9 @@ from taskq.condition import Condition
 from taskq.errors import ErrorCode, Refusal
 from taskq.levels import LEVEL_MAX, Build
 from taskq.results import ChangeStage, MemberChange, MemberRole
-from tests.integration.replication.group import Members, members, until
+from tests.integration.replication.group import Members, members
 from tests.integration.replication.node import Client
+from tests.waiting import until_async
 
 # So small that a member which was away needs a snapshot.
 SHORT_LOG = {"checkpoint_interval_secs": 0.1, "checkpoint_size": 2_000}
@@ -83,7 +84,7 @@ async def changed(group: Members, change: AddMember | RemoveMember) -> MemberCha
         answer = answers[-1]
         return (answer.code if isinstance(answer, Refusal) else answer.stage) in final
 
-    await until(done)
+    await until_async(done)
     return answers[-1]
 
 
@@ -132,7 +133,7 @@ async def test_without_a_leader_an_added_member_with_an_empty_folder_does_not_co
             views = group.replicas["n1"].cluster_status().members
             return [(one.role, one.condition) for one in views if one.node_id == "n2"]
 
-        await until(lambda: seen() == [(MemberRole.NON_VOTING, Condition.LOST_LOG)])
+        await until_async(lambda: seen() == [(MemberRole.NON_VOTING, Condition.LOST_LOG)])
     finally:
         await group.stop()
 
@@ -176,7 +177,7 @@ async def test_rot_that_shows_while_a_failed_disk_is_opened_again(tmp_path: Path
         damage = DataDamaged(group.folder(victim.node_id) / "log" / "000005.ldb", "a flipped bit")
         with refusing(DataDirectory, "open_member_stores", [damage]):
             victim.fail(StorageFailed("no space left"))
-            await until(lambda: victim.reopened == 1)
+            await until_async(lambda: victim.reopened == 1)
         await group.submit(2)
         await group.all_hold(1, 2)
         assert victim.fatal is None
@@ -191,7 +192,7 @@ async def test_damage_is_set_aside_when_the_disk_takes_it(tmp_path: Path) -> Non
         full: list[Exception] = [OSError("no space left on device") for _ in range(3)]
         with refusing(directory_module, "set_aside", full):
             victim.fail(DataDamaged(folder / "state" / "000005.ldb", "a flipped bit"))
-            await until(lambda: victim.reopened == 1)
+            await until_async(lambda: victim.reopened == 1)
         assert not full
         await group.submit(2)
         await group.all_hold(1, 2)
@@ -269,7 +270,7 @@ async def test_messages_for_a_closed_core_are_not_logged(
         full: list[Exception] = [StorageFailed("no space left on device") for _ in range(20)]
         with refusing(DataDirectory, "open_member_stores", full):
             victim.fail(StorageFailed("no space left on device"))
-            await until(lambda: victim.reopened == 1)
+            await until_async(lambda: victim.reopened == 1)
         said = capsys.readouterr().out
         assert "writes to the disk still fail" in said
         assert "unknown kind" not in said
@@ -286,19 +287,19 @@ async def test_a_member_without_a_majority_knows_of_no_leader_and_says_why(
         survivor = await group.follower()
         gone = [one for one in group.replicas if one != survivor.node_id]
         await group.stop(*gone)
-        await until(lambda: survivor.leader == "")
+        await until_async(lambda: survivor.leader == "")
         roles = {one.node_id: one.role for one in survivor.cluster_status().members}
         assert roles.pop(survivor.node_id) in ("follower", "candidate")
         assert roles == dict.fromkeys(gone, "unreachable")
-        await until(lambda: f"{gone[0]} cannot be reached" in capsys.readouterr().out)
+        await until_async(lambda: f"{gone[0]} cannot be reached" in capsys.readouterr().out)
         shutil.rmtree(group.folder(gone[0]))
         await group.start(gone[0])
-        await until(lambda: f"{gone[0]} lost its log" in capsys.readouterr().out)
+        await until_async(lambda: f"{gone[0]} lost its log" in capsys.readouterr().out)
         assert survivor.leader == ""
         await group.start(gone[1])
         await group.submit(2)
         await group.all_hold(1, 2)
-        await until(lambda: "there is a leader again" in capsys.readouterr().out)
+        await until_async(lambda: "there is a leader again" in capsys.readouterr().out)
 
 
 @pytest.mark.slow
@@ -314,11 +315,11 @@ async def test_the_others_know_that_a_member_opens_its_folder_again(tmp_path: Pa
         full: list[Exception] = [StorageFailed("no space left on device") for _ in range(30)]
         with refusing(DataDirectory, "open_member_stores", full):
             victim.fail(StorageFailed("no space left on device"))
-            await until(lambda: told() == ("unreachable", Condition.DISK_FAILED))
+            await until_async(lambda: told() == ("unreachable", Condition.DISK_FAILED))
             own = victim.cluster_status().members[int(victim.node_id[1]) - 1]
             assert (own.role, own.condition) == ("unreachable", Condition.DISK_FAILED)
             assert own.state == "is reopening its data folder after a disk failure"
-            await until(lambda: told() == ("follower", ""))
+            await until_async(lambda: told() == ("follower", ""))
         assert victim.reopened == 1
 
 

@@ -18,7 +18,7 @@ from cluster.replication.peers.timings import Timings
 from cluster.replication.peers.trust import trust_certificates, trust_secret
 from taskq.client.network.names import is_number
 from tests.integration.black_hole import black_hole
-from tests.integration.replication.test_peers import HOST, SECRET, Authority, End, until
+from tests.integration.replication.test_peers import HOST, SECRET, Authority, End, soon
 
 BRISK = Timings(redial_secs_min=0.005, redial_secs_max=0.02)
 OTHER_SECRET = trust_secret("the secret of another cluster")
@@ -83,7 +83,9 @@ async def joined(*ends: End) -> None:
         sender.network.send(receiver.node_id, mark)
         return (sender.node_id, mark) in receiver.messages
 
-    await until(lambda: min([arrived(*two) for two in itertools.permutations(ends, 2)]), 20.0)
+    await soon(
+        lambda: min([arrived(*two) for two in itertools.permutations(ends, 2)]), within_secs=20
+    )
 
 
 def alarms(lines: list[Any]) -> list[Any]:
@@ -110,7 +112,7 @@ async def test_a_node_is_found_whatever_its_name_leads_to(town: Town, answer: st
             stranger = await town.start("c", trust, peers="", cluster_id="c2")
             town.publish("c", stranger.port)
         before = a.network.counts["unreachable"]
-        await until(lambda: answer == "silent" or a.network.counts["unreachable"] > before + 3)
+        await soon(lambda: answer == "silent" or a.network.counts["unreachable"] > before + 3)
         if answer == "hangs":
             town.hangs = True
         others = Town()  # the name server of the new process knows the others
@@ -123,7 +125,7 @@ async def test_a_stranger_that_stays_at_a_name_is_reported(town: Town) -> None:
     town.publish("b", (await town.start("b", peers="", cluster_id="c2")).port)
     with capture_logs() as lines:
         a = await town.start("a", peers="ab", timings=Timings(stale_secs=0.0))
-        await until(lambda: a.network.counts["other_cluster"])
+        await soon(lambda: a.network.counts["other_cluster"])
     assert [one["kind"] for one in alarms(lines)] == ["other_cluster"]
 
 
@@ -186,7 +188,7 @@ async def test_all_nodes_are_found_through_an_address_that_leads_to_any(
         await town.stop(ends[2])
         liar = await start("c", "x", peers="")
         town.answers["any.test"] = lambda: (HOST, liar.port)
-        await until(lambda: ends[0].network.counts["wrong_certificate"])
+        await soon(lambda: ends[0].network.counts["wrong_certificate"])
         assert "c" not in ends[0].network.connected()
 
 
@@ -196,7 +198,7 @@ async def test_an_address_that_has_to_be_proved_is_not_guessed(town: Town) -> No
     await joined(a, b)
     a.network.set_peers({"b": "b.test:1"}, anew={"b"})
     before = a.network.counts["unreachable"]
-    await until(lambda: a.network.counts["unreachable"] > before + 10)
+    await soon(lambda: a.network.counts["unreachable"] > before + 10)
     assert not a.network.connected()
     town.publish("b", b.port)
     await joined(a, b)
@@ -206,7 +208,7 @@ async def test_a_node_with_an_ip_address_is_looked_for_nowhere_else(town: Town) 
     a, b = await town.start("a", peers=""), await town.start("b", peers="")
     a.network.set_peers({"b": f"{HOST}:1"})
     b.network.set_peers({"a": f"{HOST}:{a.port}"})
-    await until(lambda: a.network.heard_from() and a.network.counts["unreachable"] > 15)
+    await soon(lambda: a.network.heard_from() and a.network.counts["unreachable"] > 15)
     assert not a.network.connected()
 
 
@@ -216,7 +218,7 @@ async def test_the_connection_stays_when_the_name_catches_up(town: Town) -> None
     await joined(a, b)
     events = [*a.events], [*b.events]
     town.publish("b", b.port)
-    await until(lambda: a.network._diallers["b"].dialled == "b.test:1")
+    await soon(lambda: a.network._diallers["b"].dialled == "b.test:1")
     await joined(a, b)
     assert (a.events, b.events) == events
 
@@ -230,10 +232,10 @@ async def test_a_copy_is_not_taken_for_a_node_that_has_moved(town: Town) -> None
     await joined(a, b)
     copy = await town.start("b", **any_node)
     town.publish("any", copy.port)
-    await until(lambda: b.network.send("a", b"alive") and a.network.counts["twice"])
+    await soon(lambda: b.network.send("a", b"alive") and a.network.counts["twice"])
     await town.stop(b)
     before = a.network.counts["unreachable"]
-    await until(lambda: a.network.counts["unreachable"] > before + 15)
+    await soon(lambda: a.network.counts["unreachable"] > before + 15)
     assert not a.network.connected()
     await joined(a, await town.start("b", peers="ab"))
     assert copy.messages == []
@@ -248,7 +250,7 @@ async def test_the_node_at_the_name_takes_its_place_back(town: Town) -> None:
     b = await town.start("b", peers="ab")
     town.publish("b", b.port)
     await joined(a, b)
-    await until(lambda: copy.network.counts["copy"])
+    await soon(lambda: copy.network.counts["copy"])
     await joined(a, b)
 
 

@@ -14,8 +14,9 @@ import pytest
 
 from cluster.replication.log import journal as journal_module
 from cluster.storage.directory import DataDirectory
-from tests.integration.replication.group import Members, members, until
+from tests.integration.replication.group import Members, members
 from tests.integration.replication.test_member_life import SHORT_LOG, left_behind
+from tests.waiting import until_async
 
 # The loop stands still, if it does not turn so long. Seconds.
 STANDS_SECS = 5.0
@@ -65,7 +66,7 @@ async def test_after_a_failed_write(tmp_path: Path) -> None:
         victim = await group.follower()
         with slow_opening(victim.node_id) as slow:
             fails(group, victim.node_id)
-            await until(slow.entered.is_set)
+            await until_async(slow.entered.is_set)
             assert victim.unavailable() is not None
             await group.submit(2)
             slow.go_on.set()
@@ -79,7 +80,7 @@ async def test_when_a_state_was_received(tmp_path: Path, monkeypatch: pytest.Mon
         await left_behind(group, "n3")
         with slow_opening("n3", skip=1) as slow:
             await group.start("n3")
-            await until(slow.entered.is_set)
+            await until_async(slow.entered.is_set)
             await group.submit(100)
             slow.go_on.set()
             await group.all_hold(1, 39, 100)
@@ -88,7 +89,7 @@ async def test_when_a_state_was_received(tmp_path: Path, monkeypatch: pytest.Mon
 async def test_when_the_group_is_founded(tmp_path: Path) -> None:
     with slow_opening("n1") as slow:
         async with members(tmp_path) as group:
-            await until(slow.entered.is_set)
+            await until_async(slow.entered.is_set)
             await group.submit(1)
             assert group.replicas["n1"].unavailable() is not None
             slow.go_on.set()
@@ -103,7 +104,7 @@ async def test_a_stop_waits_for_what_is_read_and_closes_it(tmp_path: Path) -> No
         node_id = (await group.follower()).node_id
         with slow_opening(node_id) as slow:
             fails(group, node_id)
-            await until(slow.entered.is_set)
+            await until_async(slow.entered.is_set)
             stop = asyncio.create_task(group.stop(node_id))
             await asyncio.sleep(0.1)
             assert not stop.done(), "the folder is still in use"
@@ -118,7 +119,7 @@ async def test_a_stop_waits_for_what_is_read_and_closes_it(tmp_path: Path) -> No
 async def test_a_stop_while_the_group_is_founded(tmp_path: Path) -> None:
     with slow_opening("n1") as slow:
         async with members(tmp_path) as group:
-            await until(slow.entered.is_set)
+            await until_async(slow.entered.is_set)
             stop = asyncio.create_task(group.stop("n1"))
             await asyncio.sleep(0.1)
             assert not stop.done()

@@ -10,6 +10,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +38,7 @@ from cluster.replication.peers.network import PeerNetwork
 from cluster.replication.peers.timings import Timings
 from cluster.replication.peers.trust import Trust, trust_certificates, trust_loopback, trust_secret
 from tests.integration.black_hole import black_hole
+from tests.waiting import NeverHappened, until_async
 
 pytestmark = pytest.mark.usefixtures("steady_clock")
 
@@ -44,6 +46,9 @@ HOST = "127.0.0.1"
 SECRET = trust_secret("a secret of the tests")
 # Short enough that the tests of time-outs are quick, long enough for a busy machine.
 QUICK = Timings(dial_secs=0.5, handshake_secs=0.5, stall_secs=0.6)
+
+# These networks are in one process and try again within a moment, so the limit is short.
+soon = partial(until_async, within_secs=5)
 
 
 class End:
@@ -73,13 +78,6 @@ class End:
 
     def heard(self) -> list[bytes]:
         return [message for _, message in self.messages]
-
-
-async def until(done: Callable[[], object], secs: float = 5.0) -> None:
-    """Waits for something that must happen."""
-    async with asyncio.timeout(secs):
-        while not done():  # noqa: ASYNC110  # what is waited for has no event
-            await asyncio.sleep(0.005)
 
 
 Make = Callable[..., Awaitable[End]]
@@ -112,7 +110,7 @@ async def pair(make: Make, **options: Any) -> tuple[End, End]:
     """Two connected ends."""
     a, b = await make("a", **options), await make("b", **options)
     introduce(a, b)
-    await until(lambda: a.network.connected() and b.network.connected())
+    await soon(lambda: a.network.connected() and b.network.connected())
     return a, b
 
 
@@ -203,7 +201,7 @@ async def test_order_is_kept_and_nothing_comes_twice(make: Make) -> None:
         assert b.network.send("a", message)
         if number % 100 == 0:
             await asyncio.sleep(0)
-    await until(lambda: len(a.messages) >= 3_000 and len(b.messages) >= 3_000)
+    await soon(lambda: len(a.messages) >= 3_000 and len(b.messages) >= 3_000)
     assert a.messages == [("b", one) for one in sent]
     assert b.messages == [("a", one) for one in sent]
     assert a.events.count("connected b") == 1
@@ -216,7 +214,7 @@ async def test_the_largest_message_and_the_empty_one(make: Make) -> None:
     large = os.urandom(MESSAGE_SIZE_MAX)
     for message in (b"", large, b"after"):
         assert a.network.send("b", message)
-    await until(lambda: len(b.messages) == 3)
+    await soon(lambda: len(b.messages) == 3)
     assert b.heard() == [b"", large, b"after"]
     with pytest.raises(ValueError, match="at most"):
         a.network.send("b", large + b"1")
@@ -227,14 +225,14 @@ async def test_peers_come_and_go_at_run_time(make: Make) -> None:
     c = await make("c")
     assert not a.network.send("c", b"?")
     introduce(a, b, c)
-    await until(lambda: a.network.connected() == {"b", "c"})
+    await soon(lambda: a.network.connected() == {"b", "c"})
     await works(a, c)
     await works(c, b)
     b.messages.clear()
     a.network.set_peers({"c": f"{HOST}:{c.port}"})
-    await until(lambda: "disconnected b" in a.events and "silence b" in a.events)
+    await soon(lambda: "disconnected b" in a.events and "silence b" in a.events)
     assert not a.network.send("b", b"?")
-    await until(lambda: b.network.counts["unknown_node"] > 1)  # it dials and is refused
+    await soon(lambda: b.network.counts["unknown_node"] > 1)  # it dials and is refused
     assert "b" not in a.network.heard_from()
     await works(a, c)
     with pytest.raises(ValueError, match="HOST:PORT"):
@@ -256,7 +254,7 @@ async def test_a_peer_restarts_somewhere_else(make: Make) -> None:
     b.network.set_peers({"a": f"{HOST}:{a.port}"})
     await works(a, b)
     await b.network.stop()
-    await until(lambda: a.events[-1] in ("disconnected b", "silence b"))
+    await soon(lambda: a.events[-1] in ("disconnected b", "silence b"))
     assert not a.network.send("b", b"lost")
     b = await make("b")
     port = b.port
@@ -272,15 +270,15 @@ async def test_an_address_that_has_to_be_proved(make: Make) -> None:
         await works(a, b)
         a.events.clear()
         a.network.set_peers({"b": f"{HOST}:{wrong}"}, {}, {"b"})
-        await until(lambda: "disconnected b" in a.events)
+        await soon(lambda: "disconnected b" in a.events)
         assert "b" in a.network.heard_from()
-        with pytest.raises(TimeoutError):
-            await until(a.network.connected, 0.5)
+        with pytest.raises(NeverHappened):
+            await soon(a.network.connected, within_secs=0.5)
         a.network.set_peers({"b": f"{HOST}:{b.port}"})
     await works(a, b)
     a.events.clear()
     a.network.set_peers({"b": f"localhost:{b.port}"}, {}, {"b"})
-    await until(lambda: a.events == ["disconnected b", "connected b"])
+    await soon(lambda: a.events == ["disconnected b", "connected b"])
     a.network.set_peers({"b": f"localhost:{b.port}"}, {}, {"b"})
     a.network.set_peers({"b": f"localhost:{b.port}"})
     await works(a, b)
@@ -294,7 +292,7 @@ async def test_a_peer_is_dialled_at_another_place_when_it_is_not_at_its_address(
         a.network.set_peers({"b": f"{HOST}:{wrong}"}, {"b": f"{HOST}:{b.port}"})
         await works(a, b, 5.0)
         a.network.set_peers({})
-        await until(lambda: "b" not in a.network.connected())
+        await soon(lambda: "b" not in a.network.connected())
     with pytest.raises(ValueError, match="HOST:PORT"):
         a.network.set_peers({"b": f"{HOST}:1"}, {"b": "nowhere"})
 
@@ -314,7 +312,7 @@ async def test_a_look_up_that_hangs_is_not_begun_again(make: Make) -> None:
     a = await make("a", resolver=resolve, timings=timings)
     b.network.set_peers({"a": f"{HOST}:1"})  # else its connection would show where it is
     a.network.set_peers({"b": "b.example:1"})
-    await until(lambda: a.network.counts["unreachable"] >= 3)
+    await soon(lambda: a.network.counts["unreachable"] >= 3)
     assert begun == 1
     hang.set()
     await works(a, b)
@@ -363,7 +361,7 @@ async def test_what_was_sent_before_a_stop_arrives(make: Make) -> None:
         assert a.network.send("b", number.to_bytes(2, "big") * 500)
     await a.network.stop()
     assert not a.network.send("b", b"late")
-    await until(lambda: len(b.messages) == 500)
+    await soon(lambda: len(b.messages) == 500)
     assert "disconnected b" not in a.events  # no callback after a stop
 
 
@@ -375,8 +373,8 @@ async def test_a_node_takes_over_a_cluster_id(make: Make) -> None:
     await works(a, b)
     await works(b, a)
     a.network.set_cluster("c2")
-    await until(lambda: a.network.counts["other_cluster"] and b.network.counts["other_cluster"])
-    await until(lambda: not a.network.connected() | b.network.connected())
+    await soon(lambda: a.network.counts["other_cluster"] and b.network.counts["other_cluster"])
+    await soon(lambda: not a.network.connected() | b.network.connected())
     b.messages.clear()
     assert not a.network.send("b", b"?")
 
@@ -391,7 +389,7 @@ async def test_a_bug_in_a_callback_is_told_and_ends_nothing(make: Make) -> None:
     b.network._on_message = fail
     a.network.send("b", b"1")
     a.network.send("b", b"2")
-    await until(lambda: len(b.messages) == 2)
+    await soon(lambda: len(b.messages) == 2)
     assert [type(one) for one in b.failures] == [KeyError, KeyError]
     b.failures.clear()
 
@@ -403,9 +401,9 @@ def test_on_uvloop() -> None:
         await works(a, b)
         large = os.urandom(5_000_000)
         a.network.send("b", large)
-        await until(lambda: b.heard()[-1] == large)
+        await soon(lambda: b.heard()[-1] == large)
         await a.network.stop()
-        await until(lambda: "disconnected a" in b.events and "silence a" in b.events)
+        await soon(lambda: "disconnected a" in b.events and "silence a" in b.events)
         await b.network.stop()
 
     uvloop.run(run())
@@ -427,14 +425,14 @@ async def test_what_an_older_connection_holds_is_never_delivered_after_a_newer_h
     # The node starts again while its former process still hangs on somewhere.
     new = await make("a")
     new.network.set_peers({"b": f"{HOST}:{b.port}"})
-    await until(lambda: b.events.count("hello a disk-a") == 2)
+    await soon(lambda: b.events.count("hello a disk-a") == 2)
     old.network.set_peers({})
-    await until(new.network.connected)  # its side of the handshake ends later
+    await soon(new.network.connected)  # its side of the handshake ends later
     assert new.network.send("b", b"new")
     await asyncio.sleep(0.05)
     assert b.messages == []  # still paused, on the new connection, too
     b.network.resume_reading("a")
-    await until(lambda: b.messages)
+    await soon(lambda: b.messages)
     await asyncio.sleep(0.05)
     assert b.heard() == [b"new"]
 
@@ -464,16 +462,16 @@ async def test_a_late_hello_of_an_older_connection_is_refused(make: Make) -> Non
     assert dialling.message_key is not None
     sealer = Sealer(dialling.message_key)
     writer.write(sealer.seal(b"still here"))
-    await until(lambda: b.heard() == [b"still here"])
+    await soon(lambda: b.heard() == [b"still here"])
     newer, _ = await shake_hands(b.port, own._replace(generation=6))
     writer.write(sealer.seal(b"too late"))
     # Another process of the node counts anew.
     newest, _ = await shake_hands(b.port, own._replace(incarnation=b"j" * 16, generation=1))
-    await until(lambda: b.events.count("hello a disk-a") == 3)
+    await soon(lambda: b.events.count("hello a disk-a") == 3)
     assert "silence a" not in b.events  # it went over to the newer one each time
     for one in (writer, newer, newest):
         one.close()
-    await until(lambda: b.events[-1] == "silence a")
+    await soon(lambda: b.events[-1] == "silence a")
     assert b.heard() == [b"still here"]
 
 
@@ -487,7 +485,7 @@ async def test_nothing_more_is_delivered_of_a_peer_that_was_just_removed(make: M
     b.network._on_message = remove
     for number in range(10):  # one write, so that they arrive together
         a.network.send("b", bytes([number]))
-    await until(lambda: "silence a" in b.events)
+    await soon(lambda: "silence a" in b.events)
     assert b.heard() == [b"\0"]
 
 
@@ -502,7 +500,7 @@ async def test_frames_in_hand_wait_while_reading_is_paused(make: Make) -> None:
     for number in range(5):
         a.network.send("b", bytes([number]))
     for count in range(1, 6):
-        await until(lambda count=count: len(b.messages) == count)  # type: ignore[misc]
+        await soon(lambda count=count: len(b.messages) == count)  # type: ignore[misc]
         await asyncio.sleep(0.01)
         assert len(b.messages) == count
         b.network.resume_reading("a")
@@ -521,7 +519,7 @@ async def test_a_slow_receiver_bounds_what_the_sender_holds(make: Make) -> None:
     assert 3 <= taken < 30  # four MiB here, the rest in the buffers of the system
     assert a.network.counts["full"] == 60 - taken
     b.network.resume_reading("a")
-    await until(lambda: len(b.messages) == taken)
+    await soon(lambda: len(b.messages) == taken)
     assert [int.from_bytes(one[:4], "big") for one in b.heard()] == list(range(taken))
     await works(a, b)
 
@@ -541,7 +539,7 @@ async def test_a_connection_that_cannot_be_written_is_dropped(
     for _ in range(40):
         a.network.send("b", bytes(1 << 20))
         await asyncio.sleep(0)
-    await until(lambda: "disconnected b" in a.events, secs=3)
+    await soon(lambda: "disconnected b" in a.events, within_secs=3)
     assert a.network.connected() == set()
     between.flowing.set()
     await works(a, b)
@@ -552,7 +550,7 @@ async def test_a_peer_that_accepts_and_never_answers(make: Make) -> None:
     silent = socket.create_server((HOST, 0))
     port = silent.getsockname()[1]
     a.network.set_peers({"b": f"{HOST}:{port}"})
-    await until(lambda: a.network.counts["unreachable"] >= 2)
+    await soon(lambda: a.network.counts["unreachable"] >= 2)
     assert a.network.connected() == set()
     silent.close()
     b = await make("b", port=port)
@@ -565,7 +563,7 @@ async def test_a_connection_cut_while_sending(make: Make, wire: Any) -> None:
     between = await wire(b)
     b.network.set_peers({"a": f"{HOST}:{a.port}"})
     a.network.set_peers({"b": f"{HOST}:{between.port}"})
-    await until(a.network.connected)
+    await soon(a.network.connected)
     number = 0
     for _ in range(4):
         for _ in range(300):
@@ -576,8 +574,8 @@ async def test_a_connection_cut_while_sending(make: Make, wire: Any) -> None:
         for writer in between.writers:
             writer.transport.abort()
         between.writers.clear()
-        await until(lambda: not a.network.connected())
-        await until(a.network.connected)
+        await soon(lambda: not a.network.connected())
+        await soon(a.network.connected)
     await works(a, b)
     heard = [int.from_bytes(one[:4], "big") for one in b.heard() if len(one) > 100]
     assert heard == sorted(set(heard))  # some are lost; none is repeated or overtaken
@@ -650,7 +648,7 @@ async def test_a_hostile_server_gets_nothing(make: Make, data: bytes) -> None:
     server = await asyncio.start_server(answer, HOST, 0)
     port = server.sockets[0].getsockname()[1]
     a.network.set_peers({"b": f"{HOST}:{port}"})
-    await until(lambda: len(said) >= 1)
+    await soon(lambda: len(said) >= 1)
     server.close()
     assert a.network.connected() == set()
     assert a.messages == []
@@ -696,12 +694,12 @@ async def test_a_thousand_connections(make: Make) -> None:
             await asyncio.sleep(0)
             assert b.network.unauthenticated_count <= 64
     await works(a, b)
-    await until(lambda: b.network.counts["crowded"] >= 500)
+    await soon(lambda: b.network.counts["crowded"] >= 500)
     assert b.network.unauthenticated_count <= 64
     # One that comes new gets in, too, while all of them are still there.
     c = await make("c")
     introduce(a, b, c)
-    await until(lambda: "b" in c.network.connected(), secs=1)
+    await soon(lambda: "b" in c.network.connected(), within_secs=1)
     await works(c, b)
     assert a.events.count("connected b") == 1
     for stream in clients:
@@ -754,7 +752,7 @@ async def test_nobody_on_the_path_can_change_anything(
     b.messages.clear()
     between.change = change
     a.network.send("b", b"a real message")
-    await until(lambda: b.network.counts["protocol"] == 1)
+    await soon(lambda: b.network.counts["protocol"] == 1)
     between.change = lambda data: data
     assert b.heard() in ([], [b"a real message"])
     if b.heard():
@@ -769,7 +767,7 @@ async def test_a_frame_put_after_the_handshake_reaches_no_dialler(make: Make, wi
     a.network.set_peers({"b": f"{HOST}:{between.port}"})
     await works(a, b)
     between.writers[0].write(FORGED)  # towards a
-    await until(lambda: "disconnected b" in a.events)
+    await soon(lambda: "disconnected b" in a.events)
     assert b"forged" not in a.heard()
     await works(a, b)
 
@@ -782,8 +780,8 @@ async def test_non_members_are_admitted_under_names_that_nodes_can_have(make: Ma
     others = [await make(name) for name in ("../n1", "x" * 65, "n 1", "n1", "n2", "n3")]
     for other in others:
         other.network.set_peers({"host": f"{HOST}:{host.port}"})
-    await until(lambda: len(host.network.heard_from()) == 2)
-    await until(lambda: sum(one.network.counts["unknown_node"] > 0 for one in others) == 4)
+    await soon(lambda: len(host.network.heard_from()) == 2)
+    await soon(lambda: sum(one.network.counts["unknown_node"] > 0 for one in others) == 4)
     assert host.network.heard_from() < {"n1", "n2", "n3"}
 
 
@@ -806,7 +804,7 @@ async def test_nodes_that_do_not_belong_are_refused(
     other = await make(node_id, **options)
     # Under b's own id it would not dial b: it dials "x", and finds b there.
     other.network.set_peers({"x" if node_id == "b" else "b": f"{HOST}:{b.port}"})
-    await until(lambda: other.network.counts[here] and b.network.counts[there])
+    await soon(lambda: other.network.counts[here] and b.network.counts[there])
     assert other.network.connected() == b.network.heard_from() == set()
     assert not other.network.send("b", b"?")
     assert b.messages == []
@@ -816,7 +814,7 @@ async def test_a_node_at_the_address_of_another_is_noticed(make: Make) -> None:
     a, b, c = await make("a"), await make("b"), await make("c")
     introduce(a, b, c)
     a.network.set_peers({"b": f"{HOST}:{c.port}", "c": f"{HOST}:{c.port}"})
-    await until(lambda: c.network.counts["wrong_node"] and a.network.counts["wrong_node"])
+    await soon(lambda: c.network.counts["wrong_node"] and a.network.counts["wrong_node"])
     assert "b" not in a.network.connected() or b.network.heard_from() >= {"a"}
     await works(a, c)
 
@@ -899,9 +897,9 @@ async def test_certificates_let_the_nodes_in_that_they_name(make: Make, tmp_path
     await works(b, a)
     large = os.urandom(3_000_000)
     assert a.network.send("node_B", large)
-    await until(lambda: b.heard()[-1] == large)
+    await soon(lambda: b.heard()[-1] == large)
     await a.network.stop()
-    await until(lambda: "silence a" in b.events and "disconnected a" in b.events)
+    await soon(lambda: "silence a" in b.events and "disconnected a" in b.events)
 
 
 @pytest.mark.parametrize("name", ["z", "*", "A"])
@@ -911,8 +909,8 @@ async def test_a_certificate_for_another_name(make: Make, tmp_path: Path, name: 
     liar = await make("a", authority.trust(name))
     introduce(b, liar)
     # Where it dials, and where it is dialled.
-    await until(lambda: b.network.counts["wrong_certificate"] >= 2)
-    await until(lambda: liar.network.counts["wrong_certificate"])
+    await soon(lambda: b.network.counts["wrong_certificate"] >= 2)
+    await soon(lambda: liar.network.counts["wrong_certificate"])
     assert b.network.connected() == liar.network.connected() == set()
     assert b.network.heard_from() == liar.network.heard_from() == set()
 
@@ -927,7 +925,7 @@ async def test_clients_without_a_certificate_are_disconnected(make: Make, tmp_pa
     plain = await make("a", SECRET)
     for end in (forged, plain):
         end.network.set_peers({"b": f"{HOST}:{b.port}"})
-    await until(lambda: min(one.network.counts["unreachable"] for one in (forged, plain)))
+    await soon(lambda: min(one.network.counts["unreachable"] for one in (forged, plain)))
     # Somebody who trusts everybody, and shows no certificate.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -948,14 +946,14 @@ async def test_unfinished_tls_handshakes_count_as_unauthenticated(
     timings = Timings(handshake_secs=1, unauthenticated_count_max=8)
     b = await make("b", authority.trust("b"), timings=timings)
     streams = [await asyncio.open_connection(HOST, b.port) for _ in range(30)]
-    await until(lambda: b.network.counts["crowded"] == 22)
+    await soon(lambda: b.network.counts["crowded"] == 22)
     assert b.network.unauthenticated_count == 8
     for reader, _ in streams[:22]:
         assert await closed_by_peer(reader) == b""
     a = await make("a", authority.trust("a"))
     introduce(a, b)
     await works(a, b)
-    await until(lambda: b.network.unauthenticated_count == 0)
+    await soon(lambda: b.network.unauthenticated_count == 0)
     for _, writer in streams:
         writer.close()
 
@@ -980,6 +978,6 @@ async def test_a_secret_is_changed_while_messages_flow(make: Make) -> None:
             await works(b, a, 3.0)
     late = await make("c", trust_secret(old))
     late.network.set_peers({"a": f"{HOST}:{a.port}"})
-    await until(lambda: late.network.counts["secret"])
+    await soon(lambda: late.network.counts["secret"])
     assert late.network.obstacle("a") is not None
     assert late.network.connected() == set()

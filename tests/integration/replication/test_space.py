@@ -16,7 +16,8 @@ from cluster.replication.replica import Replica
 from cluster.storage.leveldb.compaction import Compactor
 from taskq.commands import PurgeQueue, Retain, SubmitTask, SubmitTasks
 from taskq.errors import Refusal
-from tests.integration.replication.node import Client, holds, running, until
+from tests.integration.replication.node import Client, holds, running
+from tests.waiting import until_async
 
 COUNT, SIZE = 400, 20_000  # 8 MB of payloads
 
@@ -37,7 +38,7 @@ def core_of(replica: Replica) -> Any:
 
 async def written(replica: Replica) -> None:
     """The state on disk is at the applied index."""
-    await until(lambda: not core_of(replica).applier.unwritten)
+    await until_async(lambda: not core_of(replica).applier.unwritten, within_secs=10)
 
 
 @pytest.mark.slow
@@ -51,7 +52,7 @@ async def test_retention_and_checkpoints_empty_the_folder(tmp_path: Path) -> Non
         await client.propose(PurgeQueue("q"))
         await client.propose(Retain(100_000))
         await written(replica)
-        await until(lambda: folder_bytes(tmp_path / "d") < COUNT * SIZE / 2)
+        await until_async(lambda: folder_bytes(tmp_path / "d") < COUNT * SIZE / 2, within_secs=10)
         assert replica.machine is core_of(replica).applier.machine
         core_of(replica).applier.machine.check()
 
@@ -81,5 +82,5 @@ async def test_a_stop_ends_a_compaction_after_its_present_step(tmp_path: Path) -
 
     with mock.patch.object(Compactor, "steps", endless):
         async with running(tmp_path / "d", compact_secs=0.01) as (replica, _):
-            await until(has_begun.is_set)
+            await until_async(has_begun.is_set, within_secs=10)
     assert replica._core is None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 
 import taskq
 from tests.integration.serving import serving_node
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ class Site:
             path.write_text(text)
             os.utime(path, (date, date))
 
-    def start(self, release, target, until="chedules"):
+    def start(self, release, target, says="chedules"):
         """A worker that has declared."""
         self.logs.append(self.folder / f"{len(self.logs)}.log")
         with self.logs[-1].open("w") as log:
@@ -48,14 +48,8 @@ class Site:
                 stderr=log,
             )
         self.stack.callback(stop, worker)
-        self.wait_for(until)
+        until(lambda: says in self.log, within_secs=30, seen=lambda: self.log)
         return worker
-
-    def wait_for(self, text):
-        deadline = time.monotonic() + 30
-        while text not in self.log:
-            assert time.monotonic() < deadline, self.log
-            time.sleep(0.05)
 
     @property
     def log(self):
@@ -81,9 +75,9 @@ def test_older_dates_a_restart_and_a_rollback(site):
     site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")}, date=10**9)
     site.build("new", {"shop.py": APP + periodic("report", "*/90 * * * *")})
     site.start("old", "shop:app")
-    new = site.start("new", "shop:app", until="in the code: tidy")
+    new = site.start("new", "shop:app", says="in the code: tidy")
     assert "WARNING Schedule report: */90 means minute 0" in site.log
-    site.start("old", "shop:app", until="from a later deploy")
+    site.start("old", "shop:app", says="from a later deploy")
     assert site.schedules == {"report": "*/90 * * * *"}
     stop(new)
     site.wait_for("earlier release again")
@@ -105,9 +99,9 @@ def test_other_modules_and_a_removed_file(site, package):
     for part in ("mails", "videos"):
         site.start("1", f"{package}{part}:app")
         assert "WARNING" not in site.log
-    site.start("2", f"{package}mails:app", until="does not import their modules: videos")
+    site.start("2", f"{package}mails:app", says="does not import their modules: videos")
     assert list(site.schedules) == ["mails", "videos"]
-    site.start("3", f"{package}mails:app", until="in the code: videos")
+    site.start("3", f"{package}mails:app", says="in the code: videos")
     assert list(site.schedules) == ["mails"]
 
 

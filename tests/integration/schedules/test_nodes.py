@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from itertools import pairwise
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from bench.schedules import kills
 from chaos.live.node import LiveNode
 from taskq.cli.main import cli
 from tests.integration.serving import serving_node, whole_cluster
+from tests.waiting import until
 
 
 @pytest.mark.slow
@@ -26,9 +26,8 @@ def test_each_due_time_once_while_leaders_are_killed(tmp_path: Path) -> None:
 
 
 def first_runs(client: taskq.Client, count: int) -> list[taskq.TaskStatus]:
-    while len(found := list(client.tasks(limit=count))) < count:
-        time.sleep(0.05)
-    return found
+    until(lambda: len(list(client.tasks(limit=count))) >= count, within_secs=60)
+    return list(client.tasks(limit=count))
 
 
 def backup(*words: str) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -76,11 +76,6 @@ class Port:
             client.writer.write(client.connection.greet("test", None))
             await client.answer(1)
         return client
-
-
-async def until(true: Callable[[], bool]) -> None:
-    while not true():  # noqa: ASYNC110  # nothing tells a test
-        await asyncio.sleep(0.01)
 
 
 @asynccontextmanager

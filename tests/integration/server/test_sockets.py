@@ -13,9 +13,10 @@ from taskq import commands
 from taskq.limits import MIB
 from taskq.protocol.connection import ClientConnection
 from taskq.results import HelloReply, Submitted
-from tests.integration.server.sockets import listening, until
+from tests.integration.server.sockets import listening
 from tests.integration.steady_clock import now
 from tests.unit.server.rig import claim, submit, task_id
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.usefixtures("steady_clock")
 
@@ -85,7 +86,7 @@ async def test_five_thousand_parked_claims_cost_nothing_and_end_with_their_conne
                 ]
             )
         claims = port.server.waiting.claims
-        await until(lambda: claims.count == 5_000)
+        await until_async(lambda: claims.count == 5_000)
         spent = time.process_time()
         await asyncio.sleep(2)
         spent = time.process_time() - spent
@@ -93,7 +94,7 @@ async def test_five_thousand_parked_claims_cost_nothing_and_end_with_their_conne
         assert port.replica.entries == []
         for client in clients[1:]:
             client.close()
-        await until(lambda: claims.count == 500)
+        await until_async(lambda: claims.count == 500)
         await clients[0].ask(submit(1))
         while len(clients[0].order) < 3:  # Hello, the submit, one claim
             await clients[0].read()
@@ -183,11 +184,11 @@ async def test_loss_of_leadership_leaves_nobody_hanging() -> None:
     async with listening() as port:
         clients = [await port.connect() for _ in range(20)]
         waits = [client.send(claim(1, worker=task_id(n)))[0] for n, client in enumerate(clients)]
-        await until(lambda: port.server.waiting.claims.count == 20)
+        await until_async(lambda: port.server.waiting.claims.count == 20)
         port.replica.lose_leadership()
         producer = await port.connect()
         ids = producer.send(*[submit(n) for n in range(1, 21)], deadline_ms=5_000)
-        await until(lambda: port.server.forwarding.held_count == 40)
+        await until_async(lambda: port.server.forwarding.held_count == 40)
         port.replica.lead()
         for number, request_id in enumerate(ids, 1):
             answer = await asyncio.wait_for(producer.answer(request_id), 1)
@@ -201,7 +202,7 @@ async def test_stopping_closes_clients_with_all_answers_without_waiting_for_the_
         idle, busy = await port.connect(), await port.connect()
         port.replica.held = True
         (in_flight,) = busy.send(submit(1))
-        await until(
+        await until_async(
             lambda: any(session.account.in_flight for session in port.server.sessions.all())
         )
         stop = asyncio.create_task(port.server.stop(5))

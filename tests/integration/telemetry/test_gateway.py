@@ -12,6 +12,7 @@ from tests.integration.gateway.grpc_node import generate, grpc_node
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.telemetry.test_trace import working
 from tests.recorded import recording
+from tests.waiting import until
 
 FOREIGN = f"00-{'ab' * 16}-{'cd' * 8}-01"
 OWN = f"00-{'ef' * 16}-{'cd' * 8}-01"
@@ -39,7 +40,7 @@ def test_a_run_is_linked_to_the_request_that_submitted_by_rest(tmp_path: Path) -
             assert sent.status_code == 201, sent.text
             task_id = sent.json()["task_id"]
             assert rest.get(f"/v1/tasks/{task_id}?wait=20").json()["result"] == 42
-            recorded.until(lambda: bool(recorded.spans("settle a")))
+            until(lambda: bool(recorded.spans("settle a")))
         for name in ("receive a", "process a", "settle a"):
             (link,) = recorded.span(name).links
             assert f"{link.context.trace_id:032x}" == "ab" * 16, name

@@ -22,6 +22,7 @@ from chaos.live.cluster import LiveCluster
 from tests.integration.gateway.page.stage import staged
 from tests.integration.serving import whole_cluster
 from tests.recorded import PROVIDER, Recorded, leads_to, recording
+from tests.waiting import until
 
 TRACER = PROVIDER.get_tracer("shop")
 
@@ -71,7 +72,7 @@ class Shop:
             self._cluster.kill(asyncio.run(self._cluster.leader()))
             self._leader_died.set()
             assert self.app.handle(task_id).result(timeout=30) == 8
-            recorded.until(lambda: bool(recorded.spans("settle orders")))
+            until(lambda: bool(recorded.spans("settle orders")))
         return task_id
 
 

@@ -23,9 +23,10 @@ from cluster.server.connections.session import ClientSession
 from cluster.server.connections.tcp import BrokerServer
 from cluster.server.requests.quota import Quota
 from taskq import AsyncClient, ConnectionFailed, InvalidRequest
-from tests.integration.server.sockets import listening, until
+from tests.integration.server.sockets import listening
 from tests.integration.tls.files import LOCAL, Files
 from tests.unit.server.memory_replica import MemoryReplica
+from tests.waiting import until_async
 
 pytestmark = pytest.mark.usefixtures("steady_clock")
 
@@ -173,7 +174,7 @@ async def test_a_client_that_hangs_up_in_the_handshake_is_no_alarm(
             linger = struct.pack("ii", resets, 0)
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             writer.close()
-            await until(lambda: port.dropped(tls_port.TLS_FAILED) == 1)
+            await until_async(lambda: port.dropped(tls_port.TLS_FAILED) == 1)
     assert [line for line in lines if line["log_level"] != "debug"] == []
 
 
@@ -238,7 +239,7 @@ async def test_silent_and_slow_connections_keep_nobody_out(
             writer.write(tls_port.TLS_HANDSHAKE)  # begins, and says no more
         await port.submit(ca_file=files.ca)
         assert port.dropped(tls_port.CROWDED) >= 12
-        await until(lambda: port.handshake_count == 0)
+        await until_async(lambda: port.handshake_count == 0)
         assert port.dropped(tls_port.SLOW) + port.dropped(tls_port.CROWDED) == 20
         for reader, writer in streams:
             # If the node closes it before it has read the byte, the system sends a reset.
@@ -263,10 +264,10 @@ async def test_unauthenticated_connections_are_read_in_small_pieces(files: Files
     async with serving(lambda: certificates.server) as port:
         sessions = port.server.sessions.all
         _, writer = await asyncio.open_connection(LOCAL, port.number, ssl=files.context())
-        await until(lambda: len(sessions()) == 1)
+        await until_async(lambda: len(sessions()) == 1)
         assert read_size(sessions()[0]) == tls_port.UNAUTHENTICATED_READ_SIZE
         writer.close()
-        await until(lambda: not sessions())
+        await until_async(lambda: not sessions())
         async with AsyncClient(f"taskqs://{port.where}", ca_file=files.ca) as client:
             await client.submit("q")
             assert read_size(sessions()[0]) == tls_port.AUTHENTICATED_READ_SIZE
@@ -291,5 +292,5 @@ async def test_noise_before_and_after_the_first_byte(files: Files, first: bytes)
             except ConnectionError:
                 pass
             writer.close()
-        await until(lambda: port.handshake_count == 0)
+        await until_async(lambda: port.handshake_count == 0)
         await port.submit(ca_file=files.ca)

@@ -10,8 +10,7 @@ import signal
 import ssl
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -31,6 +30,7 @@ from taskq.commands import GetCluster, SubmitTask
 from tests.integration import warm
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS, Taps, TlsCluster, running
 from tests.integration.tls.files import LOCAL, Files
+from tests.waiting import until, until_async
 
 ROOT = Path(__file__).parents[3]
 TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
@@ -40,13 +40,6 @@ TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
     with running(tmp_path_factory.mktemp("tls")) as made:
         yield made
-
-
-def until(condition: Callable[[], object], what: str) -> None:
-    deadline = time.monotonic() + PATIENCE_SECS
-    while not condition():
-        assert time.monotonic() < deadline, f"never happened: {what}"
-        time.sleep(0.02)
 
 
 # --- who belongs ----------------------------------------------------------------------------------
@@ -155,9 +148,7 @@ async def test_nobody_else_gets_into_the_raft_port(
     liar.set_peers({"n1": f"{LOCAL}:{cluster.raft_ports['n1']}"})
     await liar.start(LOCAL, 0)
     try:
-        async with asyncio.timeout(PATIENCE_SECS):
-            while liar.counts[told] < 2:  # noqa: ASYNC110  # refused, and refused again
-                await asyncio.sleep(0.02)
+        await until_async(lambda: liar.counts[told] >= 2, "it is refused, and refused again")
         assert liar.connected() == set()
         assert set(liar.counts) == {told}
     finally:
@@ -172,9 +163,7 @@ async def test_the_certificate_of_a_node_proves_that_it_is_that_node(cluster: Tl
     again.set_peers({"n1": f"{LOCAL}:{cluster.raft_ports['n1']}"})
     await again.start(LOCAL, 0)
     try:
-        async with asyncio.timeout(PATIENCE_SECS):
-            while not again.counts["copy"]:  # noqa: ASYNC110  # nothing tells a test
-                await asyncio.sleep(0.02)
+        await until_async(lambda: again.counts["copy"])
         assert set(again.counts) <= {"copy", "superseded"}
     finally:
         await again.stop()

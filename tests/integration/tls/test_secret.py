@@ -23,7 +23,8 @@ from taskq.commands import GetCluster
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS
 from tests.integration.tls.files import LOCAL
 from tests.integration.tls.secret import Issuer, Secret, mount, raft_settings
-from tests.integration.tls.test_cluster import ROOT, TASKQ, until
+from tests.integration.tls.test_cluster import ROOT, TASKQ
+from tests.waiting import until
 
 HOSTS = ["*.peers.localhost", "localhost"]
 

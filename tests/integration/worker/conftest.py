@@ -16,6 +16,7 @@ from taskq.commands import Nack, TaskResult
 from taskq.errors import ConnectionFailed, StaleToken, TaskqError
 from taskq.results import ClaimedTask, HeartbeatReply
 from taskq.worker import Worker
+from tests.waiting import until_async
 
 HERE = Path(__file__).parent
 
@@ -127,25 +128,13 @@ class FakeCluster:
 
     async def outcome(self, task: ClaimedTask, within: float = 15.0) -> TaskResult:
         """The outcome of a task, as soon as it has arrived."""
-        await eventually(lambda: task.token in self.outcomes, within)
+        await until_async(lambda: task.token in self.outcomes, within_secs=within)
         return self.outcomes[task.token]
-
-
-async def eventually(condition: Callable[[], bool], within: float = 15.0) -> None:
-    """Waits for a condition; fails the test where it does not come true in time."""
-    async with asyncio.timeout(within):
-        while not condition():  # noqa: ASYNC110 - conditions of any kind
-            await asyncio.sleep(0.005)
 
 
 @pytest.fixture
 def cluster() -> FakeCluster:
     return FakeCluster()
-
-
-@pytest.fixture
-def until() -> Callable[..., Any]:
-    return eventually
 
 
 @pytest.fixture

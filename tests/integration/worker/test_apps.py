@@ -10,6 +10,7 @@ import msgpack
 import pytest
 
 from taskq.commands import Nack
+from tests.waiting import until_async
 
 KINDS = ["process", "thread", "coroutine"]
 
@@ -49,14 +50,12 @@ async def test_queues_default_to_those_of_the_tasks(cluster: Any, start: Any) ->
         Worker(None, "functions:add", executor="thread")
 
 
-async def test_an_unknown_name_is_given_back_again_and_again(
-    cluster: Any, start: Any, until: Any
-) -> None:
+async def test_an_unknown_name_is_given_back_again_and_again(cluster: Any, start: Any) -> None:
     await start("shop:app", concurrency=2, executor="thread")
     task = cluster.submit(1, name="of.the.next.version")
     release = Nack(task.task_id, task.token, 1_000, unknown_task=True)
     for count in range(1, 12):  # the cluster counts, not the worker
-        await until(lambda count=count: cluster.unknown == [release] * count)
+        await until_async(lambda count=count: cluster.unknown == [release] * count)
         cluster.ready.put_nowait(task)  # claimed again
     known = cluster.submit(1, name="add")
     assert (await cluster.outcome(known)).ok

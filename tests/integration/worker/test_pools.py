@@ -11,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from tests.waiting import until_async
+
 
 async def warmed(cluster: Any, *arguments: Any, count: int = 30) -> None:
     """Lets so many short runs end, so that the worker claims and sends ahead."""
@@ -69,13 +71,13 @@ async def test_nothing_is_claimed_for_a_process_that_is_being_replaced(
 @pytest.mark.parametrize("executor", ["process", "thread"])
 @pytest.mark.slow
 async def test_what_waits_for_a_second_is_given_back(
-    cluster: Any, start: Any, until: Any, executor: str
+    cluster: Any, start: Any, executor: str
 ) -> None:
     worker, _ = await start("block", concurrency=1, executor=executor)
     await wary_no_more(cluster, worker)
     tasks = [cluster.submit(4)] + [cluster.submit(0) for _ in range(20)]
     behind = [task.token for task in tasks[1:]]
-    await until(lambda: sorted(cluster.released) == behind, 3.5)
+    await until_async(lambda: sorted(cluster.released) == behind, within_secs=3.5)
     # Nothing more is claimed while the only slot is taken.
     cluster.submit(0)
     await asyncio.sleep(0.3)
@@ -84,13 +86,13 @@ async def test_what_waits_for_a_second_is_given_back(
 
 
 @pytest.mark.slow
-async def test_long_tasks_are_not_claimed_ahead(cluster: Any, start: Any, until: Any) -> None:
+async def test_long_tasks_are_not_claimed_ahead(cluster: Any, start: Any) -> None:
     await start("block", concurrency=2)
     for _ in range(2):
         await cluster.outcome(cluster.submit(0.2))
     for _ in range(6):
         cluster.submit(0.3)
-    await until(lambda: cluster.ready.qsize() == 4, 5)
+    await until_async(lambda: cluster.ready.qsize() == 4, within_secs=5)
     await asyncio.sleep(0.1)
     assert cluster.ready.qsize() == 4
 
@@ -128,12 +130,12 @@ async def test_a_coroutine_that_blocks_its_loop_keeps_its_lease(cluster: Any, st
 
 
 async def test_a_coroutine_in_a_process_is_cancelled_as_one(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
+    cluster: Any, start: Any, tmp_path: Path
 ) -> None:
     await start("note_cancellation", concurrency=1, executor="process", cancel_grace=30)
     path = tmp_path / "noted"
     task = cluster.submit(str(path))
-    await until(Path(f"{path}.started").exists)
+    await until_async(Path(f"{path}.started").exists)
     began = time.monotonic()
     cluster.on_cancel(task.token)
     assert "cancelled" in (await cluster.outcome(task)).error
@@ -152,14 +154,12 @@ async def test_many_tasks_each_have_their_own_outcome(
     assert max(cluster.batches) > 5
 
 
-async def test_cancelled_ahead_is_never_run(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
-) -> None:
+async def test_cancelled_ahead_is_never_run(cluster: Any, start: Any, tmp_path: Path) -> None:
     worker, _ = await start("block", concurrency=1, cancel_grace=30)
     await wary_no_more(cluster, worker)
     long = cluster.submit(2)
     behind = [cluster.submit(0) for _ in range(10)]
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     cluster.on_cancel(behind[4].token)
     outcome = await cluster.outcome(behind[4], 1.5)
     assert "cancelled before it was started" in outcome.error

@@ -15,6 +15,7 @@ import pytest
 
 from taskq.errors import ErrorCode, OutcomeUnknown, PermissionDenied, Refusal, as_exception
 from taskq.worker import Worker, WorkerError, WorkerLost
+from tests.waiting import until_async
 
 
 def alive(pid: int) -> bool:
@@ -82,11 +83,11 @@ async def test_crashed_process_fails_its_task_and_is_replaced(
 
 
 @pytest.mark.slow
-async def test_claims_as_many_as_slots_are_free(cluster: Any, start: Any, until: Any) -> None:
+async def test_claims_as_many_as_slots_are_free(cluster: Any, start: Any) -> None:
     for _ in range(5):
         cluster.submit(0.2)
     await start("sleep", concurrency=3)
-    await until(lambda: len(cluster.outcomes) == 5)
+    await until_async(lambda: len(cluster.outcomes) == 5)
     assert cluster.claims[0] == 3
     assert max(cluster.claims) == 3
 
@@ -106,7 +107,7 @@ async def test_processes_run_side_by_side(cluster: Any, start: Any) -> None:
 
 @pytest.mark.slow
 async def test_task_that_holds_the_interpreter_lock_keeps_its_lease(
-    cluster: Any, start: Any, until: Any
+    cluster: Any, start: Any
 ) -> None:
     await start("hold_interpreter_lock", concurrency=1)
     task = cluster.submit(1.6, lease_ms=1_000)
@@ -119,61 +120,59 @@ async def test_task_that_holds_the_interpreter_lock_keeps_its_lease(
 
 @pytest.mark.slow
 async def test_unanswered_heartbeat_is_repeated_within_two_seconds(
-    cluster: Any, start: Any, until: Any
+    cluster: Any, start: Any
 ) -> None:
     await start("sleep", concurrency=1, heartbeat_interval=0.3)
-    await until(lambda: cluster.heartbeats)
+    await until_async(lambda: cluster.heartbeats)
     cluster.hang = True
     count = len(cluster.heartbeat_times)
-    await until(lambda: len(cluster.heartbeat_times) >= count + 2)
+    await until_async(lambda: len(cluster.heartbeat_times) >= count + 2)
     assert cluster.heartbeat_times[count + 1] - cluster.heartbeat_times[count] <= 2.2
 
 
 @pytest.mark.slow
-async def test_lost_token_stops_the_run_and_drops_its_outcome(
-    cluster: Any, start: Any, until: Any
-) -> None:
+async def test_lost_token_stops_the_run_and_drops_its_outcome(cluster: Any, start: Any) -> None:
     worker, _ = await start("sleep", concurrency=1, cancel_grace=0.1)
     lost = cluster.submit(30, lease_ms=1_000)
-    await until(lambda: [lost.token] in cluster.heartbeats)
+    await until_async(lambda: [lost.token] in cluster.heartbeats)
     cluster.invalid = [lost.token]
-    await until(lambda: worker.counts["dropped"] == 1, 5)
+    await until_async(lambda: worker.counts["dropped"] == 1, within_secs=5)
     await cluster.outcome(cluster.submit(0))
     assert lost.token not in cluster.outcomes
 
 
 async def test_pushed_cancellation_terminates_the_process(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
+    cluster: Any, start: Any, tmp_path: Path
 ) -> None:
     await start("start_child", concurrency=1, cancel_grace=0.1)
     pid_file = tmp_path / "pid"
     task = cluster.submit(str(pid_file))
-    await until(pid_file.exists)
+    await until_async(pid_file.exists)
     cluster.on_cancel(task.token)
     outcome = await cluster.outcome(task)
     assert not outcome.ok
     assert "cancelled" in outcome.error
     grandchild = int(pid_file.read_text())
-    await until(lambda: not alive(grandchild), 5)
+    await until_async(lambda: not alive(grandchild), within_secs=5)
 
 
 async def test_cancellation_kills_what_ignores_sigterm(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
+    cluster: Any, start: Any, tmp_path: Path
 ) -> None:
     await start("ignore_signals", concurrency=1, cancel_grace=0.2)
     task = cluster.submit(str(tmp_path / "started"))
-    await until((tmp_path / "started").exists)
+    await until_async((tmp_path / "started").exists)
     cluster.on_cancel(task.token)
     assert not (await cluster.outcome(task, 5)).ok
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
 async def test_cancellation_is_seen_through_the_flag(
-    cluster: Any, start: Any, until: Any, executor: str
+    cluster: Any, start: Any, executor: str
 ) -> None:
     await start("wait_for_cancel", concurrency=1, executor=executor)
     task = cluster.submit(lease_ms=1_000)
-    await until(lambda: [task.token] in cluster.heartbeats)
+    await until_async(lambda: [task.token] in cluster.heartbeats)
     cluster.cancel = [task.token]  # the fallback: in the answer to a heartbeat
     outcome = await cluster.outcome(task)
     assert (outcome.ok, json.loads(outcome.result)) == (True, "stopped by the flag")
@@ -181,7 +180,7 @@ async def test_cancellation_is_seen_through_the_flag(
 
 @pytest.mark.usefixtures("steady_clock")
 async def test_coroutine_functions_run_on_the_loop_and_are_cancelled(
-    cluster: Any, start: Any, until: Any
+    cluster: Any, start: Any
 ) -> None:
     await start("nap", concurrency=50)
     tasks = [cluster.submit(0.3) for _ in range(50)]
@@ -190,17 +189,17 @@ async def test_coroutine_functions_run_on_the_loop_and_are_cancelled(
     for task in tasks:
         assert (await cluster.outcome(task)).result == b'"napped"'
     assert asyncio.get_running_loop().time() - began < 3
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     await asyncio.sleep(0)
     cluster.on_cancel(hung.token)
     assert "cancelled" in (await cluster.outcome(hung, 3)).error
 
 
-async def test_outcomes_of_one_moment_share_a_frame(cluster: Any, start: Any, until: Any) -> None:
+async def test_outcomes_of_one_moment_share_a_frame(cluster: Any, start: Any) -> None:
     for _ in range(40):
         cluster.submit(0)
     await start("nap", concurrency=40)
-    await until(lambda: len(cluster.outcomes) == 40)
+    await until_async(lambda: len(cluster.outcomes) == 40)
     assert len(cluster.batches) < 30, "on a busy machine they end at several moments"
 
 
@@ -220,12 +219,12 @@ async def test_function_can_ask_for_its_task(
 
 
 @pytest.mark.slow
-async def test_outcomes_are_sent_again_until_answered(cluster: Any, start: Any, until: Any) -> None:
+async def test_outcomes_are_sent_again_until_answered(cluster: Any, start: Any) -> None:
     await start("sleep", concurrency=1)
     task = cluster.submit(0.3)
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     cluster.down = True
-    await until(lambda: cluster.log.count("outcomes") >= 2)
+    await until_async(lambda: cluster.log.count("outcomes") >= 2)
     assert not cluster.outcomes
     cluster.down = False
     assert (await cluster.outcome(task)).ok
@@ -248,12 +247,12 @@ async def test_outcome_is_repeated_when_refused_for_now(cluster: Any, start: Any
 
 
 async def test_drain_lets_running_tasks_end_and_claims_no_more(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
+    cluster: Any, start: Any, tmp_path: Path
 ) -> None:
     running = tmp_path / "running"
     worker, serving = await start("wait_for_removal", concurrency=1)
     task = cluster.submit(str(running))
-    await until(running.exists)
+    await until_async(running.exists)
     worker.stop()
     left = cluster.submit(str(running))
     await asyncio.sleep(0.3)
@@ -266,51 +265,45 @@ async def test_drain_lets_running_tasks_end_and_claims_no_more(
     assert cluster.released == []
 
 
-async def test_drain_gives_back_what_does_not_end_in_time(
-    cluster: Any, start: Any, until: Any
-) -> None:
+async def test_drain_gives_back_what_does_not_end_in_time(cluster: Any, start: Any) -> None:
     worker, serving = await start("sleep", concurrency=1, graceful_shutdown_timeout=0.3)
     task = cluster.submit(60)
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     worker.stop()
     await asyncio.wait_for(serving, 5)
     assert cluster.released == [task.token]
     assert not cluster.outcomes
 
 
-async def test_prefetched_tasks_start_without_another_claim(
-    cluster: Any, start: Any, until: Any
-) -> None:
+async def test_prefetched_tasks_start_without_another_claim(cluster: Any, start: Any) -> None:
     for _ in range(5):
         cluster.submit(0)
     await start("sleep", concurrency=1, prefetch=4)
-    await until(lambda: len(cluster.outcomes) == 5)
+    await until_async(lambda: len(cluster.outcomes) == 5)
     assert cluster.claims[0] == 5
 
 
 @pytest.mark.slow
-async def test_drain_gives_back_at_once_what_was_not_started(
-    cluster: Any, start: Any, until: Any
-) -> None:
+async def test_drain_gives_back_at_once_what_was_not_started(cluster: Any, start: Any) -> None:
     tasks = [cluster.submit(1.0), cluster.submit(0), cluster.submit(0)]
     worker, serving = await start("sleep", concurrency=1, prefetch=2)
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     await asyncio.sleep(0.2)
     worker.stop()
-    await until(lambda: cluster.released == [tasks[1].token, tasks[2].token], 0.5)
+    await until_async(lambda: cluster.released == [tasks[1].token, tasks[2].token], within_secs=0.5)
     assert not serving.done()
     await asyncio.wait_for(serving, 10)
     assert list(cluster.outcomes) == [tasks[0].token]
 
 
 async def test_cancelled_before_its_start_is_not_run(
-    cluster: Any, start: Any, until: Any, tmp_path: Path
+    cluster: Any, start: Any, tmp_path: Path
 ) -> None:
     running = tmp_path / "running"
     await start("wait_for_removal", concurrency=1, prefetch=1)
     cluster.submit(str(running))
     second = cluster.submit(str(tmp_path / "second"))
-    await until(lambda: running.exists() and cluster.ready.empty())
+    await until_async(lambda: running.exists() and cluster.ready.empty())
     await asyncio.sleep(0.1)
     cluster.on_cancel(second.token)
     running.unlink()
@@ -318,10 +311,10 @@ async def test_cancelled_before_its_start_is_not_run(
 
 
 @pytest.mark.slow
-async def test_second_stop_is_quick(cluster: Any, start: Any, until: Any) -> None:
+async def test_second_stop_is_quick(cluster: Any, start: Any) -> None:
     worker, serving = await start("sleep", concurrency=2)
     tasks = [cluster.submit(60), cluster.submit(60)]
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     worker.stop()
     await asyncio.sleep(0.1)
     assert not serving.done()
@@ -331,10 +324,10 @@ async def test_second_stop_is_quick(cluster: Any, start: Any, until: Any) -> Non
 
 
 @pytest.mark.slow
-async def test_worker_without_contact_gives_up(cluster: Any, start: Any, until: Any) -> None:
+async def test_worker_without_contact_gives_up(cluster: Any, start: Any) -> None:
     _, serving = await start("sleep", concurrency=1, max_inactivity=1.0)
     cluster.submit(60)
-    await until(cluster.ready.empty)
+    await until_async(cluster.ready.empty)
     cluster.down = True
     with pytest.raises(WorkerLost, match="max_inactivity"):
         await asyncio.wait_for(serving, 10)
@@ -372,7 +365,7 @@ def test_function_that_cannot_be_found_is_named(
     assert text in str(caught.value)
 
 
-async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path, until: Any) -> None:
+async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path) -> None:
     script = tmp_path / "victim.py"
     script.write_text(
         "import asyncio, sys, time\n"
@@ -398,7 +391,7 @@ async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path, unti
     assert all(alive(pid) for pid in pids)
     victim.kill()
     await victim.wait()
-    await until(lambda: not any(alive(pid) for pid in pids), 5)
+    await until_async(lambda: not any(alive(pid) for pid in pids), within_secs=5)
 
 
 async def test_working_folder_does_not_hide_our_modules(tmp_path: Path) -> None:

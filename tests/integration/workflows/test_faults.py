@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import taskq
-from tests.integration.app.conftest import until
 from tests.integration.app.lab import Lab
 from tests.integration.serving import serving_node, whole_cluster
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -157,7 +157,7 @@ def test_each_step_runs_once_although_a_worker_is_killed_after_each(lab: Lab) ->
         options = "--executor=thread", "--heartbeat-interval=500ms"
         worker = lab.work("shop:app", *options, LIFE=str(life))
         if life < 10:
-            until((lab.folder / f"after {life}").exists)
+            until((lab.folder / f"after {life}").exists, within_secs=30)
             worker.kill()
     assert handle.result(timeout=30) == lines(lab) == [f"{one} {one}" for one in range(10)]
 
@@ -182,7 +182,7 @@ def test_changed_code_is_deployed_while_workflows_sleep(lab: Lab) -> None:
     old = lab.work("old:app")
     orders = [lab.submit("order", number) for number in range(3)]
     report, gone = lab.submit("report", max_retries=3), lab.submit("gone")
-    until(lambda: lab.client.stats().suspended == 5)
+    until(lambda: lab.client.stats().suspended == 5, within_secs=30)
     old.terminate()
     old.wait()
     lab.work("new:app")
@@ -199,7 +199,7 @@ def test_changed_code_is_deployed_while_workflows_sleep(lab: Lab) -> None:
         report.result(timeout=30)
     assert report.status().retries == 0
     # No code is left for the workflow.
-    until(lambda: "gone" in lab.log())
+    until(lambda: "gone" in lab.log(), within_secs=30)
     gone.cancel(force=True)
     assert gone.status().state == taskq.TaskState.CANCELLED
 
@@ -225,11 +225,11 @@ def test_a_parent_gets_each_of_10_000_results_once_through_ten_kills(tmp_path: P
         lab.work("shop:app", "--executor=thread", "--concurrency=8")
         handle = lab.submit("squares", count)
         # The first kill meets the making of the children, and each other one some that end.
-        until(lambda: lab.client.stats().totals["submitted"] > 1)
+        until(lambda: lab.client.stats().totals["submitted"] > 1, within_secs=30)
         kill_leader()
         for thousands in range(1, 10):
             allow(1_000 * thousands + 500)
-            until(lambda least=1_000 * thousands: len(lines(lab)) > least)
+            until(lambda least=1_000 * thousands: len(lines(lab)) > least, within_secs=30)
             kill_leader()
         allow(count)
         assert handle.result(timeout=60) == [number * number for number in range(count)]
@@ -241,9 +241,9 @@ def test_results_and_a_cancel_reach_a_run_that_cannot_be_suspended(lab: Lab) -> 
     lab.write(shop=HEAD + HEARTBEAT)
     handle, bare = lab.submit("beating"), lab.submit("without steps")
     lab.work("shop:app", "--concurrency=3")
-    until(lambda: {"began", "waits"} <= set(lines(lab)))
+    until(lambda: {"began", "waits"} <= set(lines(lab)), within_secs=30)
     lab.client.steps.signal(handle.id, "go")
-    until(lambda: "signalled" in lines(lab))
+    until(lambda: "signalled" in lines(lab), within_secs=30)
     for one in (handle, bare):
         one.cancel()
         with pytest.raises(taskq.TaskCancelled):

@@ -20,8 +20,8 @@ from taskq.functions.encryption import Encrypted
 from taskq.messages.flow import RetryAfter
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.testing import Broker
-from tests.integration.config.node_process import until
 from tests.unit.cli.documented import check
+from tests.waiting import until
 
 
 @pytest.fixture

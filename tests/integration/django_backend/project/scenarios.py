@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import sys
-import time
 import unittest
 import uuid
 from datetime import timedelta
@@ -21,6 +20,7 @@ from shop import elsewhere, tasks
 import taskq
 from taskq.contrib.django import Backend
 from taskq.contrib.django.framework import InvalidTask, TaskResultDoesNotExist, signals
+from tests.waiting import until
 
 django.setup()
 backend = tasks.echo.get_backend()
@@ -28,25 +28,14 @@ unserved = tasks.echo.using(queue_name="unserved")
 
 
 def finished(result):
-    deadline = time.monotonic() + 40
-    while not result.is_finished:
-        assert time.monotonic() < deadline, result
-        time.sleep(0.02)
-        result.refresh()
+    until(lambda: result.is_finished or result.refresh(), within_secs=40)
     return result
-
-
-def until(condition):
-    deadline = time.monotonic() + 40
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def heard(result):
     """The signals of a task. `task_finished` follows when the outcome is stored."""
     path = Path(f"{result.id}.signals")
-    until(lambda: not path.read_text().endswith("RUNNING "))
+    until(lambda: not path.read_text().endswith("RUNNING "), within_secs=40)
     return path.read_text().split()
 
 
@@ -208,7 +197,7 @@ def test_a_coroutine_below_a_plain_decorator():
 
 def test_a_coroutine_keeps_its_connection_while_another_ends():
     reading = tasks.read_slowly.enqueue()
-    until(Path("reading").exists)
+    until(Path("reading").exists, within_secs=40)
     heard(finished(tasks.halve.using(queue_name="together").enqueue(1)))
     Path("other-has-ended").touch()
     assert finished(reading).return_value == [[1], [2]]

@@ -26,11 +26,12 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 import taskq
 from cluster.gateway.grpc.messages import describe
 from taskq.limits import ERROR_SIZE_MAX, MIB
-from tests.integration.config.node_process import NodeProcess, serving, until
+from tests.integration.config.node_process import NodeProcess, serving
 from tests.integration.gateway.grpc_node import Worker, generate, grpc_node
 from tests.integration.gateway.rest_node import gateway_of
 from tests.integration.gateway.test_callers import auth, lines
 from tests.integration.tls.files import Files
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")

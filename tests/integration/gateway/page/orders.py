@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import taskq
-from tests.integration.config.node_process import until
+from tests.waiting import until
 
 approved = taskq.Signal("approved", str)
 

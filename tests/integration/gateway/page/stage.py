@@ -19,8 +19,8 @@ import httpx
 from chaos.live.cluster import LiveCluster
 from chaos.ports import free_ports
 from taskq.results import TaskState
-from tests.integration.config.node_process import until
 from tests.integration.gateway.page import shop
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[4]
 

@@ -11,9 +11,10 @@ import httpx
 import pytest
 
 import taskq
-from tests.integration.config.node_process import NodeProcess, until
+from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.page.looking import NARROW, confirm, looking
 from tests.integration.gateway.rest_node import rest_node
+from tests.waiting import until
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
