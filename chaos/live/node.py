@@ -31,15 +31,16 @@ class NodeDied(Exception):
 
 class LiveNode:
     """`python -m cluster.node` on `home`/data and a fixed port of `host`, an address of this
-    machine.
+    machine. It does not run until `spawn`, and logs to `home`/node.log.
 
-    `settings`: `{"group.key": value}`; folder and ports are added. `module` may be one that runs
-    the node in another way. Its log goes to `home`/node.log. Not running until `spawn`. `pid` and
-    `spawned_at` are those of the running, or last, process. `prefix`: words before the command,
-    which end in running it in the same process. `settings`, `environment`: of the next process;
-    nemeses set them between two starts. `config`: a file with more settings. `output`: a file
-    descriptor that takes the log of the next process in place of the file. `disk`: after `equip`,
-    what stands in front of its folder from the next start on.
+    `settings` is `{"group.key": value}`; the folder and the ports are added. `module` may be one
+    that runs the node in another way. `prefix` has words before the command, which must end by
+    running it in the same process.
+
+    These attributes apply to the next process, and may be changed between two starts: `program`,
+    `settings`, `environment`, `config` (a file with more settings), `output` (a file descriptor
+    that takes the log in place of the file) and `disk` (see `equip`). `pid` and `spawned_at` are
+    those of the running, or last, process.
     """
 
     def __init__(
@@ -51,21 +52,22 @@ class LiveNode:
         port: int | None = None,
         module: str = "cluster.node",
         prefix: Sequence[str] = (),
+        environment: Mapping[str, str] | None = None,
+        output: int | None = None,
     ) -> None:
         self.host = host
-        self.environment: dict[str, str] = {}
+        self.environment = dict(environment or {})
         self.disk: ShimmedDisk | None = None
         self.home = home
         self.folder = home / "data"
         self.log = home / "node.log"
         self.port = port or free_port()
         self.spawned_at = 0.0
-        self._module = module
-        self._prefix = prefix
+        self.program = [*prefix, sys.executable, "-m", module]
         self._ready = home / "ready.json"
         self._process: subprocess.Popen[bytes] | None = None
         self.config: Path | None = None
-        self.output: int | None = None
+        self.output = output
         # Version 0.1.0 has no gateway, and refuses the settings that switch it off.
         self.knows_gateway = True
         self.settings = {
@@ -115,8 +117,7 @@ class LiveNode:
         """Starts the process and does not wait."""
         assert not self.running, "already running"
         self._ready.unlink(missing_ok=True)
-        command = [*self._prefix, sys.executable, "-m", self._module]
-        command += ["--ready-file", str(self._ready)]
+        command = [*self.program, "--ready-file", str(self._ready)]
         if self.config is not None:
             command += ["--config", str(self.config)]
         for key, value in self.settings.items():
@@ -148,7 +149,7 @@ class LiveNode:
         return time.monotonic() - self.spawned_at
 
     def addresses(self) -> dict[str, str]:
-        """Where the serving process listens: "broker" and "monitoring", "host:port" each."""
+        """Where the serving process listens: "host:port" by the name of each port."""
         found: dict[str, str] = json.loads(self._ready.read_text())
         return found
 
@@ -190,6 +191,13 @@ class LiveNode:
         started = time.monotonic()
         self.ask_to_stop()
         return self.wait(STOP_SECS) - started
+
+    def end(self, *signals: signal.Signals) -> int | None:
+        """Sends the signals and waits for the end; the exit code. Kills after 20 s."""
+        for number in signals:
+            os.kill(self.pid, number)
+        self.wait(STOP_SECS)
+        return self.returncode
 
     def wait(self, timeout_secs: float) -> float:
         """Waits for the end; the time then. Raises subprocess.TimeoutExpired after a SIGKILL."""

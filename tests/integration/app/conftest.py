@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib.util
-import os
 import signal
 import subprocess
 import sys
@@ -15,13 +14,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.integration import warm
-from tests.integration.serving import serving_node
+from tests.nodes import clean_environment, serving_node
 from tests.waiting import until
 
 if TYPE_CHECKING:
     from tests.integration.app.lab import Lab
 
-ROOT = Path(__file__).parents[3]
 
 SHOP = """
 import ctypes, os, time
@@ -110,20 +108,11 @@ class Shop:
     def work(self, *arguments: str, target: str = "shop:app") -> subprocess.Popen[bytes]:
         """Starts a worker; it is there once it has written that it is."""
         log = self.log(len(self._workers))
-        environment = {
-            **{
-                name: value
-                for name, value in os.environ.items()
-                if not name.startswith("TASKQ") or "__ENABLE_" in name
-            },
-            "PYTHONPATH": str(ROOT),
-            "TASKQ_URL": self.url,
-        }
         with log.open("wb") as file:
             worker = warm.Popen(
                 [sys.executable, "-P", "-m", "taskq.cli", "worker", target, *arguments],
                 cwd=self.folder,
-                env=environment,
+                env=clean_environment({"TASKQ_URL": self.url}),
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,

@@ -13,7 +13,7 @@ from typing import Any
 
 import taskq
 from tests.integration import warm
-from tests.integration.app.conftest import ROOT
+from tests.nodes import ROOT
 from tests.waiting import until
 
 

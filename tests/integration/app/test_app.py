@@ -19,7 +19,8 @@ import taskq
 from taskq import TaskCancelled, TaskFailed, TaskState
 from taskq.cli import exits
 from tests.integration import warm
-from tests.integration.app.conftest import ROOT, Shop
+from tests.integration.app.conftest import Shop
+from tests.nodes import ROOT
 from tests.waiting import until
 
 # About every sixth used to leave a lease, to end by itself: a claim that waited came after the

@@ -9,7 +9,8 @@ import sys
 
 import pytest
 
-from tests.integration.app.conftest import ROOT, Shop
+from tests.integration.app.conftest import Shop
+from tests.nodes import ROOT
 
 PAGE = (ROOT / "docs" / "app.md").read_text("utf-8")
 SNIPPETS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)

@@ -10,7 +10,7 @@ import pytest
 
 import taskq
 from tests.integration.app.conftest import Shop
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.waiting import until
 
 COUNT = 300

@@ -7,7 +7,6 @@ from uuid import UUID
 
 import pytest
 
-from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.client.identifier import new_task_id
@@ -17,6 +16,7 @@ from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Wait
 from tests.integration.app.lab import Lab
 from tests.integration.config import live_node
+from tests.nodes import serving_node
 from tests.waiting import until
 
 APP = """
@@ -99,12 +99,7 @@ def test_clients_see_it_and_workers_give_it_back(
 
 @pytest.mark.slow
 async def test_workflows_and_their_limits_come_with_the_upgrade(tmp_path: Path) -> None:
-    old = LiveNode(tmp_path / "node")
-    old.environment = environment_of("0.2.0", tmp_path)
-    old.spawn()
-    try:
-        await old.serving()
-    finally:
+    with serving_node(tmp_path / "node", environment=environment_of("0.2.0", tmp_path)) as old:
         old.kill()
     given = {"broker.suspended_max": 1, "persistence.data_dir": old.folder}
     async with live_node.running(tmp_path, given) as node:

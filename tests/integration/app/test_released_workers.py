@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import runpy
 from collections.abc import Iterator
 from contextlib import closing
@@ -18,6 +17,7 @@ from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from tests.integration.app.lab import Lab
+from tests.nodes import bring_up
 from tests.waiting import until
 
 OLD = """
@@ -76,15 +76,10 @@ def released(tmp_path: Path) -> dict[str, str]:
 
 @pytest.fixture
 def old_node(tmp_path: Path, released: dict[str, str]) -> Iterator[LiveNode]:
-    node = LiveNode(tmp_path / "node")
-    node.environment = released
-    node.knows_gateway = False
-    node.spawn()
-    try:
-        asyncio.run(node.serving())
+    with LiveNode(tmp_path / "node", environment=released) as node:
+        node.knows_gateway = False
+        bring_up(node)
         yield node
-    finally:
-        node.kill()
 
 
 @pytest.mark.slow
@@ -121,8 +116,7 @@ def test_producers_then_workers_then_the_node(
             old_node.kill()
             old_node.environment = {}
             old_node.knows_gateway = True
-            old_node.spawn()
-            asyncio.run(old_node.serving())
+            bring_up(old_node)
             assert shipped_by() == "acme"
             assert lab.start("-c", OLD_PRODUCER, PYTHONPATH=released["PYTHONPATH"]).wait(60) == 0
             assert lab.log() == "{'due': '2030-01-02', 'price': '3.0', 'by': 'nobody'}\n"

@@ -16,7 +16,7 @@ from taskq import TaskFailed, TaskState
 from taskq.cli import exits
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from tests.integration.app.conftest import Shop
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.waiting import until
 
 # The delays of a second and more are those of deploys that take minutes.

@@ -14,6 +14,7 @@ import psutil
 from chaos.live.node import LiveNode
 from taskq import commands
 from taskq.protocol.connection import ClientConnection
+from tests.nodes import serving_node
 
 # Far beyond what any answer here takes.
 PATIENCE_SECS = 20.0
@@ -122,13 +123,8 @@ LOUD = ("error", "critical")
 @contextmanager
 def under_attack(home: Path, **settings: Any) -> Iterator[Victim]:
     """A node as a process of its own; `settings` with `__` for the dot."""
-    node = LiveNode(home, {key.replace("__", "."): value for key, value in settings.items()})
-    with node:
-        node.spawn()
-        end = time.monotonic() + PATIENCE_SECS
-        while not node.is_serving():
-            assert time.monotonic() < end, node.log_tail()
-            time.sleep(POLL_SECS)
+    given = {key.replace("__", "."): value for key, value in settings.items()}
+    with serving_node(home, given) as node:
         victim = Victim(node)
         yield victim
         victim.healthy.close()

@@ -53,7 +53,7 @@ class Seaweed:
             self._process = subprocess.Popen(
                 command, cwd=self._home, env=variables, stdout=log, stderr=log
             )
-        until(self._serves, 60, "SeaweedFS serves")
+        until(self._serves, "SeaweedFS serves", within_secs=60)
 
     def _serves(self) -> bool:
         assert self._process.poll() is None, (self._home / "log").read_text()[-2000:]

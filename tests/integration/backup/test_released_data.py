@@ -1,6 +1,5 @@
 """A folder and a backup that a real node of version 0.2.0 wrote, with all its features in use."""
 
-import asyncio
 import os
 import shutil
 import subprocess
@@ -17,6 +16,7 @@ from taskq import Client, TaskSpec, commands
 from taskq.levels import LEVEL_MAX
 from taskq.messages import flow, maps, schedules
 from taskq.results import Upgraded
+from tests.nodes import bring_up
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -30,8 +30,7 @@ def taskq_command(variables, *words):
 
 
 def serve(node):
-    node.spawn()
-    asyncio.run(node.serving())
+    bring_up(node)
     return Client(node.url)
 
 

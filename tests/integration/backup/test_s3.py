@@ -20,7 +20,7 @@ from taskq.cli.command import Failure
 from taskq.limits import MIB
 from tests.integration.backup.seaweed import BUCKET, Seaweed, environment, relay
 from tests.integration.cli.conftest import Shell
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 from tests.unit.cli.documented import check
 
 pytestmark = [

@@ -15,7 +15,7 @@ from taskq.client import backup
 from taskq.client.backup import BackupInterrupted, open_backup
 from taskq.commands import TransferLeadership
 from tests.integration.backup.backed_up import fetch, reader_of
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import subprocess
 import sys
@@ -18,6 +17,7 @@ import pytest
 from chaos.live.clock import STEADY, WALL, Clock
 from chaos.live.node import LiveNode
 from taskq import Client
+from tests.nodes import bring_up
 
 # `.ci/run` installs the library; where it is missing, that is an error.
 pytestmark = [pytest.mark.thorough, pytest.mark.root]
@@ -172,8 +172,7 @@ def test_a_node_lives_by_a_wrong_clock(tmp_path: Path) -> None:
         clock = Clock(node)
         clock.put_on(WALL)
         clock.be_off(YEAR_SECS)
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         with Client(node.url) as client:
             client.submit("q", b"")
             clock.be_off(-YEAR_SECS)

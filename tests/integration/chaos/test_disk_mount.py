@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from chaos.live.node import LiveNode
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 from taskq.limits import MIB
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 pytestmark = pytest.mark.root
@@ -88,9 +88,7 @@ async def held(client: AsyncClient) -> set[str]:
 async def test_a_disk_that_is_really_full_loses_nothing_and_is_used_again(
     small_disk: Path, tmp_path: Path
 ) -> None:
-    with LiveNode(tmp_path, {"persistence.disk_reserve_bytes": RESERVE}) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path, {"persistence.disk_reserve_bytes": RESERVE}) as node:
         async with AsyncClient(node.url) as client:
             submitter = Submitter(client)
             await until_async(submitter.one, "a submit is taken", within_secs=PATIENCE_SECS)

@@ -10,14 +10,24 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.integration import warm
-from tests.waiting import until
+from tests.nodes import clean_environment, serving_node
 
-ROOT = Path(__file__).parents[3]
 TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
+
+
+def read_until(stream: Any, text: str) -> str:
+    """Lines up to the one that holds `text`."""
+    lines = []
+    for line in stream:
+        lines.append(line)
+        if text in line:
+            return "".join(lines)
+    pytest.fail(f"{text!r} not in {''.join(lines)}")
 
 
 class Shell:
@@ -28,17 +38,9 @@ class Shell:
         self.scratch = folder / "tmp"
         self.scratch.mkdir()
         self._mark = uuid.uuid4().hex
-        self.environment = {
-            **{
-                name: value
-                for name, value in os.environ.items()
-                if not name.startswith("TASKQ") or "__ENABLE_" in name
-            },
-            "TASKQ_TEST_MARK": self._mark,
-            "TMPDIR": str(self.scratch),
-            "PYTHONPATH": str(ROOT),
-            "COLUMNS": "160",
-        }
+        self.environment = clean_environment(
+            {"TASKQ_TEST_MARK": self._mark, "TMPDIR": str(self.scratch), "COLUMNS": "160"}
+        )
         self._started: list[subprocess.Popen[str]] = []
 
     def run(
@@ -108,14 +110,6 @@ class Shell:
             sys.stderr.write(f"{process.args} ended with {process.returncode}: {told}\n")
 
 
-@pytest.fixture(scope="session", autouse=True)
-def _ctrl_c_reaches_what_is_started() -> None:
-    """A shell lets its background jobs ignore SIGINT, and they hand that on: also to what the tests
-    of such a job start, which then could not be interrupted."""
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.default_int_handler)
-
-
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
     made = Shell(tmp_path)
@@ -140,27 +134,5 @@ def new_shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[],
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node that serves for the tests of a module."""
-    folder = tmp_path_factory.mktemp("node")
-    ready = folder / "ready.json"
-    settings = {
-        "broker.host": "127.0.0.1",
-        "broker.port": "0",
-        "monitoring.prometheus_port": "0",
-        "persistence.data_dir": str(folder / "data"),
-    }
-    overrides = [f"--set={path}={value}" for path, value in settings.items()]
-    log = (folder / "log").open("wb")
-    node = warm.Popen(
-        [sys.executable, "-m", "cluster.node", *overrides, "--ready-file", str(ready)],
-        cwd=ROOT,
-        stdout=log,
-        stderr=log,
-    )
-    try:
-        until(lambda: ready.exists() or node.poll() is not None, within_secs=40)
-        assert node.poll() is None, (folder / "log").read_text()
-        yield "taskq://" + json.loads(ready.read_text())["broker"]
-    finally:
-        node.terminate()
-        node.wait(20)
-        log.close()
+    with serving_node(tmp_path_factory.mktemp("node")) as node:
+        yield node.url

@@ -12,19 +12,10 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
+from tests.integration.cli.conftest import read_until
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
-
-
-def read_until(stream: Any, text: str) -> str:
-    """Lines up to the one that holds `text`."""
-    lines = []
-    for line in stream:
-        lines.append(line)
-        if text in line:
-            return "".join(lines)
-    pytest.fail(f"{text!r} not in {''.join(lines)}")
 
 
 def start(shell: Any, *options: str) -> tuple[Any, str]:

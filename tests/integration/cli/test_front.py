@@ -15,18 +15,9 @@ import pytest
 from chaos.ports import free_ports
 from taskq.cli.local.ports import take
 from taskq.cli.local.wordcount import count_directly, count_file, standard_library
+from tests.integration.cli.conftest import read_until
 from tests.unit.cli.documented import check
 from tests.waiting import until
-
-
-def read_until(stream: Any, text: str) -> str:
-    """Lines up to the one that holds `text`."""
-    lines = []
-    for line in stream:
-        lines.append(line)
-        if text in line:
-            return "".join(lines)
-    pytest.fail(f"{text!r} not in {''.join(lines)}")
 
 
 def signal_group(process: Any, number: int) -> None:

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.integration.config.live_node import LOCAL, PATIENCE_SECS
-from tests.integration.config.node_process import environment, options
+from tests.nodes import clean_environment, options
 
 # Sends the signal from a finalizer, when the module is imported.
 SITE = """
@@ -45,7 +45,7 @@ def test_ctrl_c_inside_an_import_ends_the_program(tmp_path, module, command, cod
     ended = subprocess.run(
         [sys.executable, *command],
         cwd=tmp_path,
-        env=environment({"PYTHONPATH": str(tmp_path)}),
+        env=clean_environment({"PYTHONPATH": str(tmp_path)}),
         capture_output=True,
         text=True,
         timeout=PATIENCE_SECS,

@@ -19,8 +19,8 @@ from taskq import AsyncClient, ConnectionFailed
 from taskq.errors import ErrorCode, Refusal
 from tests.integration.black_hole import black_hole
 from tests.integration.client.scripted_node import ScriptedNode, Silent
-from tests.integration.serving import serving_node
 from tests.integration.tls.files import Files
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 SILENT = "127.0.0.2"

@@ -16,7 +16,7 @@ from taskq import commands as c
 from taskq.client.network import known_cluster
 from taskq.errors import ErrorCode, refuse
 from tests.integration.client.scripted_node import Drop, ScriptedNode
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 TASK = b'{"args": ["x"], "kwargs": {}}'

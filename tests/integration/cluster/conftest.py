@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from chaos.live.cluster import LiveCluster
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 
 
 @pytest.fixture(scope="module")

@@ -19,6 +19,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from chaos.live.rot import FLIP, LAST_BLOCK, damage
 from taskq import AsyncClient
+from tests.nodes import serving_node, whole_cluster
 from tests.waiting import until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
@@ -68,9 +69,7 @@ async def sets_its_state_aside(node: LiveNode) -> None:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LiveCluster]:
-    with LiveCluster(tmp_path, settings=CUT_EARLY) as made:
-        made.start()
-        asyncio.run(made.whole())
+    with whole_cluster(tmp_path, settings=CUT_EARLY) as made:
         yield made
 
 
@@ -124,9 +123,7 @@ async def test_no_backup_is_made_of_a_damaged_member_and_it_heals(
 
 
 async def test_a_single_node_that_cannot_read_its_state_for_a_backup_stops(tmp_path: Path) -> None:
-    with LiveNode(tmp_path / "node", CUT_EARLY) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path / "node", CUT_EARLY) as node:
         await submit_all(node.url)
         node.terminate()
         node.spawn()

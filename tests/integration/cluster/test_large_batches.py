@@ -6,7 +6,7 @@ import pytest
 
 from taskq import AsyncClient, commands
 from taskq.limits import BATCH_COUNT_MAX
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 pytestmark = pytest.mark.slow
 

@@ -21,6 +21,7 @@ from taskq.client.calls.call import Call
 from taskq.client.network.address import Address
 from taskq.testing import Broker
 from tests.integration.probes import asked
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
@@ -147,9 +148,7 @@ async def test_on_a_released_node(tmp_path: Path, version: str) -> None:
 async def test_a_full_node_prefers_other_clients_and_the_reader_says_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with LiveNode(tmp_path, {"broker.max_connections": 3}) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path, {"broker.max_connections": 3}) as node:
         async with AsyncClient(node.url) as client, readers(client, result) as (task, all_):
             await until_gauge(node, "tq_parked_queries", COUNT)
             async with AsyncClient(node.url) as other:

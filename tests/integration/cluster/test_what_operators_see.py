@@ -22,13 +22,13 @@ from taskq import Client, TaskqError
 from taskq.cli.main import cli
 from tests.integration.tls.cluster import running
 from tests.integration.tls.files import Files
+from tests.nodes import bring_up
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
 
 ALL_SERVE = "All 3 nodes are healthy; one may fail."
 TWO_SERVE = "2 of 3 nodes are healthy; the cluster stops if one more fails."
-WAIT_SECS = 20.0
 
 
 def status(url: str) -> str:
@@ -109,8 +109,7 @@ def test_a_node_with_an_old_secret_does_not_speak_for_the_cluster(cluster: LiveC
     lines = {name: len(one.log_lines()) for name, one in cluster.nodes.items()}
     others = [one for one in cluster.nodes if one != old]
     with cluster.make(old, {"raft.secret": "the secret of last year"}) as node:
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         alone, everybody = node.url, f"{node.url},{cluster.url.removeprefix('taskq://')}"
         until(lambda: conditions(everybody)[old] == "other_secret")
         shown = status(everybody)
@@ -135,8 +134,7 @@ def test_a_node_with_an_old_certificate_does_not_speak_for_the_cluster(tmp_path:
         other.api("n1")
         tls.nodes["n1"].terminate()
         tls.nodes["n1"].settings.update(other.raft("n1"))
-        tls.nodes["n1"].spawn()
-        asyncio.run(tls.nodes["n1"].serving())
+        bring_up(tls.nodes["n1"])
         cert, key = tls.mailer
         files = f"ca_file={tls.files.ca}&cert_file={cert}&key_file={key}"
         url = f"{tls.url}?{files}"
@@ -163,8 +161,7 @@ def test_a_cloned_machine_is_named_and_harms_nobody(cluster: LiveCluster, tmp_pa
     )
     own = {"persistence.data_dir": tmp_path / "clone", "raft.port": raft_port, "raft.peers": peers}
     with cluster.make(cloned, {**own, "broker.port": 0}, tmp_path) as clone:
-        clone.spawn()
-        asyncio.run(clone.serving())
+        bring_up(clone)
         until(lambda: warnings(clone, 0, "this node is running twice"))
         until(lambda: warnings(cluster.nodes[leader], lines[leader], "a node is running twice"))
         until(lambda: conditions(cluster.url)[cloned] == "twice")

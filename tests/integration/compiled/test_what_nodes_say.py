@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from cluster import node as machine_notes
 from cluster.replication.links.note import Note, decode_note, encode_note
 from taskq.compiled.choice import Build
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 
 TASKQ = Path(sys.executable).with_name("taskq")
 

@@ -22,7 +22,6 @@ from taskq.results import HelloReply
 LOCAL = {"broker.host": "127.0.0.1", "broker.port": 0, "monitoring.prometheus_port": 0}
 # Far beyond what anything here takes: a node that does not answer fails its test.
 PATIENCE_SECS = 20.0
-POLL_SECS = 0.02
 
 
 class Node:

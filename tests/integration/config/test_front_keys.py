@@ -17,9 +17,9 @@ from chaos.ports import free_port
 from cluster.config import ConfigError, load_config
 from cluster.node import CannotStart
 from tests.integration.config.live_node import running
-from tests.integration.config.node_process import serving
 from tests.integration.config.tested_keys import acts
 from tests.integration.tls.files import Files
+from tests.nodes import serving_node
 
 THE_KEY = "tq_a-key-of-tests"
 A_KEY = "[{hash: 'sha256:" + sha256(THE_KEY.encode()).hexdigest() + "', role: admin}]"
@@ -29,10 +29,10 @@ A_KEY = "[{hash: 'sha256:" + sha256(THE_KEY.encode()).hexdigest() + "', role: ad
 @pytest.mark.slow
 def test_ports_speak_tls(tmp_path: Path) -> None:
     files = Files(tmp_path)
-    with serving(tmp_path, {**files.api("node1"), "monitoring.enable_tls": "true"}) as node:
-        with taskq.Client(f"taskqs://{node.served['broker']}", ca_file=files.ca) as client:
+    with serving_node(tmp_path, {**files.api("node1"), "monitoring.enable_tls": "true"}) as node:
+        with taskq.Client(f"taskqs://{node.addresses()['broker']}", ca_file=files.ca) as client:
             client.submit("q")
-        url = f"https://{node.served['monitoring']}/metrics"
+        url = f"https://{node.addresses()['monitoring']}/metrics"
         with urlopen(url, context=files.context(), timeout=5) as page:
             assert b'tq_certificate_expiry_seconds{setting="api.cert_file"}' in page.read()
         assert node.end(signal.SIGTERM) == 0
@@ -44,13 +44,13 @@ def test_clients_have_to_show_certificates_and_probes_need_not(tmp_path: Path) -
     files = Files(tmp_path)
     given = {**files.api("node1"), "api.client_ca_file": files.ca, "monitoring.enable_tls": "true"}
     cert, key = files.client()
-    with serving(tmp_path, given) as node:
-        url = f"taskqs://{node.served['broker']}?ca_file={files.ca}"
+    with serving_node(tmp_path, given) as node:
+        url = f"taskqs://{node.addresses()['broker']}?ca_file={files.ca}"
         with taskq.Client(f"{url}&cert_file={cert}&key_file={key}") as client:
             client.submit("q")
         with taskq.Client(url, timeout=0.3) as client, pytest.raises(taskq.ConnectionFailed):
             client.submit("q")
-        url = f"https://{node.served['monitoring']}/livez"
+        url = f"https://{node.addresses()['monitoring']}/livez"
         with urlopen(url, context=files.context(), timeout=5) as page:
             assert page.status == 200
         assert node.end(signal.SIGTERM) == 0
@@ -92,8 +92,8 @@ def test_keys_and_their_switch_go_together() -> None:
 @acts("auth.enabled", "auth.api_keys")
 @pytest.mark.slow
 def test_a_node_with_keys_wants_one(tmp_path: Path) -> None:
-    with serving(tmp_path, {"auth.enabled": "true", "auth.api_keys": A_KEY}) as node:
-        address = node.served["broker"]
+    with serving_node(tmp_path, {"auth.enabled": "true", "auth.api_keys": A_KEY}) as node:
+        address = node.addresses()["broker"]
         with (
             taskq.Client(f"taskq://{address}", timeout=5) as client,
             pytest.raises(taskq.PermissionDenied, match="requires an API key"),
@@ -131,10 +131,14 @@ async def test_metrics_may_stay_on_another_address_than_clients_use(tmp_path: Pa
 def logged(folder: Path, given: dict[str, Any]) -> list[str]:
     """The log of a node that started and stopped."""
     folder.mkdir()
-    with serving(folder, given) as node:
+    with serving_node(folder, given) as node:
         assert node.end(signal.SIGTERM) == 0
         # What it says of its build depends on this machine.
-        return [line for line in node.log() if "this node runs" not in line]
+        return [
+            line
+            for line in node.log.read_text("utf-8").splitlines()
+            if "this node runs" not in line
+        ]
 
 
 @acts("monitoring.json_logging")

@@ -16,15 +16,9 @@ from pathlib import Path
 import pytest
 
 import taskq
+from chaos.live.node import LiveNode
 from tests.integration.config.live_node import LOCAL, PATIENCE_SECS
-from tests.integration.config.node_process import (
-    TQ_BROKER,
-    NodeProcess,
-    environment,
-    options,
-    outcome,
-    serving,
-)
+from tests.nodes import bring_up, clean_environment, line_with, options, outcome, serving_node
 
 SCRIPT = Path(sys.executable).with_name("tq-broker")
 
@@ -94,18 +88,18 @@ def test_places_that_cannot_be_used(tmp_path: Path, setting: str, words: str) ->
 
 @pytest.mark.slow
 def test_a_folder_in_use_is_left_alone(tmp_path: Path) -> None:
-    with serving(tmp_path) as node:
+    with serving_node(tmp_path) as node:
         place = options({**LOCAL, "persistence.data_dir": tmp_path / "data"})
         code, said = outcome(*place)
-        assert (code, f"in use by process {node.process.pid}" in said) == (1, True), said
+        assert (code, f"in use by process {node.pid}" in said) == (1, True), said
         assert node.end(signal.SIGTERM) == 0
 
 
 # --- how it ends ---------------------------------------------------------------------------------
 
 
-def words(node: NodeProcess) -> list[str]:
-    return [json.loads(line)["message"] for line in node.log()]
+def words(node: LiveNode) -> list[str]:
+    return [line["message"] for line in node.log_lines()]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +109,7 @@ def words(node: NodeProcess) -> list[str]:
 )
 @pytest.mark.slow
 def test_a_signal_ends_it_cleanly(tmp_path: Path, signals: list[signal.Signals]) -> None:
-    with serving(tmp_path) as node:
+    with serving_node(tmp_path) as node:
         assert node.end(*signals) == 0
         said = [line for line in words(node) if not line.startswith("this node runs pure Python")]
         assert said[1:] == ["this node was elected leader", "serving", "stopping", "stopped"]
@@ -125,24 +119,24 @@ def test_a_signal_ends_it_cleanly(tmp_path: Path, signals: list[signal.Signals])
 @pytest.mark.slow
 def test_a_closed_terminal_ends_it_and_a_hang_up_by_hand_does_not(tmp_path: Path) -> None:
     number, its_end = os.openpty()
-    on_terminal = [sys.executable, "-c", _ON_TERMINAL, os.ttyname(its_end), *TQ_BROKER]
+    on_terminal = [sys.executable, "-c", _ON_TERMINAL, os.ttyname(its_end)]
     os.close(its_end)
     with (
         open(number, "rb", buffering=0) as terminal,
-        serving(tmp_path, command=on_terminal) as node,
+        serving_node(tmp_path, prefix=on_terminal) as node,
     ):
-        node.process.send_signal(signal.SIGHUP)  # asks it to read its files again
+        os.kill(node.pid, signal.SIGHUP)  # asks it to read its files again
         submit(node)
         terminal.close()
-        assert node.process.wait(PATIENCE_SECS) == 0
+        assert node.end() == 0
         assert words(node)[-2:] == ["stopping", "stopped"]
 
 
-# A session of its own on that terminal. A parent that ignores SIGHUP, as nohup does, would hand
-# that on.
+# The node leads a session, so the terminal that it opens becomes its own. A parent that ignores
+# SIGHUP, as nohup does, would hand that on.
 _ON_TERMINAL = (
     "import os, signal, sys; signal.signal(signal.SIGHUP, signal.SIG_DFL);"
-    " os.setsid(); os.open(sys.argv[1], os.O_RDWR); os.execv(sys.argv[2], sys.argv[2:])"
+    " os.open(sys.argv[1], os.O_RDWR); os.execv(sys.argv[2], sys.argv[2:])"
 )
 
 
@@ -151,7 +145,7 @@ def test_ctrl_c_at_any_moment_of_the_start_ends_it(tmp_path: Path, after_secs: f
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", "cluster", *options(LOCAL | {"broker.port": 0})],
         cwd=tmp_path,
-        env=environment(),
+        env=clean_environment(),
         stderr=subprocess.PIPE,
         text=True,
     )
@@ -170,14 +164,14 @@ def test_ctrl_c_at_any_moment_of_the_start_ends_it(tmp_path: Path, after_secs: f
 
 @pytest.mark.slow
 def test_under_nohup_a_closed_terminal_does_not_end_it(tmp_path: Path) -> None:
-    with serving(tmp_path, command=["nohup", *TQ_BROKER]) as node:
-        node.process.send_signal(signal.SIGHUP)
+    with serving_node(tmp_path, prefix=["nohup"]) as node:
+        os.kill(node.pid, signal.SIGHUP)
         submit(node)
         assert node.end(signal.SIGTERM) == 0
 
 
-def submit(node: NodeProcess) -> None:
-    with taskq.Client(f"taskq://{node.served['broker']}", timeout=10) as client:
+def submit(node: LiveNode) -> None:
+    with taskq.Client(node.url, timeout=10) as client:
         client.submit("q")
 
 
@@ -196,8 +190,8 @@ def test_a_ready_file_of_a_killed_node_does_not_say_ready(tmp_path: Path) -> Non
 @pytest.mark.parametrize("closed", ["<&- >&- 2>&-", "2>/dev/full"])
 @pytest.mark.slow
 def test_closed_streams_do_not_end_it(tmp_path: Path, closed: str) -> None:
-    shell = ["sh", "-c", f'exec "$@" {closed}', "sh", *TQ_BROKER]
-    with serving(tmp_path, command=shell) as node:
+    shell = ["sh", "-c", f'exec "$@" {closed}', "sh"]
+    with serving_node(tmp_path, prefix=shell) as node:
         submit(node)
         assert node.end(signal.SIGTERM) == 0
 
@@ -205,28 +199,24 @@ def test_closed_streams_do_not_end_it(tmp_path: Path, closed: str) -> None:
 @pytest.mark.slow
 def test_a_log_that_nobody_reads_any_more_does_not_end_it(tmp_path: Path) -> None:
     reading, writing = os.pipe()
-    ready = tmp_path / "ready.json"
-    place = options({**LOCAL, "persistence.data_dir": tmp_path / "data"})
-    process = subprocess.Popen(
-        [*TQ_BROKER, *place, "--ready-file", str(ready)], env=environment(), stderr=writing
-    )
-    os.close(writing)
-    try:
+    with LiveNode(tmp_path, output=writing) as node:
+        node.spawn()
+        os.close(writing)
         assert os.read(reading, 1), "its first line"
         os.close(reading)
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(PATIENCE_SECS) == 0
-    finally:
-        if process.poll() is None:
-            process.kill()
-            process.wait()
+        assert node.end(signal.SIGTERM) == 0
 
 
 @pytest.mark.slow
-def test_it_starts_in_a_folder_with_modules_of_the_same_names(tmp_path: Path) -> None:
+def test_it_starts_in_a_folder_with_modules_of_the_same_names(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("cluster", "taskq", "structlog"):
         (tmp_path / f"{name}.py").write_text("raise SystemExit('the wrong module')", "utf-8")
-    with serving(tmp_path, command=[str(SCRIPT)]) as node:
+    monkeypatch.chdir(tmp_path)
+    with LiveNode(tmp_path) as node:
+        node.program = [str(SCRIPT)]
+        bring_up(node)
         submit(node)
         assert node.end(signal.SIGTERM) == 0
 
@@ -234,6 +224,6 @@ def test_it_starts_in_a_folder_with_modules_of_the_same_names(tmp_path: Path) ->
 @pytest.mark.slow
 def test_a_configuration_may_come_through_a_pipe(tmp_path: Path) -> None:
     shell = ["bash", "-c", 'exec "$@" --config <(echo "raft: {node_id: piped}")', "bash"]
-    with serving(tmp_path, command=[*shell, *TQ_BROKER]) as node:
+    with serving_node(tmp_path, prefix=shell) as node:
         assert node.end(signal.SIGTERM) == 0
-        assert json.loads(node.line_with("serving"))["node"] == "piped"
+        assert json.loads(line_with(node, "serving"))["node"] == "piped"

@@ -21,8 +21,8 @@ from taskq.errors import ErrorCode
 from taskq.limits import KIB, MIB
 from taskq.results import TaskState
 from tests.integration.config.live_node import Node, running
-from tests.integration.config.node_process import serving
 from tests.integration.config.tested_keys import acts
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 
@@ -52,7 +52,7 @@ async def test_a_disk_that_is_not_mounted_ends_the_start(tmp_path: Path) -> None
 def submitted_and_killed(folder: Path, given: dict[str, Any]) -> list[UUID]:
     """The ids of three acknowledged submits to a node that is killed half a second later."""
     folder.mkdir()
-    with serving(folder, given) as node, taskq.Client(f"taskq://{node.served['broker']}") as client:
+    with serving_node(folder, given) as node, taskq.Client(node.url) as client:
         # With durability interval the first may start a flush; the others wait for the next.
         ids = [client.submit("q").id for _ in range(3)]
         time.sleep(0.5)

@@ -9,9 +9,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.integration.config.node_process import outcome, serving
+from tests.integration.config.live_node import LOCAL
 from tests.integration.config.tested_keys import acts
 from tests.integration.gateway.rest_node import gateway_of, rest_node
+from tests.nodes import line_with, options, outcome, serving_node
 
 
 @acts("api.enable_rest", "api.rest_port", "api.host")
@@ -19,19 +20,17 @@ from tests.integration.gateway.rest_node import gateway_of, rest_node
 def test_a_port_that_was_set_and_is_in_use_is_an_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        settings = {"broker.host": "127.0.0.1", "broker.port": 0, "monitoring.prometheus_port": 0}
-        settings |= {"api.enable_rest": "true", "api.rest_port": port}
-        arguments = [f"--set={path}={value}" for path, value in settings.items()]
-        status, said = outcome(*arguments, folder=tmp_path)
+        settings = {"api.enable_rest": "true", "api.rest_port": port}
+        status, said = outcome(*options(LOCAL | settings), folder=tmp_path)
         assert status == 1
         assert (
             f"port {port} on 127.0.0.1 is in use by another program: change api.rest_port" in said
         )
-        with serving(tmp_path, {**settings, "api.enable_rest": "false"}) as node:
-            assert node.served["rest"] == ""
+        with serving_node(tmp_path, {**settings, "api.enable_rest": "false"}) as node:
+            assert node.addresses()["rest"] == ""
             assert gateway_of(node) is None
-        with serving(tmp_path, {**settings, "api.host": "127.0.0.2"}) as node:
-            assert node.served["rest"] == f"127.0.0.2:{port}"
+        with serving_node(tmp_path, {**settings, "api.host": "127.0.0.2"}) as node:
+            assert node.addresses()["rest"] == f"127.0.0.2:{port}"
 
 
 @pytest.mark.slow
@@ -40,9 +39,12 @@ def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
         taken = socket.create_server(("127.0.0.3", 8080))  # other tests use it on 127.0.0.1
     except OSError:
         pytest.skip("another program has port 8080")
-    with taken, serving(tmp_path, {"api.enable_rest": "true", "api.host": "127.0.0.3"}) as node:
-        assert node.served["rest"] == ""
-        assert "change api.rest_port" in node.line_with("REST is not served")
+    with (
+        taken,
+        serving_node(tmp_path, {"api.enable_rest": "true", "api.host": "127.0.0.3"}) as node,
+    ):
+        assert node.addresses()["rest"] == ""
+        assert "change api.rest_port" in line_with(node, "REST is not served")
 
 
 @acts("api.host_names", "api.cors_origins", "api.trusted_proxies")
@@ -50,8 +52,7 @@ def test_the_default_port_in_use_is_a_warning(tmp_path: Path) -> None:
 def test_names_and_web_sites(tmp_path: Path) -> None:
     site = "https://shop.example.com"
     given = {"api.host_names": "tasks.example.com,t.example.com", "api.cors_origins": f"{site}/"}
-    arguments = [f"--set={path}={value}" for path, value in given.items()]
-    _, said = outcome(*arguments, folder=tmp_path)
+    _, said = outcome(*options(given), folder=tmp_path)
     assert "an origin must not have a path" in said
     given |= {"api.cors_origins": site, "api.trusted_proxies": "10.0.0.0/8"}
     with rest_node(tmp_path, given) as (_, client):
@@ -91,7 +92,7 @@ def test_limits(tmp_path: Path) -> None:
         assert (
             httpx.get(f"{client.base_url}/v1/cluster", headers={"a": "b" * 2000}).status_code == 431
         )
-        host, _, port = node.served["rest"].rpartition(":")
+        host, _, port = node.addresses()["rest"].rpartition(":")
         place = host, int(port)
         began = time.monotonic()
         with socket.create_connection(place, 10) as slow:

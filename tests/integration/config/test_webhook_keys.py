@@ -13,10 +13,10 @@ import pytest
 import taskq
 from chaos.live.cluster import LiveCluster
 from taskq.limits import WEBHOOK_QUEUE
-from tests.integration.config.node_process import ROOT, serving
 from tests.integration.config.receiver import Received, receiving
 from tests.integration.config.tested_keys import acts
 from tests.integration.tls.files import Files
+from tests.nodes import ROOT, serving_node
 from tests.waiting import until
 
 SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
@@ -46,8 +46,8 @@ def test_each_end_is_told_over_tls(tmp_path: Path) -> None:
         url = f"https://127.0.0.1:{receiver.server_port}"
         given = settings(url, previous_secret=PREVIOUS)
         with (
-            serving(tmp_path, given, env={"SSL_CERT_FILE": str(files.ca)}) as node,
-            taskq.Client(f"taskq://{node.served['broker']}") as client,
+            serving_node(tmp_path, given, environment={"SSL_CERT_FILE": str(files.ca)}) as node,
+            taskq.Client(node.url) as client,
         ):
             with pytest.raises(taskq.InvalidRequest, match=r"not in webhooks\.allowed_hosts"):
                 client.submit("orders", notify=url.replace("https", "http"))
@@ -89,8 +89,8 @@ def test_a_silent_receiver_is_given_up_for_now(tmp_path: Path) -> None:
     with receiving() as receiver:
         url = f"http://127.0.0.1:{receiver.server_port}"
         with (
-            serving(tmp_path, settings(url, timeout_secs=0.2, concurrency=1)) as node,
-            taskq.Client(f"taskq://{node.served['broker']}") as client,
+            serving_node(tmp_path, settings(url, timeout_secs=0.2, concurrency=1)) as node,
+            taskq.Client(node.url) as client,
         ):
             for _ in range(2):
                 client.submit("orders", notify=url).cancel()

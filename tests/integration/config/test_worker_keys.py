@@ -16,8 +16,8 @@ from taskq.cli import exits
 from taskq.results import TaskState
 from tests.integration import warm
 from tests.integration.config.live_node import PATIENCE_SECS, Node, running
-from tests.integration.config.node_process import environment
 from tests.integration.config.tested_keys import acts
+from tests.nodes import clean_environment
 from tests.waiting import until_async
 
 # No test waits for its end.
@@ -31,7 +31,7 @@ def started(folder: Path, address: str, settings: Sequence[str]) -> subprocess.P
     with (folder / "worker.log").open("w") as log:
         return warm.Popen(
             [sys.executable, "-P", "-m", "taskq.cli", "worker", "work:nap", "--queue", "q"],
-            env=environment({"TASKQ_URL": f"taskq://{address}", **variables}),
+            env=clean_environment({"TASKQ_URL": f"taskq://{address}", **variables}),
             cwd=folder,
             stdin=subprocess.DEVNULL,
             stdout=log,

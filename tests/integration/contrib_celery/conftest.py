@@ -13,7 +13,7 @@ import pytest
 from chaos.live.node import LiveNode
 from taskq import Client
 from tests.integration.contrib_celery.programs import Programs, make_app
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from taskq import Client
 from taskq.commands import ListWorkers
 from taskq.messages.actions import StopWorker
 from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.timeout(300)

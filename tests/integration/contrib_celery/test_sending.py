@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import time
 from collections.abc import Callable, Iterator
@@ -19,7 +18,7 @@ from chaos.live.node import LiveNode
 from taskq import Client, TaskqError
 from taskq.testing import Broker
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
-from tests.integration.serving import serving_node
+from tests.nodes import bring_up, serving_node
 from tests.waiting import until
 
 JOBS = {"queue": "jobs", "routing_key": "job.mail"}
@@ -108,8 +107,7 @@ def test_senders_and_consumers_bind_again_in_an_empty_cluster(tmp_path: Path) ->
         reader.drain_events(timeout=PATIENCE)
         node.kill()
         shutil.rmtree(node.folder)
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         with app.connection_for_read() as other, Client(node.url) as client:
             # The consumer's binding matches, too, so the sender cannot tell by the lack of any.
             until(lambda: list(client.maps["celery.exchange.jobs"].pairs()))
@@ -121,9 +119,7 @@ def test_senders_and_consumers_bind_again_in_an_empty_cluster(tmp_path: Path) ->
 
 @pytest.fixture
 def frail(tmp_path: Path) -> Iterator[LiveNode]:
-    with LiveNode(tmp_path) as made:
-        made.spawn()
-        asyncio.run(made.serving())
+    with serving_node(tmp_path) as made:
         yield made
 
 
@@ -186,9 +182,10 @@ def succeeds(call: Callable[[Any], Any], app: Any) -> bool:
 
 @pytest.mark.slow
 def test_a_full_cluster_fails_as_fast(tmp_path: Path) -> None:
-    with LiveNode(tmp_path, {"broker.queue_depth_threshold": 1}) as node, make_app(node.url) as app:
-        node.spawn()
-        asyncio.run(node.serving())
+    with (
+        serving_node(tmp_path, {"broker.queue_depth_threshold": 1}) as node,
+        make_app(node.url) as app,
+    ):
         task(app)
         began = time.monotonic()
         with pytest.raises(OperationalError, match="QUEUE_FULL"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import random
 import subprocess
@@ -15,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from chaos.live.node import LiveNode
 from taskq import Client
 from taskq.testing import Broker
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
+from tests.nodes import serving_node
 from tests.waiting import until
 
 
@@ -269,9 +268,10 @@ def test_remote_control_carries_large_commands_and_replies(
 ) -> None:
     from kombu.pidbox import Mailbox
 
-    with LiveNode(tmp_path, {"broker.result_size_max": limit}) as node, make_app(node.url) as app:
-        node.spawn()
-        asyncio.run(node.serving())
+    with (
+        serving_node(tmp_path, {"broker.result_size_max": limit}) as node,
+        make_app(node.url) as app,
+    ):
         text = random.Random(1).randbytes(size // 2).hex()
         with app.connection_for_read() as one, app.connection_for_read() as other:
             worker = Mailbox("test", "fanout")(one).Node("worker", channel=one.default_channel)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 import time
 from pathlib import Path
 
-from chaos.live.cluster import LiveCluster
 from taskq import Client, RequestRefused
 from tests.integration.deploy.prometheus import Prometheus
 from tests.integration.deploy.queries import Query, queries, runnable
 from tests.integration.deploy.rendering import ROOT, render
+from tests.nodes import whole_cluster
 
 NAMESPACE = "taskq"
 QUEUE = "shop"
@@ -22,9 +21,7 @@ def series_counts(home: Path) -> dict[Query, int]:
     """How many series each query returns after three nodes have worked for a while. Raises
     FileNotFoundError if Prometheus is not installed."""
     found = queries(render(ROOT / "overlays/production"))
-    with LiveCluster(home / "cluster") as cluster:
-        cluster.start()
-        asyncio.run(cluster.whole())
+    with whole_cluster(home / "cluster") as cluster:
         targets = {
             f"taskq-{place}": node.addresses()["monitoring"]
             for place, node in enumerate(cluster.nodes.values())

@@ -12,6 +12,7 @@ from cluster.certificates.folder import issue
 from taskq import Client
 from tests.integration.deploy.queries import Query, Selector, queries
 from tests.integration.deploy.rendering import ROOT, no_kubectl, render
+from tests.nodes import serving_node
 
 # Prometheus makes it itself, of whether a node answered.
 OF_PROMETHEUS = {"up"}
@@ -57,9 +58,7 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> set[tuple[str, frozenset[t
         "api.cert_file": mine.cert_file,
         "api.key_file": mine.key_file,
     }
-    with LiveNode(home, settings) as node:
-        node.spawn()
-        asyncio.run(node.serving())
+    with serving_node(home, settings) as node:
         url = node.url.replace("taskq://", "taskqs://")
         with Client(url, ca_file=issued.ca_file) as client:
             client.submit(QUEUE, b"1")

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.integration.examples.conftest import Started
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 PYTHON = os.environ.get("DJANGO_PYTHON", sys.executable)
 

@@ -13,7 +13,7 @@ import pytest
 
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 # These have tests of their own.
 APART = {"testing", "services"}

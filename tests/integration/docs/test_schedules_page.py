@@ -9,7 +9,7 @@ import pytest
 
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 from taskq.telemetry import attributes
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 PAGE = (DOCS / "telemetry.md").read_text("utf-8")
 

@@ -24,7 +24,7 @@ from tests.integration.app.lab import Lab
 from tests.integration.app.test_released_with_workflows import environment_of
 from tests.integration.backup.backed_up import fetch, reader_of
 from tests.integration.encryption.conftest import NEW, OLD, OLD_ID
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 from tests.waiting import until
 
 SHOP = """

@@ -58,7 +58,7 @@ WAYS = ["loop", "awaited", "many", "piped", "stepped"]
 def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
     (tmp_path / "jobs.py").write_text(JOBS)
     with rest_node(tmp_path) as (node, _):
-        monkeypatch.setenv("TASKQ_URL", f"taskq://{node.served['broker']}")
+        monkeypatch.setenv("TASKQ_URL", node.url)
         for name in [*WAYS, "unserved"]:
             assert run(["queues", "create", name, "--max-waiting", "2"]) == 0
         capsys.readouterr()

@@ -9,7 +9,7 @@ import pytest
 
 from taskq import App, AsyncClient, Client, TaskSpec
 from taskq.cli.main import run
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.unit.cli.documented import check
 
 

@@ -14,9 +14,10 @@ from typing import Any
 import grpc
 import pytest
 
+from chaos.live.node import LiveNode
 from cluster.gateway.grpc import schema
 from tests.integration.config.live_node import PATIENCE_SECS
-from tests.integration.config.node_process import NodeProcess, serving
+from tests.nodes import serving_node
 
 PROTO = Path(schema.__file__).parent / "taskq.proto"
 GRPC = {"api.enable_grpc": "true", "api.grpc_port": 0}
@@ -40,10 +41,10 @@ def generate(folder: Path) -> tuple[ModuleType, ModuleType]:
 @contextmanager
 def grpc_node(
     folder: Path, given: Mapping[str, Any] | None = None, secrets: Any = None
-) -> Iterator[tuple[NodeProcess, grpc.Channel]]:
+) -> Iterator[tuple[LiveNode, grpc.Channel]]:
     """The node and a channel to it, which is ready. `secrets`: credentials for TLS."""
-    with serving(folder, {**GRPC, **(given or {})}) as node:
-        address = node.served["grpc"]
+    with serving_node(folder, {**GRPC, **(given or {})}) as node:
+        address = node.addresses()["grpc"]
         channel = (
             grpc.secure_channel(address, secrets) if secrets else grpc.insecure_channel(address)
         )

@@ -10,8 +10,9 @@ from typing import Any
 import httpx
 import psutil
 
+from chaos.live.node import LiveNode
 from tests.integration.config.live_node import PATIENCE_SECS
-from tests.integration.config.node_process import NodeProcess, serving
+from tests.nodes import serving_node
 
 REST = {"api.enable_rest": "true", "api.rest_port": 0}
 
@@ -19,15 +20,15 @@ REST = {"api.enable_rest": "true", "api.rest_port": 0}
 @contextmanager
 def rest_node(
     folder: Path, given: Mapping[str, Any] | None = None
-) -> Iterator[tuple[NodeProcess, httpx.Client]]:
+) -> Iterator[tuple[LiveNode, httpx.Client]]:
     """The node and a client that knows its address."""
-    with serving(folder, {**REST, **(given or {})}) as node:
-        url = f"http://{node.served['rest']}"
+    with serving_node(folder, {**REST, **(given or {})}) as node:
+        url = f"http://{node.addresses()['rest']}"
         with httpx.Client(base_url=url, timeout=PATIENCE_SECS) as client:
             yield node, client
 
 
-def gateway_of(node: NodeProcess) -> psutil.Process | None:
+def gateway_of(node: LiveNode) -> psutil.Process | None:
     """The process of the gateway; None while there is none."""
-    children = psutil.Process(node.process.pid).children()
+    children = psutil.Process(node.pid).children()
     return next((one for one in children if "cluster.gateway.server" in one.cmdline()), None)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from concurrent.futures import ThreadPoolExecutor, wait
 from hashlib import sha256
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess
+from chaos.live.node import LiveNode
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.tls.files import Files
 from tests.waiting import until
@@ -33,10 +32,9 @@ def bearer(key: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {key}"}
 
 
-def lines(node: NodeProcess, message: str) -> list[dict[str, Any]]:
+def lines(node: LiveNode, message: str) -> list[dict[str, Any]]:
     """The lines of the log with this message."""
-    found = [json.loads(line) for line in node.log() if line.startswith("{")]
-    return [line for line in found if line["message"] == message]
+    return [line for line in node.log_lines() if line.get("message") == message]
 
 
 @pytest.mark.slow
@@ -87,7 +85,7 @@ def test_certificates_are_those_of_the_port_for_clients(tmp_path: Path) -> None:
     files = Files(tmp_path / "tls")
     given = {**files.api("node1"), "api.client_ca_file": files.ca}
     with rest_node(tmp_path, given) as (node, _):
-        url = f"https://{node.served['rest']}/v1/cluster"
+        url = f"https://{node.addresses()['rest']}/v1/cluster"
         context = files.context()
         context.load_cert_chain(*files.client())
         assert httpx.get(url, verify=context, timeout=20).status_code == 200
@@ -98,7 +96,10 @@ def test_certificates_are_those_of_the_port_for_clients(tmp_path: Path) -> None:
             pass
         # A new certificate is taken over, and the port stays open.
         files.node("node1", "127.0.0.1", "other.test")
-        until(lambda: "other.test" in names_at(node.served["rest"]), "the new certificate is shown")
+        until(
+            lambda: "other.test" in names_at(node.addresses()["rest"]),
+            "the new certificate is shown",
+        )
         assert httpx.get(url, verify=context, timeout=20).status_code == 200
 
 

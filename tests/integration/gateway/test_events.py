@@ -18,8 +18,8 @@ import httpx
 import pytest
 
 import taskq
+from chaos.live.node import LiveNode
 from taskq.messages.output import Part, Write, WriteOutput
-from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.gateway.rest_run import BOSS, Run
 from tests.integration.gateway.test_callers import auth, bearer
@@ -30,7 +30,7 @@ Event = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodeProcess, httpx.Client]]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LiveNode, httpx.Client]]:
     with rest_node(tmp_path_factory.mktemp("events"), auth()) as found:
         yield found
 
@@ -69,7 +69,7 @@ def kill_one(client: httpx.Client, queue: str) -> str:
     return task
 
 
-def test_counts_and_dead_tasks_are_told(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_counts_and_dead_tasks_are_told(served: tuple[LiveNode, httpx.Client]) -> None:
     _, client = served
     kill_one(client, "mail.a")  # before anybody reads
     with reading(client, "mail.a", key="mailer") as events:
@@ -89,7 +89,7 @@ def test_counts_and_dead_tasks_are_told(served: tuple[NodeProcess, httpx.Client]
         assert [event["data"]["task_id"] for event in found] == missed
 
 
-def test_who_may_not_read(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_who_may_not_read(served: tuple[LiveNode, httpx.Client]) -> None:
     _, client = served
 
     def status(key: str, last: str = "", **query: str) -> int:
@@ -114,7 +114,7 @@ def whole(run: Run, last: str = "", **query: str) -> list[Event]:
     return [one for one in _events(answer.raise_for_status().iter_lines()) if "event" in one]
 
 
-def test_output_arrives_as_it_is_written(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_output_arrives_as_it_is_written(served: tuple[LiveNode, httpx.Client]) -> None:
     run, text = Run(served[1]), " a\r\n\ndata: b\r\x85\u2028é\0"
     with run.client.stream("GET", f"{run.path}/stream", headers=BOSS) as answer:
         events = told(_events(answer.iter_lines()))
@@ -138,7 +138,7 @@ def test_output_arrives_as_it_is_written(served: tuple[NodeProcess, httpx.Client
     assert (line["attempt"], line["data"]) == (2, "said")
 
 
-def test_what_is_refused_of_output(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_what_is_refused_of_output(served: tuple[LiveNode, httpx.Client]) -> None:
     run = Run(client := served[1])
     run.write("x")
 
@@ -158,9 +158,9 @@ def test_what_is_refused_of_output(served: tuple[NodeProcess, httpx.Client]) -> 
     assert written(sequence=2, pieces=["x" * 16_000] * 17) in (400, 413)
 
 
-def test_a_stream_tells_of_a_deleted_task(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_a_stream_tells_of_a_deleted_task(served: tuple[LiveNode, httpx.Client]) -> None:
     node, client = served
-    with taskq.Client(f"taskq://boss@{node.served['broker']}") as admin:
+    with taskq.Client(f"taskq://boss@{node.addresses()['broker']}") as admin:
         task = admin.submit("idle").id
         with client.stream("GET", f"/v1/tasks/{task}/stream", headers=BOSS) as answer:
             admin.actions.delete([task])
@@ -168,11 +168,11 @@ def test_a_stream_tells_of_a_deleted_task(served: tuple[NodeProcess, httpx.Clien
     assert (kind, problem["status"]) == ("problem", 404)
 
 
-def test_encrypted_values_are_marked(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_encrypted_values_are_marked(served: tuple[LiveNode, httpx.Client]) -> None:
     node, client = served
     run, data = Run(client), b"\xc1tq11a2b3c4d" + bytes(range(200, 240))
     encoded = base64.b64encode(data).decode()
-    with taskq.Client(f"taskq://boss@{node.served['broker']}") as worker:
+    with taskq.Client(f"taskq://boss@{node.addresses()['broker']}") as worker:
         write = Write(UUID(run.id).bytes, run.token, 1, [Part("", [data])], [data])
         worker.call(WriteOutput([write]))
     run.complete(result_base64=encoded)
@@ -188,7 +188,7 @@ def test_encrypted_values_are_marked(served: tuple[NodeProcess, httpx.Client]) -
     )
 
 
-def test_a_reader_that_hangs_holds_nobody_up(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_a_reader_that_hangs_holds_nobody_up(served: tuple[LiveNode, httpx.Client]) -> None:
     run = Run(client := served[1])
     head = f"GET {run.path}/stream HTTP/1.0\r\nHost: localhost\r\nX-API-Key: boss\r\n\r\n"
     with (

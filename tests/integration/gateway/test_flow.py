@@ -9,13 +9,13 @@ from urllib.parse import quote
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess
+from chaos.live.node import LiveNode
 from tests.integration.gateway.rest_node import rest_node
 from tests.waiting import until
 
 
 class Door:
-    def __init__(self, node: NodeProcess, client: httpx.Client) -> None:
+    def __init__(self, node: LiveNode, client: httpx.Client) -> None:
         self.node = node
         self.client = client
 
@@ -28,7 +28,7 @@ class Door:
         return answer.json() if answer.content else None
 
     def metric(self, series: str) -> float:
-        page = self.client.get(f"http://{self.node.served['monitoring']}/metrics").text
+        page = self.client.get(f"http://{self.node.addresses()['monitoring']}/metrics").text
         return float(page.partition(f"\n{series} ")[2].split()[0])
 
 

@@ -12,8 +12,8 @@ import psutil
 import pytest
 
 import taskq
-from tests.integration.config.node_process import serving
 from tests.integration.gateway.rest_node import REST, gateway_of, rest_node
+from tests.nodes import line_with, serving_node
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -52,8 +52,8 @@ def test_it_is_started_again_and_clients_only_wait(tmp_path: Path) -> None:
         second = gateway_of(node)
         assert second is not None
         assert second.pid != first.pid
-        assert node.line_with("the gateway exited and is being restarted")
-        with taskq.Client(f"taskq://{node.served['broker']}") as broker:
+        assert line_with(node, "the gateway exited and is being restarted")
+        with taskq.Client(node.url) as broker:
             broker.submit("q")  # the node itself did not notice
 
 
@@ -77,12 +77,12 @@ def test_who_waits_when_the_node_stops_is_told_so(tmp_path: Path) -> None:
         answer = waiting.result()
         assert (answer.status_code, answer.json()["type"]) == (503, "UNAVAILABLE")
         assert int(answer.headers["Retry-After"]) >= 1
-        assert not any("Traceback" in line for line in node.log())
+        assert "Traceback" not in node.log.read_text("utf-8")
 
 
 def test_an_idle_gateway_has_no_connection_to_the_node(tmp_path: Path) -> None:
-    with serving(tmp_path, REST) as node:
-        node.line_with("the gateway serves")
+    with serving_node(tmp_path, REST) as node:
+        line_with(node, "the gateway serves")
         with httpx.Client() as client:
-            page = client.get(f"http://{node.served['monitoring']}/metrics").text
+            page = client.get(f"http://{node.addresses()['monitoring']}/metrics").text
         assert "\ntq_connections 0" in page or "\ntq_connections 0.0" in page

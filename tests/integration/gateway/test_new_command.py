@@ -85,7 +85,7 @@ def test_it(tmp_path):
     pb, stubs = grpc_node.generate(tmp_path / "generated")
     (tmp_path / "node").mkdir()
     with grpc_node.grpc_node(tmp_path / "node", REST) as (node, channel):
-        url, stub = f"http://{node.served['rest']}", stubs.TaskqStub(channel)
+        url, stub = f"http://{node.addresses()['rest']}", stubs.TaskqStub(channel)
         assert httpx.put(f"{url}/v1/queues/q").status_code == 204
         assert httpx.put(f"{url}/v1/queues/q/lease", json={"lease": 1.5}).status_code == 204
         assert stub.GetLease(pb.GetLeaseRequest(queue="q", times=2)).lease_ms == 3_000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import signal
@@ -17,10 +18,11 @@ from typing import NamedTuple
 import httpx
 import pytest
 
+from chaos.live.node import LiveNode
 from chaos.ports import free_ports
-from tests.integration.config.node_process import TQ_BROKER, NodeProcess, serving
 from tests.integration.gateway.rest_node import REST
 from tests.integration.gateway.test_callers import lines
+from tests.nodes import bring_up
 from tests.waiting import until
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
@@ -33,7 +35,7 @@ BOSS = {"X-API-Key": "boss"}
 
 
 class Site(NamedTuple):
-    node: NodeProcess
+    node: LiveNode
     config: Path
     client: httpx.Client
 
@@ -47,7 +49,7 @@ def write_keys(config: Path, *keys: str) -> None:
 def replace_keys(site: Site, *keys: str) -> None:
     before = len(lines(site.node, "keys replaced"))
     write_keys(site.config, *keys)
-    site.node.process.send_signal(signal.SIGHUP)
+    os.kill(site.node.pid, signal.SIGHUP)
     until(lambda: len(lines(site.node, "keys replaced")) > before, "the keys are replaced")
 
 
@@ -76,8 +78,10 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
 
     assert NGINX is not None
     given = {**REST, "api.trusted_proxies": "127.0.0.1"}
-    with serving(folder, given, command=[*TQ_BROKER, "--config", "taskq.yaml"]) as node:
-        config = nginx_config(folder, port, node.served["rest"])
+    with LiveNode(folder, given) as node:
+        node.config = folder / "taskq.yaml"
+        bring_up(node)
+        config = nginx_config(folder, port, node.addresses()["rest"])
         with (
             subprocess.Popen([NGINX, "-e", folder / "nginx.log", "-c", config]) as nginx,
             httpx.Client(

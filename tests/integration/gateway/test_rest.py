@@ -14,27 +14,27 @@ import httpx
 import pytest
 
 import taskq
+from chaos.live.node import LiveNode
 from cluster.gateway.rest.repeats import id_of_key
 from taskq.messages.flow import Enqueue, NewTask
-from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.rest_node import rest_node
 from tests.waiting import until
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodeProcess, httpx.Client]]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LiveNode, httpx.Client]]:
     with rest_node(tmp_path_factory.mktemp("rest")) as found:
         yield found
 
 
 @pytest.fixture
-def client(served: tuple[NodeProcess, httpx.Client]) -> httpx.Client:
+def client(served: tuple[LiveNode, httpx.Client]) -> httpx.Client:
     return served[1]
 
 
 @pytest.fixture
-def broker(served: tuple[NodeProcess, httpx.Client]) -> Iterator[taskq.Client]:
-    with taskq.Client(f"taskq://{served[0].served['broker']}") as found:
+def broker(served: tuple[LiveNode, httpx.Client]) -> Iterator[taskq.Client]:
+    with taskq.Client(served[0].url) as found:
         yield found
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import httpx
 import pytest
 
-from tests.integration.config.node_process import NodeProcess
+from chaos.live.node import LiveNode
 from tests.integration.gateway.rest_node import gateway_of, rest_node
 from tests.waiting import until
 
@@ -24,18 +24,18 @@ LIMITS = {
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodeProcess, httpx.Client]]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LiveNode, httpx.Client]]:
     with rest_node(tmp_path_factory.mktemp("rude"), LIMITS) as (node, client):
         client.get("/v1/stats")
         yield node, client
 
 
-def connect(node: NodeProcess) -> socket.socket:
-    host, _, port = node.served["rest"].rpartition(":")
+def connect(node: LiveNode) -> socket.socket:
+    host, _, port = node.addresses()["rest"].rpartition(":")
     return socket.create_connection((host, int(port)), 10)
 
 
-def said_by(node: NodeProcess, data: bytes) -> bytes:
+def said_by(node: LiveNode, data: bytes) -> bytes:
     """All that the port answers to these bytes until it closes."""
     with connect(node) as client:
         client.sendall(data)
@@ -66,7 +66,7 @@ POST = b"POST /v1/queues/q/tasks HTTP/1.1\r\nHost: a\r\nContent-Type: applicatio
     ],
 )
 def test_broken_requests_end_soon(
-    served: tuple[NodeProcess, httpx.Client], data: bytes, status: int
+    served: tuple[LiveNode, httpx.Client], data: bytes, status: int
 ) -> None:
     began = time.monotonic()
     head, _, body = said_by(served[0], data).partition(b"\r\n\r\n")
@@ -77,7 +77,7 @@ def test_broken_requests_end_soon(
 
 
 def test_a_body_that_drips_does_not_hold_a_connection_for_ever(
-    served: tuple[NodeProcess, httpx.Client],
+    served: tuple[LiveNode, httpx.Client],
 ) -> None:
     with connect(served[0]) as client:
         client.sendall(POST + b"Content-Length: 1000\r\n\r\n")
@@ -90,11 +90,11 @@ def test_a_body_that_drips_does_not_hold_a_connection_for_ever(
 
 
 def test_silent_connections_give_their_places_back(
-    served: tuple[NodeProcess, httpx.Client],
+    served: tuple[LiveNode, httpx.Client],
 ) -> None:
     node, _ = served
     crowd = [connect(node) for _ in range(210)]
-    url = f"http://{node.served['rest']}/v1/stats"
+    url = f"http://{node.addresses()['rest']}/v1/stats"
 
     def is_served() -> bool:
         try:
@@ -108,7 +108,7 @@ def test_silent_connections_give_their_places_back(
 
 
 @pytest.mark.slow
-def test_memory_stays_capped(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_memory_stays_capped(served: tuple[LiveNode, httpx.Client]) -> None:
     node, client = served
     gateway = gateway_of(node)
     assert gateway is not None
@@ -131,7 +131,7 @@ def test_memory_stays_capped(served: tuple[NodeProcess, httpx.Client]) -> None:
 
 
 @pytest.mark.slow
-def test_answers_that_nobody_reads_end(served: tuple[NodeProcess, httpx.Client]) -> None:
+def test_answers_that_nobody_reads_end(served: tuple[LiveNode, httpx.Client]) -> None:
     node, client = served
     tasks = [{"headers": {"a": "b" * 1000}}] * 1000
     for _ in range(3):

@@ -15,12 +15,13 @@ import httpx
 import pytest
 
 import taskq
+from chaos.live.node import LiveNode
 from taskq.limits import WEBHOOK_QUEUE
-from tests.integration.config.node_process import NodeProcess
 from tests.integration.config.receiver import Receiver, receiving
 from tests.integration.config.tested_keys import acts
 from tests.integration.gateway.rest_node import gateway_of, rest_node
 from tests.integration.gateway.test_callers import auth, bearer, lines
+from tests.nodes import line_with
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -29,13 +30,13 @@ PER_KEY, IN_ALL = 12, 14
 
 
 class Site(NamedTuple):
-    node: NodeProcess
+    node: LiveNode
     rest: httpx.Client
     client: taskq.Client
     receiver: Receiver
 
     def monitoring(self, path: str) -> httpx.Response:
-        return self.rest.get(f"http://{self.node.served['monitoring']}{path}")
+        return self.rest.get(f"http://{self.node.addresses()['monitoring']}{path}")
 
     def metric(self, name: str) -> float:
         text = self.monitoring("/metrics").text
@@ -84,7 +85,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         }
         with (
             rest_node(tmp_path_factory.mktemp("tenants"), given) as (node, rest),
-            taskq.Client(f"taskq://boss@{node.served['broker']}") as client,
+            taskq.Client(f"taskq://boss@{node.addresses()['broker']}") as client,
         ):
             rest.headers.update(bearer("boss"))
             assert rest.get("/v1/cluster").status_code == 200
@@ -161,7 +162,7 @@ def test_retry_after_holds_the_receiver_back_and_a_backlog_is_told(site: Site) -
     until(lambda: site.metric('tq_webhook_deliveries{state="scheduled"}') == 7, "they are put off")
     assert len(site.receiver.seen) == 1
     assert site.metric("tq_webhook_overflows_total") == len(list(client.dead())) == 2
-    assert site.node.line_with("webhooks became dead letters")
+    assert line_with(site.node, "webhooks became dead letters")
     client.submit("others").cancel()
 
 

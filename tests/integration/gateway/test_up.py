@@ -17,7 +17,7 @@ from typing import Any
 import httpx
 import pytest
 
-from tests.integration.config.node_process import environment
+from tests.nodes import clean_environment
 
 PATIENCE_SECS = 40
 
@@ -29,7 +29,7 @@ def up(folder: Path, count: int) -> Iterator[dict[str, Any]]:
     with subprocess.Popen(
         [*command, "--port", "0"],
         cwd=folder,
-        env=environment({"TASKQ_API__ENABLE_REST": "true"}),
+        env=clean_environment({"TASKQ_API__ENABLE_REST": "true"}),
         stdout=subprocess.PIPE,
         text=True,
         start_new_session=True,

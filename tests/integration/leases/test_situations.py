@@ -25,10 +25,10 @@ from chaos.live.node import LiveNode
 from taskq.cli.node.keys import entry_of, hash_of
 from taskq.commands import TransferLeadership
 from taskq.limits import WEBHOOK_QUEUE
-from tests.integration.config.node_process import ROOT
 from tests.integration.config.test_webhook_keys import settings
 from tests.integration.contrib_celery.programs import PATIENCE
 from tests.integration.gateway.grpc_node import GRPC
+from tests.nodes import ROOT
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

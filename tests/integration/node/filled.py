@@ -18,6 +18,7 @@ from chaos.live.node import LiveNode
 from taskq import AsyncClient, NotFound
 from taskq.results import TaskState
 from tests.integration.storage import damage
+from tests.nodes import serving_node
 
 # Rounds of work in each life and the least time for one: as the state is written once a second,
 # the second life leaves several batches of it.
@@ -55,9 +56,7 @@ async def fill(home: Path, settings: Mapping[str, Any] | None = None) -> Filled:
     """A folder that holds waiting, scheduled, running, completed, dead and cancelled tasks."""
     filled = Filled(home)
     for rounds in ROUNDS:
-        with LiveNode(home, settings) as node:
-            node.spawn()
-            await node.serving()
+        with serving_node(home, settings) as node:
             async with AsyncClient(node.url) as client:
                 # The log is cut only at whole MiB, or at the end of the life before. The state may
                 # have been written just then, and the log could still make up all of this life.

@@ -18,6 +18,7 @@ from taskq import AsyncClient, TaskqError
 from tests.integration.node.filled import Filled, start
 from tests.integration.probes import asked, until_status
 from tests.integration.storage.damage import wal
+from tests.nodes import serving_node
 
 # A disk that is gone is noticed at the next write, and after a second where nothing is written.
 NOTICED_SECS = 5.0
@@ -78,9 +79,7 @@ async def found_by(node: LiveNode) -> set[str]:
 async def test_a_single_node_acknowledges_nothing_more_and_ends(
     tmp_path: Path, harm: Callable[[Path], None]
 ) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=5) as client:
             for _ in range(20):
                 await client.submit("q", b"x")
@@ -98,9 +97,7 @@ async def test_a_single_node_acknowledges_nothing_more_and_ends(
 
 @pytest.mark.slow
 async def test_a_copy_that_took_the_place_of_the_folder_is_too_old(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=5) as client:
             await client.submit("q", b"x")
             shutil.copytree(node.folder, tmp_path / "copy")
@@ -120,9 +117,7 @@ async def test_a_copy_that_took_the_place_of_the_folder_is_too_old(tmp_path: Pat
 
 @pytest.mark.slow
 async def test_a_state_that_was_deleted_is_built_again_from_the_log(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=20) as client:
             taken = {str((await client.submit("q", b"x")).id) for _ in range(20)}
             shutil.rmtree(node.folder / "state")
@@ -136,9 +131,7 @@ async def test_a_state_that_was_deleted_is_built_again_from_the_log(tmp_path: Pa
 
 @pytest.mark.slow
 async def test_tables_that_were_deleted_are_missed_soon(filled: Filled) -> None:
-    with LiveNode(filled.home) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(filled.home) as node:
         async with AsyncClient(node.url, timeout=5) as client:
             await client.submit("q", b"x")
             delete_tables(node.folder)
@@ -152,9 +145,7 @@ async def test_tables_that_were_deleted_are_missed_soon(filled: Filled) -> None:
 
 @pytest.mark.slow
 async def test_small_files_that_a_cleaner_took_are_written_again(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=20) as client:
             taken = {str((await client.submit("q", b"x")).id) for _ in range(20)}
             for name in ("node.json", "lock", "witness"):
@@ -172,9 +163,7 @@ async def test_permissions_that_are_taken_away_and_given_back(tmp_path: Path) ->
     # Root may do everything, unless it gives that up.
     less = "-dac_override,-dac_read_search"
     prefix = ("setpriv", f"--inh-caps={less}", f"--bounding-set={less}")
-    with LiveNode(tmp_path, prefix=() if os.geteuid() else prefix) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path, prefix=() if os.geteuid() else prefix) as node:
         async with AsyncClient(node.url, timeout=20) as client:
             taken = {str((await client.submit("q", b"x")).id) for _ in range(20)}
             node.folder.chmod(0)
@@ -191,9 +180,7 @@ async def test_permissions_that_are_taken_away_and_given_back(tmp_path: Path) ->
 
 @pytest.mark.slow
 async def test_it_goes_on_when_the_folder_is_put_back(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=5) as client:
             taken = {str((await client.submit("q", b"x")).id) for _ in range(20)}
             move(node.folder)
@@ -211,9 +198,7 @@ async def test_it_goes_on_when_the_folder_is_put_back(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 async def test_it_begins_with_nothing_when_it_is_told_to(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         delete(node.folder)
         node.wait(20)
         ended = await start(node)
@@ -232,9 +217,7 @@ async def test_a_backup_takes_the_place_of_a_folder_that_is_lost(tmp_path: Path)
         subprocess.run([Path(sys.executable).with_name("taskq"), *words], check=True)
 
     backup = tmp_path / "backup"
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=5) as client:
             taken = {str((await client.submit("q", b"x")).id) for _ in range(20)}
         await asyncio.to_thread(taskq, "backup", "create", backup, "--url", node.url)

@@ -15,6 +15,7 @@ import pytest
 from chaos.live.node import LiveNode
 from taskq import AsyncClient, ErrorCode, QueueFull, TaskqError
 from taskq.results import TaskState
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 pytestmark = pytest.mark.slow
@@ -111,9 +112,7 @@ async def test_writes_that_fail_lose_nothing_and_it_recovers_by_itself(
     tmp_path: Path, size: int
 ) -> None:
     """With the smaller limits neither a table nor the node's own log can be written."""
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url) as client:
             submitter = Submitter(client, 400)
             running = asyncio.create_task(submitter.run())
@@ -140,9 +139,7 @@ async def test_a_limit_that_only_the_write_ahead_file_meets_is_lived_with(tmp_pa
     """Each time a write fails the databases are opened again, which begins a new file. The limit
     is above the size of a table (2 MiB), else LevelDB could never merge any. A batch of the state
     must fit, too. So most submits are repeats, which only the log takes."""
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url) as client:
             submitter = Submitter(client, 20_000, repeats=2)
             running = asyncio.create_task(submitter.run())

@@ -23,6 +23,7 @@ from tests.integration.node.filled import (
     assert_served,
     start,
 )
+from tests.nodes import serving_node
 
 # "SIGTERM stops within 2 s", with room for a machine that is busy with other tests.
 STOP_SECS = 4.0
@@ -30,9 +31,7 @@ STOP_SECS = 4.0
 
 @pytest.mark.slow
 async def test_a_second_process_on_the_folder_is_refused(filled: Filled) -> None:
-    with LiveNode(filled.home) as first, LiveNode(filled.home) as second:
-        first.spawn()
-        await first.serving()
+    with serving_node(filled.home) as first, LiveNode(filled.home) as second:
         second.log = filled.home / "second.log"
         # A ready file of its own, too: the first one's must not be taken for it.
         second._ready = filled.home / "second.json"

@@ -16,6 +16,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from taskq import AsyncClient, TaskqError
 from tests.integration.probes import asked
+from tests.nodes import serving_node
 from tests.waiting import until_async
 
 LIMIT = 640
@@ -35,9 +36,7 @@ def warnings(node: LiveNode) -> list[str]:
 
 @pytest.mark.slow
 async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path: Path) -> None:
-    with LiveNode(tmp_path, prefix=LIMITED) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path, prefix=LIMITED) as node:
         await until_async(lambda: SAID in node.log.read_text(), seen=node.log_tail)
         (said,) = [one for one in node.log_lines() if one["message"].startswith(SAID)]
         assert (said["limit"], said["max_connections"]) == (LIMIT, 1000)
@@ -58,9 +57,7 @@ async def test_more_clients_than_files_are_told_so_and_the_disk_goes_on(tmp_path
 
 @pytest.mark.slow
 async def test_silent_connections_do_not_take_them_either(tmp_path: Path) -> None:
-    with LiveNode(tmp_path, prefix=LIMITED) as node, ExitStack() as connections:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path, prefix=LIMITED) as node, ExitStack() as connections:
         monitoring = node.addresses()["monitoring"]
         async with AsyncClient(node.url) as client:
             await client.submit("q")
@@ -99,9 +96,7 @@ async def fail_for_a_while(client: AsyncClient, nodes: list[LiveNode]) -> None:
 
 @pytest.mark.slow
 async def test_a_node_without_a_free_descriptor_goes_on_when_there_is_one(tmp_path: Path) -> None:
-    with LiveNode(tmp_path) as node:
-        node.spawn()
-        await node.serving()
+    with serving_node(tmp_path) as node:
         async with AsyncClient(node.url, timeout=20) as client:
             taken = {str((await client.submit("q")).id) for _ in range(20)}
             await fail_for_a_while(client, [node])

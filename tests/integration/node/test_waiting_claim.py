@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
-from bench.harness.broker import Cluster
 from taskq import AsyncClient
+from tests.nodes import serving_node
 
 
 @pytest.mark.slow
-async def test_submit_and_claim_share_an_entry() -> None:
-    with await asyncio.to_thread(Cluster, 1, {}) as cluster:
-        async with AsyncClient(cluster.url) as client:
+async def test_submit_and_claim_share_an_entry(tmp_path: Path) -> None:
+    with serving_node(tmp_path) as node:
+        async with AsyncClient(node.url) as client:
             await client.create_queue("paused")
             await client.pause_queue("paused")
             worker, entry_counts = client.worker(), []

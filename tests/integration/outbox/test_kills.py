@@ -15,7 +15,7 @@ import pytest
 import taskq
 from tests.integration import warm
 from tests.integration.outbox.conftest import query, states
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.waiting import until
 
 

@@ -19,7 +19,7 @@ from taskq import outbox
 from taskq.outbox import after_commit, database, relay
 from tests.integration.django_backend.test_project import PYTHON
 from tests.integration.outbox.conftest import connect, need, query, states
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 from tests.waiting import until
 
 only_postgresql = pytest.mark.parametrize("empty_url", ["postgresql"], indirect=True)

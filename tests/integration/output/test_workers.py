@@ -15,7 +15,7 @@ from chaos.live.node import LiveNode
 from taskq import Again
 from tests.integration.app.lab import Lab
 from tests.integration.app.test_released_with_workflows import environment_of
-from tests.integration.serving import whole_cluster
+from tests.nodes import bring_up, whole_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -176,8 +176,7 @@ def test_a_process_that_computes_or_dies_holds_nothing_back(lab: Lab) -> None:
 def test_a_task_succeeds_on_a_node_of_an_earlier_version(tmp_path: Path) -> None:
     with LiveNode(tmp_path / "node") as old:
         old.environment = environment_of("0.2.0", tmp_path)
-        old.spawn()
-        asyncio.run(old.serving())
+        bring_up(old)
         lab = Lab(tmp_path, old.url)
         try:
             lab.write(shop=SHOP)

@@ -1,7 +1,6 @@
 """Workflows that 0.3.0 has begun finish on the present code without repeating a step, and the
 other way round. `workflows_program.py` has them: one for each kind of wait, and for cancels."""
 
-import asyncio
 import runpy
 import shutil
 from collections import defaultdict
@@ -17,6 +16,7 @@ from chaos.live.upgrade import environment
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.levels import LEVEL_MAX
 from tests.integration.app.lab import Lab
+from tests.nodes import bring_up
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -79,8 +79,7 @@ class Site:
 
     def start_node(self, version):
         self.node.environment = self.versions[version]
-        self.node.spawn()
-        asyncio.run(self.node.serving())
+        bring_up(self.node)
 
     def upgrade(self, level):
         self.node.kill()

@@ -26,7 +26,6 @@ from tests.waiting import until_async
 
 IDS = ("n1", "n2", "n3")
 # A machine with ten other things to do takes its time. Seconds.
-WAIT_SECS = 15.0
 
 
 class Members:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 # `.ci/pythons` names an interpreter of another version.
 PYTHON = os.environ.get("PROGRAM_PYTHON") or sys.executable

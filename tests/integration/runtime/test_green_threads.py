@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
-from chaos.live.node import LiveNode
 from tests.integration.tls.files import Files
+from tests.nodes import serving_node
 
 pytestmark = pytest.mark.slow
 
@@ -121,18 +119,13 @@ def test_a_timeout_of_gevent_ends_only_its_call(run) -> None:
 def test_tls_in_a_process_that_is_patched_after_the_import(run, tmp_path, made: str) -> None:
     """Contexts of the unpatched `ssl` are known for RecursionError after the patch."""
     files = Files(tmp_path / "certs")
-    node = LiveNode(tmp_path, files.api("node"))
-    node.spawn()
-    try:
-        asyncio.run(node.serving())
+    with serving_node(tmp_path, files.api("node")) as node:
         make = f"""
             import taskq
             client = taskq.Client("taskqs://127.0.0.1:{node.port}", ca_file="{files.ca}")
         """
         before = make if made == "before" else "import taskq"
         run(before, PATCHES["gevent"], "" if made == "before" else make, USE)
-    finally:
-        node.kill()
 
 
 def test_an_async_hook_in_a_thread_of_gevents_pool(run) -> None:

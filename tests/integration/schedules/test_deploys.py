@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import taskq
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -13,7 +13,7 @@ import taskq
 from bench.schedules import kills
 from chaos.live.node import LiveNode
 from taskq.cli.main import cli
-from tests.integration.serving import serving_node, whole_cluster
+from tests.nodes import serving_node, whole_cluster
 from tests.waiting import until
 
 

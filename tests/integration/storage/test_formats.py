@@ -6,7 +6,6 @@ wants a new version, feature level or format number, and what the old one wrote 
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 import json
 from pathlib import Path
@@ -34,6 +33,7 @@ from tests.formats.make import make
 from tests.formats.that_day import node_of_that_day
 from tests.formats.wire import wire
 from tests.formats.work import QUESTIONS, STATES, counts, told
+from tests.nodes import bring_up
 from tests.unit.replication.disk import Disk, MemoryState
 
 KEPT = Path(__file__).parents[2] / "formats"
@@ -158,8 +158,7 @@ def test_a_node_serves_every_task_of_every_version(version: Path, tmp_path: Path
     unpacked(version, "one", home)
     (home / "one").rename(home / "data")
     with node_of_that_day(home) as node:
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         with Client(node.url) as client:
             tasks = {one.task_id.hex(): asked(client, one) for one in QUESTIONS}
             assert set(counts(client)) == STATES
@@ -172,8 +171,7 @@ def test_older_tasks_are_listed_after_the_level_was_raised(tmp_path: Path) -> No
     unpacked(VERSIONS[0], "one", home)
     (home / "one").rename(home / "data")
     with node_of_that_day(home) as node:
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         with Client(node.url) as client:
             before = list(client.tasks())
             client.call(UpgradeCluster())

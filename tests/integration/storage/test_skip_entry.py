@@ -25,6 +25,7 @@ from tests.formats.content import content
 from tests.formats.that_day import node_of_that_day
 from tests.formats.work import STATES, counts
 from tests.integration.storage.test_formats import NEWEST
+from tests.nodes import bring_up
 from tests.unit.replication.disk import Disk, MemoryState
 
 POISON = b"\1 which is no entry"
@@ -68,8 +69,7 @@ def test_the_node_ends_before_it_until_it_is_skipped(poisoned: tuple[LiveNode, i
         told = skip(node.folder, index, "--accept-loss", "--json")
         assert told.exit_code == 0, told.output
         assert json.loads(told.stdout)["index"] == index
-        node.spawn()
-        asyncio.run(node.serving())
+        bring_up(node)
         with Client(node.url) as client:
             assert set(counts(client)) == STATES
             client.submit("after", b"work goes on")

@@ -15,7 +15,7 @@ import pytest
 
 import taskq
 from tests.integration import warm
-from tests.integration.serving import serving_node
+from tests.nodes import serving_node
 
 ROOT = Path(__file__).parents[3]
 

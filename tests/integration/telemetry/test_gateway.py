@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 import taskq
-from tests.integration.config.node_process import NodeProcess
 from tests.integration.gateway.grpc_node import generate, grpc_node
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.telemetry.test_trace import working
@@ -18,14 +17,10 @@ FOREIGN = f"00-{'ab' * 16}-{'cd' * 8}-01"
 OWN = f"00-{'ef' * 16}-{'cd' * 8}-01"
 
 
-def url_of(node: NodeProcess) -> str:
-    return f"taskq://{node.served['broker']}"
-
-
 @pytest.mark.slow
 def test_a_run_is_linked_to_the_request_that_submitted_by_rest(tmp_path: Path) -> None:
     with rest_node(tmp_path) as (node, rest), recording() as recorded:
-        app = taskq.App(url_of(node))
+        app = taskq.App(node.url)
 
         @app.task(name="double")
         def double(number: int) -> int:
@@ -58,7 +53,7 @@ def test_each_task_of_a_batch_carries_it_unless_it_has_one(tmp_path: Path) -> No
         # An invalid one is ignored, as the standard wants it.
         odd = rest.post("/v1/queues/a/tasks", json={"name": "c"}, headers={"traceparent": "00-x"})
         assert odd.status_code == 201, odd.text
-        with taskq.Client(url_of(node)) as client:
+        with taskq.Client(node.url) as client:
             found = {task.name: dict(client.status(task.id).headers) for task in client.tasks()}
     assert found == {"a": {"traceparent": FOREIGN}, "b": {"traceparent": OWN}, "c": {}}
 
@@ -71,5 +66,5 @@ def test_grpc_takes_it_from_the_metadata(tmp_path: Path) -> None:
         metadata = (("traceparent", FOREIGN), ("tenant", "a"))
         request = pb.SubmitTaskRequest(queue="a", name="one")
         task_id = stub.SubmitTask(request, metadata=metadata, timeout=20).task_id
-        with taskq.Client(url_of(node)) as client:
+        with taskq.Client(node.url) as client:
             assert dict(client.status(task_id).headers) == {"traceparent": FOREIGN}

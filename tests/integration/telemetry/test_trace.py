@@ -20,7 +20,7 @@ from starlette.routing import Route
 import taskq
 from chaos.live.cluster import LiveCluster
 from tests.integration.gateway.page.stage import staged
-from tests.integration.serving import whole_cluster
+from tests.nodes import whole_cluster
 from tests.recorded import PROVIDER, Recorded, leads_to, recording
 from tests.waiting import until
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from chaos.live.node import LiveNode
-from chaos.ports import free_ports
+from chaos.live.cluster import LiveCluster
 from taskq import Client
 from taskq.commands import GetCluster
 from taskq.results import ClusterStatus
 from tests.integration.tls.files import LOCAL, Files
+from tests.nodes import bring_up
+from tests.waiting import until
 
 NAMES = ("n1", "n2", "n3")
 PATIENCE_SECS = 20.0
@@ -34,16 +34,13 @@ class TlsCluster:
     ) -> None:
         self.files = Files(home / "certs")
         self.mailer = self.files.client("mailer")
-        ports = free_ports(6)
-        self.raft_ports = dict(zip(NAMES, ports[3:], strict=True))
+        self.members = LiveCluster(home)
+        self.nodes, self.raft_ports = self.members.nodes, self.members.raft_ports
         where = {name: through(port) for name, port in self.raft_ports.items()}
         peers = ",".join(f"{name}={LOCAL}:{port}" for name, port in where.items())
-        self.nodes: dict[str, LiveNode] = {}
-        for name, port in zip(NAMES, ports, strict=False):
-            settings: dict[str, Any] = {
-                "raft.enabled": True,
-                "raft.node_id": name,
-                "raft.port": self.raft_ports[name],
+        for name, node in self.nodes.items():
+            del node.settings["raft.secret"]  # the certificates take its place
+            node.settings |= {
                 "raft.peers": peers,
                 **self.files.api(name),
                 **self.files.raft(name),
@@ -51,9 +48,7 @@ class TlsCluster:
                 "monitoring.enable_tls": True,
             }
             if advertised is not None:
-                settings["broker.advertise"] = f"{advertised}:{port}"
-            (home / name).mkdir()
-            self.nodes[name] = LiveNode(home / name, settings, port=port)
+                node.settings["broker.advertise"] = f"{advertised}:{node.port}"
 
     @property
     def tls(self) -> dict[str, Path]:
@@ -78,15 +73,12 @@ class TlsCluster:
 
     def whole(self) -> None:
         """Waits until every node leads or follows."""
-        deadline = time.monotonic() + PATIENCE_SECS
         with self.client() as client:
-            while True:
-                found: ClusterStatus = client.call(GetCluster())
-                roles = sorted(member.role for member in found.members)
-                if roles == ["follower", "follower", "leader"]:
-                    return
-                assert time.monotonic() < deadline, roles
-                time.sleep(0.02)
+
+            def roles() -> list[str]:
+                return sorted(member.role for member in client.call(GetCluster()).members)
+
+            until(lambda: roles() == ["follower", "follower", "leader"], seen=roles)
 
     def log(self, name: str) -> str:
         """What a node has logged."""
@@ -97,16 +89,10 @@ class TlsCluster:
 def running(home: Path, **how: Any) -> Iterator[TlsCluster]:
     """A cluster that serves; killed at the end."""
     cluster = TlsCluster(home, **how)
-    try:
-        for node in cluster.nodes.values():
-            node.spawn()
-        for node in cluster.nodes.values():
-            asyncio.run(node.serving())
+    with cluster.members:
+        bring_up(*cluster.nodes.values())
         cluster.whole()
         yield cluster
-    finally:
-        for node in cluster.nodes.values():
-            node.kill()
 
 
 class Taps:

@@ -30,9 +30,9 @@ from taskq.commands import GetCluster, SubmitTask
 from tests.integration import warm
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS, Taps, TlsCluster, running
 from tests.integration.tls.files import LOCAL, Files
+from tests.nodes import bring_up, clean_environment
 from tests.waiting import until, until_async
 
-ROOT = Path(__file__).parents[3]
 TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
 
 
@@ -47,13 +47,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
 
 def environment(cluster: TlsCluster) -> dict[str, str]:
     """Ours, with the cluster's url and the files as operators set them."""
-    ours = {
-        name: value
-        for name, value in os.environ.items()
-        if not name.startswith("TASKQ") or "__ENABLE_" in name
-    }
     files = {f"TASKQ_{key.upper()}": str(path) for key, path in cluster.tls.items()}
-    return {**ours, **files, "TASKQ_URL": cluster.url, "PYTHONPATH": str(ROOT)}
+    return clean_environment({**files, "TASKQ_URL": cluster.url})
 
 
 def taskq(cluster: TlsCluster, *arguments: str) -> Any:
@@ -249,8 +244,7 @@ def test_an_authority_is_rolled_over_under_a_running_client(tmp_path: Path) -> N
         assert {one.issuer for one in shown} == {read_certificates(renewed.ca)[0].subject}
         victim = cluster.nodes["n2"]
         victim.kill()
-        victim.spawn()
-        asyncio.run(victim.serving())
+        bring_up(victim)
         cluster.whole()
         with pytest.raises(Exception, match="authority"), old_client(cluster, old) as stale:
             stale.submit("q")

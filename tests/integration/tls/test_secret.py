@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 import socket
@@ -16,27 +15,27 @@ import pytest
 from cryptography import x509
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
-from chaos.ports import free_ports
 from taskq import Client
 from taskq.commands import GetCluster
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS
 from tests.integration.tls.files import LOCAL
 from tests.integration.tls.secret import Issuer, Secret, mount, raft_settings
-from tests.integration.tls.test_cluster import ROOT, TASKQ
+from tests.integration.tls.test_cluster import TASKQ
+from tests.nodes import ROOT, bring_up
 from tests.waiting import until
 
 HOSTS = ["*.peers.localhost", "localhost"]
 
 
-def pod(home: Path, name: str, raft_ports: dict[str, int]) -> LiveNode:
-    volume = home / name / "tls"
-    settings = {
-        "raft.enabled": True,
-        "raft.node_id": name,
-        "raft.port": raft_ports[name],
-        "raft.peers": ",".join(f"{one}={LOCAL}:{port}" for one, port in raft_ports.items()),
-        "raft.advertise": f"{LOCAL}:{raft_ports[name]}",
+def make_pod(node: LiveNode) -> None:
+    """Lets a member use the files of one Secret on all its ports."""
+    name, volume = node.settings["raft.node_id"], node.home / "tls"
+    del node.settings["raft.secret"]
+    node.settings |= {
+        "raft.advertise": f"{LOCAL}:{node.settings['raft.port']}",
+        "broker.advertise": f"{name}.peers.localhost:{node.port}",
         **raft_settings(volume),
         "api.enable_tls": True,
         "api.cert_file": volume / "tls.crt",
@@ -44,11 +43,8 @@ def pod(home: Path, name: str, raft_ports: dict[str, int]) -> LiveNode:
         "api.client_ca_file": volume / "ca.crt",
     }
     if name == NAMES[0]:
-        settings |= {f"api.enable_{one}": True for one in ("rest", "grpc")}
-        settings |= {f"api.{one}_port": 0 for one in ("rest", "grpc")}
-    node = LiveNode(home / name, settings)
-    node.settings["broker.advertise"] = f"{name}.peers.localhost:{node.port}"
-    return node
+        node.settings |= {f"api.enable_{one}": True for one in ("rest", "grpc")}
+        node.settings |= {f"api.{one}_port": 0 for one in ("rest", "grpc")}
 
 
 def serves(node: LiveNode, secret: Secret, client: Secret, volume: Path) -> bool:
@@ -79,19 +75,17 @@ def serves(node: LiveNode, secret: Secret, client: Secret, volume: Path) -> bool
 @pytest.mark.slow
 def test_renewed_and_then_signed_by_another_authority(tmp_path: Path) -> None:
     first, second = Issuer("first"), Issuer("below", Issuer("second"), knows_root=False)
-    raft_ports = dict(zip(NAMES, free_ports(3), strict=True))
-    nodes = [pod(tmp_path, name, raft_ports) for name in NAMES]
+    cluster = LiveCluster(tmp_path)
+    nodes = list(cluster.nodes.values())
     secret, own = first.secret(HOSTS), mount(tmp_path / "worker", first.secret(["worker"]))
     url = "taskqs://" + ",".join(f"localhost:{node.port}" for node in nodes)
     url += f"?ca_file={own}/ca.crt&cert_file={own}/tls.crt&key_file={own}/tls.key"
     command = [*TASKQ, "worker", "builtins:len", "--queue=q", "--executor=thread", f"--url={url}"]
-    with ExitStack() as stack:
+    with cluster, ExitStack() as stack:
         for node in nodes:
+            make_pod(node)
             mount(node.home / "tls", secret)
-            stack.callback(node.kill)
-            node.spawn()
-        for node in nodes:
-            asyncio.run(node.serving())
+        bring_up(*nodes)
         assert {"rest", "grpc"} <= {name for name, at in nodes[0].addresses().items() if at}
         log, environment = tmp_path / "worker.log", {**os.environ, "PYTHONPATH": str(ROOT)}
         worker = subprocess.Popen(
@@ -119,9 +113,7 @@ def test_renewed_and_then_signed_by_another_authority(tmp_path: Path) -> None:
         # The worker's files come last, when it has lost its connection.
         for node in nodes:
             node.kill()
-            node.spawn()
-        for node in nodes:
-            asyncio.run(node.serving())
+        bring_up(*nodes)
         until(lambda: "is not signed by an authority" in log.read_text(), "the worker says why")
         mount(own, second.secret(["worker"]))
         works()

@@ -12,7 +12,7 @@ import pytest
 
 import taskq
 from tests.integration.app.lab import Lab
-from tests.integration.serving import serving_node, whole_cluster
+from tests.nodes import serving_node, whole_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.slow

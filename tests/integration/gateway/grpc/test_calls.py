@@ -24,13 +24,14 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 )
 
 import taskq
+from chaos.live.node import LiveNode
 from cluster.gateway.grpc.messages import describe
 from taskq.limits import ERROR_SIZE_MAX, MIB
-from tests.integration.config.node_process import NodeProcess, serving
 from tests.integration.gateway.grpc_node import Worker, generate, grpc_node
 from tests.integration.gateway.rest_node import gateway_of
 from tests.integration.gateway.test_callers import auth, lines
 from tests.integration.tls.files import Files
+from tests.nodes import serving_node
 from tests.waiting import until
 
 
@@ -40,7 +41,7 @@ def generated(tmp_path_factory: pytest.TempPathFactory) -> tuple[ModuleType, Mod
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[NodeProcess, grpc.Channel]]:
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LiveNode, grpc.Channel]]:
     with grpc_node(tmp_path_factory.mktemp("node")) as served:
         yield served
 
@@ -51,7 +52,7 @@ def pb(generated: tuple[ModuleType, ModuleType]) -> ModuleType:
 
 
 @pytest.fixture
-def stub(generated: tuple[ModuleType, ModuleType], node: tuple[NodeProcess, grpc.Channel]) -> Any:
+def stub(generated: tuple[ModuleType, ModuleType], node: tuple[LiveNode, grpc.Channel]) -> Any:
     return generated[1].TaskqStub(node[1])
 
 
@@ -88,7 +89,7 @@ def test_a_client_and_a_worker(pb: ModuleType, stub: Any) -> None:
 
 
 def test_a_wish_to_stop_and_a_stale_token(
-    pb: ModuleType, stub: Any, node: tuple[NodeProcess, grpc.Channel]
+    pb: ModuleType, stub: Any, node: tuple[LiveNode, grpc.Channel]
 ) -> None:
     task_id = stub.SubmitTask(pb.SubmitTaskRequest(queue="stop")).task_id
     worker = Worker(pb, stub, "stop")
@@ -139,7 +140,7 @@ def test_refusals_say_what_is_wrong(pb: ModuleType, stub: Any) -> None:
         assert stream.details().startswith(f"begin: {field}: must be")
 
 
-def test_health_and_reflection(node: tuple[NodeProcess, grpc.Channel]) -> None:
+def test_health_and_reflection(node: tuple[LiveNode, grpc.Channel]) -> None:
     _, channel = node
     health = health_pb2_grpc.HealthStub(channel)
     for service in ("", "taskq.v1.Taskq"):
@@ -193,7 +194,7 @@ def test_keys_and_certificates_are_those_of_the_node(
         # Without a certificate nobody gets in.
         bare = grpc.ssl_channel_credentials(files.ca.read_bytes())
         with (
-            grpc.secure_channel(node.served["grpc"], bare) as channel,
+            grpc.secure_channel(node.addresses()["grpc"], bare) as channel,
             pytest.raises(grpc.RpcError) as caught,
         ):
             stubs.TaskqStub(channel).SubmitTask(request, timeout=5, metadata=mailer)
@@ -215,7 +216,6 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
         waiting = stub.QueryStatus.future(pb.QueryStatusRequest(task_id=task_id, wait_ms=60_000))
         watch = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest())
         assert next(watch).status == health_pb2.HealthCheckResponse.SERVING
-        port = {"broker.port": node.served["broker"].rpartition(":")[2]}
         assert node.end(signal.SIGTERM) == 0
         with pytest.raises(grpc.RpcError) as caught:
             list(worker.events)
@@ -224,8 +224,8 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
             assert dict(ended.trailing_metadata())["taskq-error"] == "UNAVAILABLE"
         assert [one.status for one in watch] == [health_pb2.HealthCheckResponse.NOT_SERVING]
     with (
-        serving(tmp_path, port) as node,
-        taskq.Client(f"taskq://{node.served['broker']}") as client,
+        serving_node(tmp_path, port=node.port) as node,
+        taskq.Client(node.url) as client,
     ):
         assert client.status(task_id).state.name == "READY"
 
@@ -317,8 +317,8 @@ def test_more_large_replies_than_there_is_room_for(pb: ModuleType, stub: Any) ->
 
 
 @pytest.mark.slow
-def test_a_client_may_ping_often(node: tuple[NodeProcess, grpc.Channel]) -> None:
-    host, _, port = node[0].served["grpc"].rpartition(":")
+def test_a_client_may_ping_often(node: tuple[LiveNode, grpc.Channel]) -> None:
+    host, _, port = node[0].addresses()["grpc"].rpartition(":")
     ping, pong = (bytes([0, 0, 8, 6, flag]) + bytes(4) + b"keepaliv" for flag in (0, 1))
     with socket.create_connection((host, int(port)), 10) as client:
         client.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4]) + bytes(5))
@@ -379,9 +379,16 @@ def test_a_claim_whose_client_hangs_up_takes_nothing(pb: ModuleType, stub: Any) 
 
 @pytest.mark.skipif(shutil.which("grpcurl") is None, reason="there is no grpcurl")
 @pytest.mark.slow
-def test_grpcurl_finds_a_task_and_acts_on_it(node: tuple[NodeProcess, grpc.Channel]) -> None:
+def test_grpcurl_finds_a_task_and_acts_on_it(node: tuple[LiveNode, grpc.Channel]) -> None:
     def grpcurl(method: str, **request: Any) -> Any:
-        words = ["grpcurl", "-plaintext", "-d", json.dumps(request), node[0].served["grpc"], method]
+        words = [
+            "grpcurl",
+            "-plaintext",
+            "-d",
+            json.dumps(request),
+            node[0].addresses()["grpc"],
+            method,
+        ]
         done = subprocess.run(words, capture_output=True, text=True, timeout=20)
         assert done.returncode == 0, done.stderr
         return json.loads(done.stdout)
@@ -413,14 +420,14 @@ def test_nobody_can_share_the_port_also_while_the_gateway_restarts(tmp_path: Pat
         return True
 
     with grpc_node(tmp_path) as (node, _):
-        host, _, port = node.served["grpc"].rpartition(":")
+        host, _, port = node.addresses()["grpc"].rpartition(":")
         assert not is_free()
         gateway = gateway_of(node)
         gateway.kill()
         until(lambda: not gateway.is_running(), "the gateway has ended")
         assert not is_free()
         with grpc.insecure_channel(
-            node.served["grpc"], [("grpc.use_local_subchannel_pool", 1)]
+            node.addresses()["grpc"], [("grpc.use_local_subchannel_pool", 1)]
         ) as new:
             answer = health_pb2_grpc.HealthStub(new).Check(health_pb2.HealthCheckRequest(), 20)
         assert answer.status == answer.SERVING, "a client that connects meanwhile waits"

@@ -28,7 +28,7 @@ def test_it_works_and_says_what_failed(tmp_path: Path) -> None:
     install = ["npm", "install", "--no-audit", "--no-fund", "--prefer-offline"]
     subprocess.run(install, cwd=folder, check=True, capture_output=True, timeout=50)
     with grpc_node(tmp_path) as (node, _):
-        environment = {**os.environ, "TASKQ_GRPC": node.served["grpc"]}
+        environment = {**os.environ, "TASKQ_GRPC": node.addresses()["grpc"]}
 
         def submit(*words: str) -> str:
             done = subprocess.run(

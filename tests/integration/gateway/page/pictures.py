@@ -94,12 +94,12 @@ def shoot(browser: Browser, scene: str, folder: Path, scheme: str) -> None:
     with (
         tempfile.TemporaryDirectory() as data,
         rest_node(Path(data), SETTINGS) as (node, _),
-        taskq.Client(broker := f"taskq://{node.served['broker']}") as client,
+        taskq.Client(broker := node.url) as client,
     ):
         views = (
             workflows(broker) if scene == "workflows" else addresses(client, SCENES[scene](client))
         )
-        url = f"http://{node.served['rest']}/"
+        url = f"http://{node.addresses()['rest']}/"
         for viewport in (WIDE, NARROW):
             width, paths = viewport["width"], []
             with looking(browser, url, viewport=viewport, color_scheme=scheme) as page:
@@ -146,10 +146,10 @@ def for_docs(browser: Browser, folder: Path) -> None:
     with (
         tempfile.TemporaryDirectory() as data,
         rest_node(Path(data), SETTINGS) as (node, rest),
-        taskq.Client(f"taskq://{node.served['broker']}") as client,
+        taskq.Client(node.url) as client,
     ):
         views = addresses(client, failing(client))
-        url = f"http://{node.served['rest']}/"
+        url = f"http://{node.addresses()['rest']}/"
         with looking(browser, url + views["task-dead"]) as page:
             page.get_by_text("Traceback", exact=True).click()
             page.screenshot(path=folder / "task.png")
@@ -157,7 +157,7 @@ def for_docs(browser: Browser, folder: Path) -> None:
             for place in (0, 2):
                 page.locator("tbody").get_by_role("checkbox").nth(place).check()
             page.screenshot(path=folder / "tasks.png")
-            with at_work(f"taskq://{node.served['broker']}") as shop:
+            with at_work(node.url) as shop:
                 page.goto(f"{url}#/tasks/{dead_order(shop, 17)}")
             page.get_by_role("heading", name="Graph").wait_for()
             page.screenshot(path=folder / "workflow.png", full_page=True, clip=WORKFLOW_CLIP)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
@@ -11,7 +10,7 @@ import httpx
 import pytest
 
 import taskq
-from tests.integration.config.node_process import NodeProcess
+from chaos.live.node import LiveNode
 from tests.integration.gateway.page.looking import NARROW, confirm, looking
 from tests.integration.gateway.rest_node import rest_node
 from tests.waiting import until
@@ -56,14 +55,14 @@ def fail(client: taskq.Client, count: int, error: str, name: str = "send") -> li
 class Office:
     """A node that is asked for keys, a client that may do everything, and where the page is."""
 
-    def __init__(self, node: NodeProcess, client: taskq.Client) -> None:
+    def __init__(self, node: LiveNode, client: taskq.Client) -> None:
         self.node = node
         self.client = client
-        self.url = f"http://{node.served['rest']}/"
+        self.url = f"http://{node.addresses()['rest']}/"
 
     def audited(self, act: str) -> list[dict[str, Any]]:
         """Lines of the audit log about an act."""
-        found = [json.loads(line) for line in self.node.log() if line.startswith("{")]
+        found = self.node.log_lines()
         return [line for line in found if line.get("logger") == "audit" and line["message"] == act]
 
 
@@ -72,7 +71,7 @@ def office(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterat
     folder = tmp_path_factory.mktemp("office")
     with (
         rest_node(folder, auth()) as (node, _),
-        taskq.Client(f"taskq://boss@{node.served['broker']}") as client,
+        taskq.Client(f"taskq://boss@{node.addresses()['broker']}") as client,
     ):
         yield Office(node, client)
 

@@ -11,6 +11,7 @@ from tests.integration.gateway.page.looking import confirm, looking
 from tests.integration.gateway.page.test_actions import HOSTILE
 from tests.integration.gateway.rest_node import rest_node
 from tests.integration.gateway.test_flow import Door
+from tests.nodes import line_with
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
@@ -43,7 +44,7 @@ def test_a_schedule_is_paused_and_run(browser: Browser, ask: Door) -> None:
         page.get_by_role("link", name=": waiting").click()
         page.get_by_role("heading", name="shop.report").wait_for()
     assert not ask("GET schedules/report")["paused"]
-    assert ask.node.line_with("TriggerSchedule"), "it is audited"
+    assert line_with(ask.node, "TriggerSchedule"), "it is audited"
 
 
 def test_work_is_held_back_and_let_go(browser: Browser, ask: Door) -> None:

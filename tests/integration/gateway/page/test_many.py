@@ -24,11 +24,11 @@ def url(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """A node with a task in each of many queues, and two in the last one."""
     with (
         rest_node(tmp_path_factory.mktemp("many")) as (node, _),
-        taskq.Client(f"taskq://{node.served['broker']}") as client,
+        taskq.Client(node.url) as client,
     ):
         names = [f"queue-{number:03}" for number in range(QUEUES)]
         client.submit_many([{"queue": name} for name in (*names, names[-1])])
-        yield f"http://{node.served['rest']}/"
+        yield f"http://{node.addresses()['rest']}/"
 
 
 def test_a_thousand_queues_come_in_pages(browser: Browser, url: str) -> None:

@@ -45,7 +45,7 @@ NOT_ISOLATED = """() => {
 def office(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
     with (
         rest_node(tmp_path_factory.mktemp("on-call"), auth()) as (node, _),
-        taskq.Client(f"taskq://boss@{node.served['broker']}") as client,
+        taskq.Client(f"taskq://boss@{node.addresses()['broker']}") as client,
     ):
         failing(client)
         yield Office(node, client)

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 def site(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
     with (
         rest_node(tmp_path_factory.mktemp("site"), auth() | GRPC) as (node, rest),
-        at_work(f"taskq://boss@{node.served['broker']}") as shop,
+        at_work(f"taskq://boss@{node.addresses()['broker']}") as shop,
     ):
         shop.office, shop.node, shop.rest = Office(node, shop.app.client), node, rest
         yield shop
@@ -51,7 +51,7 @@ def test_the_last_stage_is_in_sight_on_a_laptop(browser: Browser, site: SimpleNa
 def test_what_a_signal_is_about_can_be_read_in_full(
     browser: Browser, site: SimpleNamespace
 ) -> None:
-    with taskq.App(f"taskq://boss@{site.node.served['broker']}", queue="letters") as app:
+    with taskq.App(f"taskq://boss@{site.node.addresses()['broker']}", queue="letters") as app:
 
         @app.workflow(name="letter")
         def letter() -> None:
@@ -132,7 +132,7 @@ def test_rest_knows_roles_scopes_and_hidden_values(site: SimpleNamespace) -> Non
     once = {"json": {"value": 1}, "headers": {"Idempotency-Key": "click"}}
     sent = [ask(site, "boss", "POST", f"{task}/signals/other", **once).json() for _ in range(2)]
     assert [one["known"] for one in sent] == [False, True]
-    metrics = httpx.get(f"http://{site.node.served['monitoring']}/metrics", timeout=30).text
+    metrics = httpx.get(f"http://{site.node.addresses()['monitoring']}/metrics", timeout=30).text
     values = dict(
         line.split() for line in metrics.splitlines() if line.startswith("tq_s") and "{" not in line
     )
@@ -152,7 +152,7 @@ def test_a_generated_client_of_grpc(site: SimpleNamespace, tmp_path: Any) -> Non
     pb, rpc = generate(tmp_path / "generated")
     site.broken.add(4)
     how = {"metadata": [("authorization", "Bearer boss")], "timeout": 30}
-    with grpc.insecure_channel(site.node.served["grpc"]) as channel:
+    with grpc.insecure_channel(site.node.addresses()["grpc"]) as channel:
         stub = rpc.TaskqStub(channel)
         call = {"name": "shop.order", "payload": b'{"args": [4]}', "max_retries": 0}
         new = pb.NewTask(queue="shop", terms={"unique": "order-4"}, **call)
@@ -177,7 +177,7 @@ def test_a_viewer_sees_what_grpc_writes(
     pb, rpc = generate(tmp_path / "generated")
     run = Run(site.rest, headers={"taskq-hide-args": "yes"})
     how = {"metadata": [("authorization", "Bearer boss")], "timeout": 30}
-    with grpc.insecure_channel(site.node.served["grpc"]) as channel:
+    with grpc.insecure_channel(site.node.addresses()["grpc"]) as channel:
         stub = rpc.TaskqStub(channel)
         told = {"parts": [pb.Part(pieces=[b"word"])], "lines": [b"secret"], "progress": 0.5}
         write = pb.Write(task_id=run.id, token=run.token, sequence=1, **told)
@@ -216,7 +216,7 @@ def test_suspended_workflows_are_listed_and_purged(browser: Browser, site: Simpl
 
 
 def test_a_workflow_sends_signals_with_a_workers_key(site: SimpleNamespace) -> None:
-    address, go = site.node.served["broker"], taskq.Signal("go")
+    address, go = site.node.addresses()["broker"], taskq.Signal("go")
     with taskq.App(f"taskq://hand@{address}", queue="relay") as app:
 
         @app.workflow(name="relay", max_retries=0)
