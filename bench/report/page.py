@@ -1,4 +1,4 @@
-"""bench/RESULTS.md: one line for each figure of the present version. Pure."""
+"""bench/RESULTS.md: one line for each figure that counts for the present version. Pure."""
 
 from __future__ import annotations
 
@@ -14,20 +14,25 @@ _COMMIT_COUNT_MAX = 3
 
 
 def page(results: Mapping[str, list[Row]], version: str) -> str:
-    """`results`: the rows of each file. Only those that count for `version` are shown."""
+    """`results`: the rows of each file. Only those that count for `version` are shown.
+
+    A development version keeps the figures of earlier ones until they are measured again, so its
+    page names the version of each figure.
+    """
+    is_release = release_of(version) == version
     lines: list[tuple[str, Line]] = []
     used, missing = [], []
     for part in PARTS:
         if part.lines is None:
             continue
         if rows := part.rows(results, version):
-            lines += [(part.name, one) for one in part.lines(*rows)]
+            name = part.name if is_release else f"{part.name} ({_versions(rows)})"
+            lines += [(name, one) for one in part.lines(*rows)]
             used += rows
         else:
             missing.append(f"`{part.name}`")
-    measured = sorted({release_of(row["version"]) for row in used}) or [version]
     blocks = [
-        f"# Benchmarks of taskq {' and '.join(measured)}",
+        f"# Benchmarks of taskq {version if is_release or not used else _versions(used)}",
         _wrapped(f"{_verdict(one for _, one in lines)} {provenance(used)}") if used else "",
         _wrapped(
             "Unless a line says otherwise, three nodes sync every write, payloads have 100 bytes,"
@@ -70,6 +75,10 @@ def provenance(rows: Iterable[Row]) -> str:
         f" {' and '.join(values('build'))} build), with {'; '.join(values('machine'))}, at a load"
         f" average of at most {max(row['load_average'] for row in in_order):.0f}."
     )
+
+
+def _versions(rows: Iterable[Row]) -> str:
+    return " and ".join(sorted({row["version"] for row in rows}))
 
 
 def _verdict(lines: Iterable[Line]) -> str:

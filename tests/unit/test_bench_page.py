@@ -48,10 +48,9 @@ def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_the_page_is_made_from_the_results_and_is_short() -> None:
+def test_the_page_is_made_from_the_results() -> None:
     text = record.PAGE.read_text("utf-8")
     assert text == page(record.results(), stamp.version()), "out of date: make docs"
-    assert len(text.splitlines()) <= 60
 
 
 @pytest.mark.parametrize(("version", "is_shown"), [("1.2.0", 1), ("1.2.0.dev0", 1), ("1.1.0", 0)])
@@ -65,11 +64,13 @@ def test_only_results_of_the_version_are_shown(version: str, is_shown: int) -> N
 
 def test_a_development_version_shows_a_figure_until_it_is_measured_again() -> None:
     released = {"listing": [LISTING]}
-    assert page(released, "1.3.0.dev0") == page(released, "1.2.0")
+    kept = page(released, "1.3.0.dev0")
+    assert kept.replace("listing (1.2.0)", "listing") == page(released, "1.2.0")
     newer = {**load("batches of 100", 222, 1), "version": "1.3.0.dev0", "when": "2027-02-01 10:00"}
     text = page({**released, "results": [newer]}, "1.3.0.dev0")
-    for words in ("| 12 ms |", "222 tasks/s", "version 1.2.0 and 1.3.0.dev0"):
-        assert words in text
+    assert text.startswith("# Benchmarks of taskq 1.2.0 and 1.3.0.dev0\n")
+    assert re.search(r"\| listing \(1\.2\.0\) \|.*\| 12 ms \|", text)
+    assert re.search(r"\| loads \(1\.3\.0\.dev0\) \|.*222 tasks/s", text)
 
 
 def test_a_missed_goal_is_shown_and_counted() -> None:

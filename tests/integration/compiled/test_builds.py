@@ -107,10 +107,10 @@ def test_both_builds_write_the_same_bytes(compiled: Path) -> None:
 
 
 def test_a_life_cycle_has_not_become_dearer(compiled: Path) -> None:
-    """The bounds are at most a fifth above the counts of `python -m bench.lines`."""
-    pure = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="pure"))
-    fast = json.loads(python(compiled, "-m", "bench.lines", TASKQ_BUILD="compiled"))
-    assert pure["batches"] < 620
-    assert pure["wire"] < 105
+    """The bounds are at most a fifth above the counts of `python -m bench.instructions`."""
+    pure = json.loads(python(compiled, "-m", "bench.instructions", TASKQ_BUILD="pure"))
+    fast = json.loads(python(compiled, "-m", "bench.instructions", TASKQ_BUILD="compiled"))
+    assert pure["batches"] < 4_200
+    assert pure["wire"] < 730
     assert pure["single"] < 1.2 * pure["batches"], "small claims and single commands"
     assert fast["batches"] < 0.005 * pure["batches"], "a module for each task is not compiled"

@@ -1,7 +1,8 @@
-"""`python -m bench.lines`: the lines of Python that a life cycle executes, as JSON.
+"""`python -m bench.instructions`: the bytecode instructions that a life cycle executes, as JSON.
 
 A count is the same on a busy machine as on an idle one, so a test can hold it to a bound
-(`tests/integration/compiled/test_builds.py`). Compiled code executes no lines.
+(`tests/integration/compiled/test_builds.py`). Unlike a count of lines, it does not fall when the
+same work is written more densely. Compiled code executes no bytecode.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable
+from types import FrameType
 from typing import Any
 
 from bench.machine_costs import BATCH, OPEN_COUNT, PAYLOAD, Dictionary, Load, Node
@@ -19,14 +21,17 @@ from taskq.protocol.codec import decode_request, encode_request, make_pack
 from taskq.protocol.frame import FrameReader
 
 
-def lines_of(work: Callable[[], object]) -> int:
+def instructions_of(work: Callable[[], object]) -> int:
     count = 0
 
-    def trace(_frame: object, event: str, _argument: object) -> Any:
+    def trace(frame: FrameType, event: str, _argument: object) -> Any:
         nonlocal count
-        count += event == "line"
+        frame.f_trace_opcodes = True
+        count += event == "opcode"
         return trace
 
+    # Python 3.12 reports instructions only if some frame has asked for them before tracing begins.
+    sys._getframe().f_trace_opcodes = True
     sys.settrace(trace)
     try:
         work()
@@ -44,7 +49,7 @@ def in_machine(*, single: bool) -> float:
         for entry in entries:
             list(map(machine.reply, machine.apply(entry).results))
 
-    return lines_of(apply) / OPEN_COUNT
+    return instructions_of(apply) / OPEN_COUNT
 
 
 def on_wire() -> float:
@@ -56,7 +61,7 @@ def on_wire() -> float:
         decode_request(*frame)
 
     send()  # makes the checks
-    return lines_of(send) / BATCH
+    return instructions_of(send) / BATCH
 
 
 if __name__ == "__main__":
