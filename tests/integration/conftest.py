@@ -11,6 +11,7 @@ import pytest
 from chaos.live import node
 from chaos.ports import free_port
 from taskq.app.apps import APPS
+from taskq.testing import Broker
 from tests.integration import warm
 from tests.integration.steady_clock import SteadyClock
 
@@ -24,6 +25,14 @@ def _forget_encrypted_apps() -> Iterator[None]:
     yield
     for app in [one for one in list(APPS) if one.encryption is not None]:
         del APPS[app]
+
+
+@pytest.fixture
+def broker() -> Iterator[Broker]:
+    """A broker in memory, which must not have lost a task at the end."""
+    with Broker() as made:
+        yield made
+        made.check()
 
 
 @pytest.fixture

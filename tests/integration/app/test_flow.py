@@ -15,12 +15,6 @@ from tests.waiting import until_async
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-
-
-@pytest.fixture
 def app(broker: Broker) -> Iterator[taskq.App]:
     with taskq.App(broker.url) as made:
         yield made

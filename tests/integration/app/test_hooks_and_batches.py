@@ -21,12 +21,6 @@ KINDS = ("plain", "async")
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-
-
-@pytest.fixture
 def lab(tmp_path: Path, broker: Broker) -> Iterator[Lab]:
     made = Lab(tmp_path, broker.url)
     shutil.copy(Path(__file__).with_name("hooked.py"), tmp_path)

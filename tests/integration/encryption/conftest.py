@@ -18,13 +18,6 @@ MakeApp = Callable[..., taskq.App]
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-        made.check()
-
-
-@pytest.fixture
 def make_app(broker: Broker) -> Iterator[MakeApp]:
     """Makes an app with these keys, or one that does not encrypt."""
     made: list[taskq.App] = []

@@ -22,12 +22,6 @@ def recorded() -> Iterator[Recorded]:
 
 
 @pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-
-
-@pytest.fixture
 def app(broker: Broker) -> Iterator[taskq.App]:
     with taskq.App(broker.url, queue="shop") as made:
         yield made

@@ -8,7 +8,6 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,13 +18,6 @@ from taskq.testing import Broker
 pytest_plugins = ["taskq.testing.fixtures"]
 
 ROOT = Path(__file__).parents[3]
-
-
-@pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-        made.check()
 
 
 def test_blocking_client(broker: Broker) -> None:

@@ -1,19 +1,10 @@
 """The pause of a wait, in a broker whose time stands still."""
 
-from collections.abc import Iterator
-
 import pytest
 
 import taskq
 from taskq.messages.steps import LoadSteps, StepResult, Timer, Wait
 from taskq.testing import Broker
-
-
-@pytest.fixture
-def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-        made.check()
 
 
 @pytest.mark.parametrize("is_backoff", [False, True])

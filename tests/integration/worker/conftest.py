@@ -1,4 +1,8 @@
-"""A cluster of one class: hands out tasks, remembers what the worker says, fails on demand."""
+"""Workers for these tests: on the broker in memory, or on a scripted link.
+
+A test of what becomes of a task uses `work` and `tried`. `start` and `cluster` are for tests of
+what the worker says and when, and of answers that a sound cluster does not give.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +11,18 @@ import itertools
 import json
 import uuid
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from taskq import TaskState, TaskStatus
 from taskq.commands import Nack, TaskResult
 from taskq.errors import ConnectionFailed, StaleToken, TaskqError
 from taskq.results import ClaimedTask, HeartbeatReply
+from taskq.testing import Broker
 from taskq.worker import Worker
 from tests.waiting import until_async
 
@@ -22,7 +30,8 @@ HERE = Path(__file__).parent
 
 
 class FakeCluster:
-    """A `Link`. `refusals` answer the next outcomes, by position of their arrival."""
+    """A `Link` that hands out tasks, remembers what the worker says, and fails on demand.
+    `refusals` answer the next outcomes, by position of their arrival."""
 
     def __init__(self) -> None:
         self.on_cancel: Callable[[int], None] | None = None
@@ -41,27 +50,14 @@ class FakeCluster:
         self.refusals: list[TaskqError | None] = []
         self.down = False
         self.hang = False
-        self.arrived = asyncio.Event()
         self._tokens = itertools.count(1)
 
-    def submit(self, *args: Any, **options: Any) -> ClaimedTask:
-        payload = options.pop("payload", None)
-        if payload is None:
-            payload = json.dumps({"args": args, "kwargs": options.pop("kwargs", {})}).encode()
+    def submit(self, *args: Any, name: str = "", lease_ms: int = 30_000) -> ClaimedTask:
+        payload = json.dumps({"args": args, "kwargs": {}}).encode()
+        token = next(self._tokens)
         task = ClaimedTask(
-            uuid.uuid4().bytes,
-            next(self._tokens),
-            "work",
-            options.pop("name", ""),
-            payload,
-            options.pop("headers", {}),
-            150,
-            1,
-            options.pop("lease_ms", 30_000),
-            options.pop("timeout_ms", None),
-            0,
+            uuid.uuid4().bytes, token, "work", name, payload, {}, 150, 1, lease_ms, None, 0
         )
-        assert not options
         self.ready.put_nowait(task)
         return task
 
@@ -105,7 +101,6 @@ class FakeCluster:
             if refusal is None:
                 self.outcomes[outcome.token] = outcome
             answers.append(refusal)
-        self.arrived.set()
         return answers
 
     async def release(self, releases: Sequence[Nack]) -> None:
@@ -138,22 +133,59 @@ def cluster() -> FakeCluster:
 
 
 @pytest.fixture
-async def start(cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Starts workers on the fake cluster; those left running are stopped at the end."""
+async def _launch(monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Starts workers; those left running are stopped at the end."""
     monkeypatch.syspath_prepend(str(HERE))
     started: list[tuple[Worker, asyncio.Task[None]]] = []
 
-    async def start_worker(function: Any, **options: Any) -> tuple[Worker, asyncio.Task[None]]:
+    async def launch(
+        url: str | None, function: Any, **options: Any
+    ) -> tuple[Worker, asyncio.Task[None]]:
         if isinstance(function, str) and ":" not in function:
             function = f"functions:{function}"
-        worker = Worker(None, function, "work", link=cluster, **options)
+        worker = Worker(url, function, "work", **options)
         serving = asyncio.create_task(worker.serve())
         started.append((worker, serving))
         return worker, serving
 
-    yield start_worker
-    cluster.down = cluster.hang = False
+    yield launch
     for worker, _ in started:
         worker.stop()
         worker.stop()
     await asyncio.gather(*(serving for _, serving in started), return_exceptions=True)
+
+
+@pytest.fixture
+def start(cluster: FakeCluster, _launch: Any) -> Any:
+    """Starts a worker on the scripted link."""
+    yield partial(_launch, None, link=cluster)
+    cluster.down = cluster.hang = False
+
+
+@pytest.fixture
+def work(broker: Broker, _launch: Any) -> Any:
+    """Starts a worker on the broker in memory."""
+    return partial(_launch, broker.url)
+
+
+@pytest.fixture
+async def tried(broker: Broker) -> Any:
+    """Submits a task to the broker in memory, and returns its status and result after one run.
+    The broker's time stands still, so a task that may be tried again stays RETRYING."""
+
+    async def submit(
+        *args: Any, kwargs: Any = None, payload: bytes | None = None, **options: Any
+    ) -> TaskStatus:
+        payload = payload or json.dumps({"args": args, "kwargs": kwargs or {}}).encode()
+        handle = await client.submit("work", payload, **options)
+
+        async def status() -> TaskStatus | None:
+            found = await client.status(handle.id)
+            if found.state is TaskState.COMPLETED:
+                return replace(found, result=await handle.result())
+            return None if found.state in (TaskState.READY, TaskState.LEASED) else found
+
+        return await until_async(status, "the end of the first run")
+
+    async with broker.async_client() as client:
+        yield submit

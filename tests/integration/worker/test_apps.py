@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+from pathlib import Path
 from typing import Any
 
 import msgpack
 import pytest
 
+from taskq import Worker, WorkerError
 from taskq.commands import Nack
 from tests.waiting import until_async
 
@@ -17,20 +19,15 @@ KINDS = ["process", "thread", "coroutine"]
 
 @pytest.mark.parametrize("executor", KINDS)
 async def test_every_executor_runs_every_kind_of_function(
-    cluster: Any, start: Any, executor: str
+    work: Any, tried: Any, executor: str
 ) -> None:
-    await start("shop:app", concurrency=2, executor=executor)
-    add = cluster.submit(2, kwargs={"b": 3}, name="add")
+    await work("shop:app", concurrency=2, executor=executor)
+    assert (await tried(2, kwargs={"b": 3}, name="add")).result == b"5"
     packed = msgpack.packb({"args": [b"abc"]})
-    as_msgpack = {"content-type": "application/msgpack"}
-    size = cluster.submit(payload=packed, headers=as_msgpack, name="size")
-    reverse = cluster.submit(payload=b"\xff\0", name="reverse")
-    plain, coroutine = cluster.submit(name="where"), cluster.submit(name="where_async")
-    assert (await cluster.outcome(add)).result == b"5"
-    result = (await cluster.outcome(size)).result
-    assert msgpack.unpackb(result, strict_map_key=False) == {1: 3}
-    assert (await cluster.outcome(reverse)).result == b"\0\xff"
-    places = [json.loads((await cluster.outcome(one)).result) for one in (plain, coroutine)]
+    size = await tried(payload=packed, headers={"content-type": "application/msgpack"}, name="size")
+    assert msgpack.unpackb(size.result, strict_map_key=False) == {1: 3}
+    assert (await tried(payload=b"\xff\0", name="reverse")).result == b"\0\xff"
+    places = [json.loads((await tried(name=name)).result) for name in ("where", "where_async")]
     if executor == "process":
         assert all(pid != os.getpid() for pid, _ in places)
         assert [name for _, name in places] == ["MainThread", "taskq-coroutines"]
@@ -41,10 +38,8 @@ async def test_every_executor_runs_every_kind_of_function(
     assert names[1] == "taskq-coroutines"
 
 
-async def test_queues_default_to_those_of_the_tasks(cluster: Any, start: Any) -> None:
-    from taskq import Worker, WorkerError
-
-    await start("shop:app", concurrency=1, executor="thread")
+def test_queues_default_to_those_of_the_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(str(Path(__file__).parent))
     assert Worker(None, "shop:app", executor="thread").queues == ["work"]
     with pytest.raises(WorkerError, match="name at least one queue"):
         Worker(None, "functions:add", executor="thread")

@@ -1,4 +1,4 @@
-"""The worker with real processes, threads and coroutines, against a scripted cluster."""
+"""The worker with real processes, threads and coroutines, on the broker in memory or a script."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from taskq import TaskState
 from taskq.errors import ErrorCode, OutcomeUnknown, PermissionDenied, Refusal, as_exception
 from taskq.worker import Worker, WorkerError, WorkerLost
 from tests.waiting import until_async
@@ -27,41 +28,38 @@ def alive(pid: int) -> bool:
     return state != "Z"
 
 
-async def test_runs_the_function_and_hands_in_its_result(cluster: Any, start: Any) -> None:
-    await start("add", concurrency=1)
-    outcome = await cluster.outcome(cluster.submit(2, kwargs={"b": 3}))
-    assert (outcome.ok, outcome.result) == (True, b"5")
-    assert cluster.log[:2] == ["register", "claim"]
+async def test_runs_the_function_and_hands_in_its_result(work: Any, tried: Any) -> None:
+    await work("add", concurrency=1)
+    status = await tried(2, kwargs={"b": 3})
+    assert (status.state, status.result) == (TaskState.COMPLETED, b"5")
 
 
-async def test_raw_function_gets_and_gives_bytes(cluster: Any, start: Any) -> None:
-    await start("reverse", concurrency=1)
-    outcome = await cluster.outcome(cluster.submit(payload=b"\x00abc"))
-    assert outcome.result == b"cba\x00"
+async def test_raw_function_gets_and_gives_bytes(work: Any, tried: Any) -> None:
+    await work("reverse", concurrency=1)
+    assert (await tried(payload=b"\x00abc")).result == b"cba\x00"
 
 
-async def test_exception_fails_the_task_with_its_traceback(cluster: Any, start: Any) -> None:
-    await start("fail", concurrency=1)
-    outcome = await cluster.outcome(cluster.submit("no such luck"))
-    assert not outcome.ok
-    assert outcome.retry
-    assert outcome.error.startswith("RuntimeError: no such luck\n")
-    assert 'functions.py", line' in outcome.error
-    assert "RuntimeError: no such luck (functions.py, line" in outcome.error.split("\n")[-1]
-    assert "taskq/worker/" not in outcome.error
+async def test_exception_fails_the_task_with_its_traceback(work: Any, tried: Any) -> None:
+    await work("fail", concurrency=1)
+    status = await tried("no such luck")
+    assert status.state is TaskState.RETRYING
+    error = status.attempts[0].error
+    assert error.startswith("RuntimeError: no such luck\n")
+    assert 'functions.py", line' in error
+    assert "RuntimeError: no such luck (functions.py, line" in error.split("\n")[-1]
+    assert "taskq/worker/" not in error
 
 
-async def test_sys_exit_in_the_function_is_a_failure(cluster: Any, start: Any) -> None:
-    await start("sys_exit", concurrency=1)
-    outcome = await cluster.outcome(cluster.submit())
-    assert "SystemExit: the library wants to end the program" in outcome.error
+async def test_sys_exit_in_the_function_is_a_failure(work: Any, tried: Any) -> None:
+    await work("sys_exit", concurrency=1)
+    assert "SystemExit: the library wants to end the program" in (await tried()).attempts[0].error
 
 
-async def test_result_that_is_no_json_is_not_retried(cluster: Any, start: Any) -> None:
-    await start("unwritable", concurrency=1)
-    outcome = await cluster.outcome(cluster.submit())
-    assert (outcome.ok, outcome.retry) == (False, False)
-    assert "cannot be written as JSON" in outcome.error
+async def test_result_that_is_no_json_is_not_retried(work: Any, tried: Any) -> None:
+    await work("unwritable", concurrency=1)
+    status = await tried()
+    assert status.state is TaskState.DEAD
+    assert "cannot be written as JSON" in status.attempts[0].error
 
 
 @pytest.mark.parametrize(
@@ -72,14 +70,13 @@ async def test_result_that_is_no_json_is_not_retried(cluster: Any, start: Any) -
     ],
 )
 async def test_crashed_process_fails_its_task_and_is_replaced(
-    cluster: Any, start: Any, function: str, argument: int, reason: str
+    work: Any, tried: Any, function: str, argument: int, reason: str
 ) -> None:
-    await start(function, concurrency=1)
+    await work(function, concurrency=1)
     for _ in range(2):
-        outcome = await cluster.outcome(cluster.submit(argument))
-        assert not outcome.ok
-        assert outcome.retry
-        assert reason in outcome.error
+        status = await tried(argument)
+        assert status.state is TaskState.RETRYING
+        assert reason in status.attempts[0].error
 
 
 @pytest.mark.slow
@@ -203,19 +200,23 @@ async def test_outcomes_of_one_moment_share_a_frame(cluster: Any, start: Any) ->
     assert len(cluster.batches) < 30, "on a busy machine they end at several moments"
 
 
-@pytest.mark.parametrize("function", ["who", "async_who"])
-@pytest.mark.parametrize("executor", ["auto", "process", "thread"])
+@pytest.mark.parametrize(
+    ("function", "executor"),
+    [
+        ("who", "process"),
+        ("who", "thread"),
+        ("who", "auto"),
+        ("async_who", "auto"),
+        ("async_who", "process"),
+        ("async_who", "coroutine"),
+    ],
+)
 async def test_function_can_ask_for_its_task(
-    cluster: Any, start: Any, function: str, executor: str
+    work: Any, tried: Any, function: str, executor: str
 ) -> None:
-    if executor == "thread" and function == "async_who":
-        executor = "coroutine"
-    await start(function, concurrency=1, executor=executor)
-    task = cluster.submit(headers={"traceparent": "00-abc"})
-    outcome = await cluster.outcome(task)
-    task_id, queue, attempt, traceparent = json.loads(outcome.result)
-    assert task_id.replace("-", "") == task.task_id.hex()
-    assert (queue, attempt, traceparent) == ("work", 1, "00-abc")
+    await work(function, concurrency=1, executor=executor)
+    status = await tried(headers={"traceparent": "00-abc"})
+    assert json.loads(status.result) == [str(status.id), "work", 1, "00-abc"]
 
 
 @pytest.mark.slow
@@ -261,6 +262,7 @@ async def test_drain_lets_running_tasks_end_and_claims_no_more(
     await asyncio.wait_for(serving, 10)
     assert cluster.outcomes[task.token].ok
     assert left.token not in cluster.outcomes
+    assert cluster.log[:2] == ["register", "claim"]
     assert cluster.log[-2:] == ["deregister", "close"]
     assert cluster.released == []
 

@@ -15,6 +15,7 @@ Work = Callable[[], int]
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
+    """As in the folder above, whose fixtures `.ci/pythons` does not load."""
     with Broker() as made:
         yield made
         made.check()
