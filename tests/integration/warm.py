@@ -84,6 +84,18 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     """Runs `python -P -m MODULE ARGUMENTS` to its end, as `subprocess.run` does."""
     command = [sys.executable, "-P", "-m", module, *arguments]
+    return run_command(command, folder, environment, stdin=stdin, timeout=timeout)
+
+
+def run_command(
+    command: Sequence[str],
+    folder: Path | None,
+    environment: Mapping[str, str],
+    *,
+    stdin: str = "",
+    timeout: float,
+) -> subprocess.CompletedProcess[str]:
+    """As `run`, for any command. It is forked if it can be."""
     with TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as told:
         given.write(stdin.encode())
         given.seek(0)

@@ -16,7 +16,7 @@ from taskq import AsyncClient
 from taskq.commands import AddMember, GetCluster
 from taskq.errors import NotFound, TaskqError
 from taskq.results import ChangeStage
-from tests.integration.cli.conftest import TASKQ
+from tests.integration.cli.conftest import run_taskq
 from tests.waiting import until_async
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(100)]
@@ -50,12 +50,9 @@ async def loaded(url: str, count: int = 8) -> AsyncIterator[Load]:
 
 async def taskq(*arguments: object) -> str:
     """A command as people run it."""
-    process = await asyncio.create_subprocess_exec(
-        *TASKQ, *map(str, arguments), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
-    )
-    out, told = await process.communicate()
-    assert process.returncode == 0, told.decode()
-    return out.decode()
+    done = await run_taskq(*arguments)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
 
 async def missing(client: AsyncClient, ids: list[UUID]) -> list[UUID]:

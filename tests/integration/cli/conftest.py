@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import signal
@@ -28,6 +29,12 @@ def read_until(stream: Any, text: str) -> str:
         if text in line:
             return "".join(lines)
     pytest.fail(f"{text!r} not in {''.join(lines)}")
+
+
+async def run_taskq(*arguments: object) -> subprocess.CompletedProcess[str]:
+    """Runs a command to its end, while the event loop goes on."""
+    how = {"folder": None, "environment": clean_environment({"COLUMNS": "200"}), "timeout": 60}
+    return await asyncio.to_thread(warm.run, "taskq.cli", *map(str, arguments), **how)
 
 
 class Shell:
@@ -62,9 +69,12 @@ class Shell:
         """The document of a command."""
         return json.loads(self.run(*arguments, "--json").stdout)
 
-    def start(self, *arguments: str) -> subprocess.Popen[str]:
-        """Starts a command as a terminal would: leader of a process group of its own."""
-        process = subprocess.Popen(
+    def start(self, *arguments: str, forked: bool = False) -> subprocess.Popen[str]:
+        """Starts a command as a terminal would: leader of a process group of its own.
+
+        `forked` saves the imports (see `warm`); it is not for tests of the start itself.
+        """
+        process = (warm.Popen if forked else subprocess.Popen)(
             [*TASKQ, *arguments],
             cwd=self.folder,
             env=self.environment,
@@ -78,8 +88,9 @@ class Shell:
         return process
 
     def left(self) -> list[int]:
-        """Processes with our mark that still run."""
-        found = []
+        """Processes that we have started, or that have our mark, and that still run."""
+        # /proc shows a forked process with the environment of its parent, without the mark.
+        found = {one.pid for one in self._started if one.poll() is None}
         for folder in Path("/proc").iterdir():
             if folder.name.isdecimal():
                 try:
@@ -87,8 +98,8 @@ class Shell:
                 except OSError:
                     continue
                 if marked:
-                    found.append(int(folder.name))
-        return found
+                    found.add(int(folder.name))
+        return sorted(found)
 
     def node(self, name: str) -> int:
         """The process of a node that one of our commands has started."""

@@ -61,7 +61,7 @@ def test_a_cluster_keeps_its_tasks_and_goes_on_without_its_leader(shell: Any) ->
 @pytest.mark.thorough
 def test_top_goes_on_without_the_leader(shell: Any) -> None:
     up, leader = start(shell)
-    top = shell.start("top", "--interval", "200ms")
+    top = shell.start("top", "--interval", "200ms", forked=True)
     assert f"leader {leader}" in read_until(top.stdout, "All 3 nodes are healthy")
     os.kill(shell.node(leader), signal.SIGKILL)
     shown = read_until(top.stdout, "2 of 3 nodes are healthy")

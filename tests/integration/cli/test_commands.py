@@ -49,7 +49,7 @@ class Cluster:
         shell.environment["TASKQ_URL"] = self.ready["url"]
         self.client = Client(self.ready["url"])
         options = ("--concurrency", "2", "--name", "the worker", "--json")
-        self.worker = shell.start("worker", "work:run", "--queue", QUEUE, *options)
+        self.worker = shell.start("worker", "work:run", "--queue", QUEUE, *options, forked=True)
         self.log = self.worker.stderr.readline()
 
     def _read(self) -> None:
@@ -116,7 +116,7 @@ def queue() -> str:
 @pytest.mark.slow
 def test_result_waits_over_a_killed_leader(cluster: Cluster) -> None:
     task_id = cluster.submit("slow", 1.5)
-    waiting = cluster.shell.start("result", task_id, "--wait", "--json")
+    waiting = cluster.shell.start("result", task_id, "--wait", "--json", forked=True)
     cluster.kill_leader()
     told, log = waiting.communicate(timeout=30)
     assert waiting.returncode == 0, log
@@ -242,7 +242,7 @@ def test_output_that_cannot_be_written(cluster: Cluster) -> None:
 
 @pytest.mark.slow
 def test_ctrl_c_ends_a_wait_and_all_of_it(cluster: Cluster, queue: str) -> None:
-    waiting = cluster.shell.start("submit", queue, "--wait")
+    waiting = cluster.shell.start("submit", queue, "--wait", forked=True)
     assert "waiting for it to end" in waiting.stderr.readline()
     waiting.send_signal(signal.SIGINT)
     told, log = waiting.communicate(timeout=10)

@@ -41,15 +41,16 @@ def queue() -> str:
     return f"q-{uuid.uuid4().hex[:8]}"
 
 
-def start_worker(work: Any, function: str, queue: str, *options: str) -> Any:
-    worker = work.start("worker", f"work:{function}", "--queue", queue, *options)
+def start_worker(work: Any, function: str, queue: str, *options: str, forked: bool = True) -> Any:
+    worker = work.start("worker", f"work:{function}", "--queue", queue, *options, forked=forked)
     line = worker.stderr.readline()
     assert queue in line, line + worker.stderr.read()
     return worker
 
 
 def test_task_runs_and_its_result_comes_back(work: Any, queue: str) -> None:
-    worker = start_worker(work, "add", queue, "--concurrency", "2")
+    # This one imports everything itself, beside the traps.
+    worker = start_worker(work, "add", queue, "--concurrency", "2", forked=False)
     arguments = ["--json-args", '{"a": 1, "b": 41}']
     assert work.run("submit", queue, *arguments, "--wait").stdout == "42"
     task_id = work.run("submit", queue, "add", *arguments).stdout.strip()
@@ -193,7 +194,9 @@ def test_a_worker_warns_if_its_app_submits_elsewhere(work: Any, *, same: bool) -
         app = f"taskq.App({(broker if same else other).url!r}, queue='q')"
         code = f"import taskq\napp = {app}\n@app.task(name='f')\ndef f(): pass\n"
         (work.folder / "fixed.py").write_text(code)
-        worker = work.start("worker", "fixed:app", "--url", broker.url, "--executor", "thread")
+        worker = work.start(
+            "worker", "fixed:app", "--url", broker.url, "--executor", "thread", forked=True
+        )
         client = broker.client()
         until(lambda: list(client.workers()))
         worker.terminate()

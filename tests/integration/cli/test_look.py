@@ -40,7 +40,7 @@ def queue() -> str:
 
 @pytest.mark.slow
 def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str) -> None:
-    work.start("worker", "work:fail", "--queue", queue, "--concurrency", "1")
+    work.start("worker", "work:fail", "--queue", queue, "--concurrency", "1", forked=True)
     arguments = ["--json-args", '["no luck"]', "--max-retries", "0"]
     task_id = work.run("submit", queue, *arguments).stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "dead")
@@ -53,7 +53,9 @@ def test_a_dead_task_is_shown_and_redriven(work: Any, queue: str) -> None:
 @pytest.mark.slow
 def test_top_and_workers_tell_of_a_worker(work: Any, queue: str) -> None:
     name = f"worker of {queue}"
-    work.start("worker", "work:sleep", "--queue", queue, "--concurrency", "3", "--name", name)
+    work.start(
+        "worker", "work:sleep", "--queue", queue, "--concurrency", "3", "--name", name, forked=True
+    )
     task_id = work.run("submit", queue, "--json-args", "[100]").stdout.strip()
     until(lambda: work.json("status", task_id)["state"] == "leased")
     (known,) = [one for one in work.json("workers")["workers"] if one["name"] == name]

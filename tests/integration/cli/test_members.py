@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -12,20 +10,13 @@ import pytest
 from chaos.live.cluster import LiveCluster
 from chaos.live.members import grow, shrink
 from taskq.commands import AddMember
-from tests.integration.cli.conftest import TASKQ
+from tests.integration.cli.conftest import run_taskq
 
 
 async def taskq(*arguments: str) -> tuple[int | None, str]:
     """A command as people run it: exit code, standard output."""
-    process = await asyncio.create_subprocess_exec(
-        *TASKQ,
-        *arguments,
-        env={**os.environ, "COLUMNS": "200"},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    out, _ = await process.communicate()
-    return process.returncode, out.decode()
+    done = await run_taskq(*arguments)
+    return done.returncode, done.stdout
 
 
 @pytest.mark.slow

@@ -22,7 +22,9 @@ from taskq import AsyncClient, commands
 from taskq.cli.node.keys import entry_of, hash_of
 from taskq.errors import Refusal
 from taskq.results import HelloReply, Submitted, TaskState
+from tests.integration import warm
 from tests.integration.config.live_node import PATIENCE_SECS, Link
+from tests.nodes import clean_environment
 from tests.waiting import until_async
 
 OURS, THEIRS = "mail.out", "sms"
@@ -198,12 +200,9 @@ async def test_a_revoked_key_is_out_at_once_and_its_claims_with_it(
 
 
 def test_the_command_line_says_what_is_missing(cluster: LiveCluster) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "taskq.cli", "stats"],
-        env={**os.environ, "TASKQ_URL": cluster.url, "TASKQ_API_KEY": ""},
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE_SECS,
+    environment = clean_environment({"TASKQ_URL": cluster.url, "TASKQ_API_KEY": ""})
+    done = warm.run(
+        "taskq.cli", "stats", folder=None, environment=environment, timeout=PATIENCE_SECS
     )
     said = done.stderr
     assert (done.returncode, "requires an API key" in said, "TASKQ_API_KEY" in said) == (

@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 import taskq
+from tests.integration import warm
 from tests.waiting import until
 
 ROOT = Path(__file__).parents[3]
@@ -39,7 +40,7 @@ class Started:
     def __init__(self, command: list[str], folder: Path, environment: dict[str, str]) -> None:
         self._log = folder.parent / f"{time.monotonic_ns()}.log"
         with self._log.open("wb") as file:
-            self.process = subprocess.Popen(
+            self.process = warm.Popen(
                 command,
                 cwd=folder,
                 env=environment,
@@ -133,15 +134,7 @@ class Example:
 
     def run(self, command: str, code: int = 0) -> tuple[str, str]:
         """Runs a command in the folder to its end: what it wrote to stdout, and to stderr."""
-        done = subprocess.run(
-            _words(command),
-            cwd=self.folder,
-            env=self._environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=50,
-        )
+        done = warm.run_command(_words(command), self.folder, self._environment, timeout=50)
         assert done.returncode == code, f"{done.returncode}\n{done.stdout}\n{done.stderr}"
         return done.stdout, done.stderr
 

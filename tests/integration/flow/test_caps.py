@@ -1,15 +1,14 @@
 """Tasks and workflows that submit into a capped queue."""
 
 import json
-import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from taskq import App, QueueFull, Signal, current_task, gather, sleep, step
 from taskq.cli.main import run
 from taskq.testing import Broker
+from tests.integration import warm
 from tests.integration.gateway.rest_node import rest_node
 
 JOBS = """
@@ -64,15 +63,9 @@ def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
         capsys.readouterr()
         assert run(["queues", "list", "--json"]) == 0
         assert {one["max_waiting"] for one in json.loads(capsys.readouterr().out)["queues"]} == {2}
-        command = [
-            Path(sys.executable).with_name("taskq"),
-            "worker",
-            "jobs:app",
-            "--executor",
-            "thread",
-        ]
+        command = [sys.executable, "-m", "taskq.cli", "worker", "jobs:app", "--executor", "thread"]
         command += ["--concurrency", "8", *[f"--queue={one}" for one in ["default", *WAYS]]]
-        with App() as app, subprocess.Popen(command, cwd=tmp_path) as worker:
+        with App() as app, warm.Popen(command, cwd=tmp_path) as worker:
             try:
                 app.client.submit_many([{"queue": "unserved"}] * 2)
                 with pytest.raises(QueueFull, match=r"queue unserved .* \(max_waiting\)"):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,5 +30,8 @@ def rest_node(
 
 def gateway_of(node: LiveNode) -> psutil.Process | None:
     """The process of the gateway; None while there is none."""
-    children = psutil.Process(node.pid).children()
-    return next((one for one in children if "cluster.gateway.server" in one.cmdline()), None)
+    for child in psutil.Process(node.pid).children():
+        with suppress(psutil.NoSuchProcess):  # one that was killed a moment ago
+            if "cluster.gateway.server" in child.cmdline():
+                return child
+    return None

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 import httpx
+import psutil
 import pytest
 
 import taskq
@@ -183,7 +184,8 @@ def test_a_frozen_gateway_is_seen_and_replaced(site: Site) -> None:
 def test_a_gateway_that_keeps_exiting_is_seen(site: Site) -> None:
     def kill_and_ask() -> bool:
         if gateway := gateway_of(site.node):
-            gateway.kill()
+            with suppress(psutil.NoSuchProcess):
+                gateway.kill()
         return "restarted 3 times in a row" in site.monitoring("/gatewayz").text
 
     until(kill_and_ask, "the probe says so")

@@ -6,7 +6,6 @@ import os
 import signal
 import socket
 import ssl
-import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -19,6 +18,7 @@ from chaos.live.cluster import LiveCluster
 from chaos.live.node import LiveNode
 from taskq import Client
 from taskq.commands import GetCluster
+from tests.integration import warm
 from tests.integration.tls.cluster import NAMES, PATIENCE_SECS
 from tests.integration.tls.files import LOCAL
 from tests.integration.tls.secret import Issuer, Secret, mount, raft_settings
@@ -88,9 +88,7 @@ def test_renewed_and_then_signed_by_another_authority(tmp_path: Path) -> None:
         bring_up(*nodes)
         assert {"rest", "grpc"} <= {name for name, at in nodes[0].addresses().items() if at}
         log, environment = tmp_path / "worker.log", {**os.environ, "PYTHONPATH": str(ROOT)}
-        worker = subprocess.Popen(
-            command, env=environment, stderr=stack.enter_context(log.open("w"))
-        )
+        worker = warm.Popen(command, env=environment, stderr=stack.enter_context(log.open("w")))
         stack.callback(worker.wait)
         stack.callback(worker.kill)
         client = stack.enter_context(Client(url, timeout=PATIENCE_SECS))

@@ -219,7 +219,7 @@ def test_lists_tell_suspended_from_scheduled(shop: SimpleNamespace, taskq: Any) 
         assert re.search(f"{later.id} +scheduled", listed)
         documents = json.loads(taskq(*words, "--json").stdout)["tasks"]
         assert sorted(one["suspended"] for one in documents) == [False, True, True]
-    for words in (["stats"], ["top", "--once"]):
+    for words in (["stats"], ["top", "--once", "--interval", "100ms"]):
         assert re.search(r"scheduled +1\b.*suspended +2\b", taskq(*words).stdout, re.S), words
     assert re.search(r"scheduled +suspended.*shop.* 0 +1 +2 ", taskq("queues").stdout, re.S)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
 import sys
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +18,7 @@ import httpx
 from chaos.live.cluster import LiveCluster
 from chaos.ports import free_ports
 from taskq.results import TaskState
+from tests.integration import warm
 from tests.integration.gateway.page import shop
 from tests.waiting import until
 
@@ -69,7 +69,7 @@ def working(cluster: LiveCluster, folder: Path, *arguments: str) -> Iterator[Non
     queues = [f"--queue={name}" for name in ("orders", "images", "mails", "billing")]
     command = [sys.executable, "-P", "-m", "taskq.cli", "worker", target, *queues, *arguments]
     with log.open("wb") as stream:
-        worker = subprocess.Popen(command, env=environment, stdout=stream, stderr=stream)
+        worker = warm.Popen(command, env=environment, stdout=stream, stderr=stream)
     try:
         until(lambda: b" at a time." in log.read_bytes(), "the worker is there")
         yield
