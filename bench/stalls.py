@@ -243,7 +243,7 @@ def _wait_for_page(address: str) -> None:
 
 
 async def measure(cluster: Cluster, pipe: Connection, dead_count: int, ids: str) -> dict[str, Any]:
-    """See the module. `pipe` leads to `probe`."""
+    """Runs each phase, and notes the longest wait of a request in it. `pipe` leads to `probe`."""
     leader, follower = cluster.brokers[cluster.leader], cluster.followers[0]
 
     async def longest_wait_ms() -> int:

@@ -78,7 +78,10 @@ class Amount:
 
 @dataclass
 class Scene:
-    """See the module. `papers`: certificates, None where there are none."""
+    """Three nodes that require keys, and the tasks that they hold during an attack.
+
+    `papers`: certificates, None where there are none.
+    """
 
     cluster: LiveCluster
     home: Path

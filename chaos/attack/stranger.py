@@ -20,7 +20,10 @@ class Closed(Exception):
 
 
 class Stranger:
-    """See the module. Close it, or use it as a block."""
+    """A connection that sends whatever it is told to, valid or not.
+
+    Close it, or use it as a block.
+    """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer

@@ -30,9 +30,12 @@ class Grant(NamedTuple):
 
 
 class Evidence:
-    """See the module. Beside what the history itself says of its clocks: `clock_rate`: the slowest
-    and the fastest that cluster time may run, measured by the clock of the history, and
-    `clock_jump_secs`: what jumps may add or take, near each moment."""
+    """A history and its final read-out, indexed for the checkers.
+
+    Beside what the history itself says of its clocks: `clock_rate`: the slowest and the fastest
+    that cluster time may run, measured by the clock of the history, and `clock_jump_secs`: what
+    jumps may add or take, near each moment.
+    """
 
     def __init__(
         self,

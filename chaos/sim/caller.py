@@ -33,7 +33,10 @@ TO_LEADER, HANGS_UP = 0.5, 0.5
 
 
 class Caller:
-    """See the module. One call at a time."""
+    """A simulated client that finds the leader, repeats requests and records them.
+
+    One call at a time.
+    """
 
     def __init__(
         self,

@@ -35,7 +35,10 @@ INCOMING, RECEIVED = "state.incoming", "state.received"
 
 
 class SimDirectory:
-    """See the module. `fence`: between the process that opened it and the disk."""
+    """A `DataDirectory` whose files are on a simulated disk.
+
+    `fence`: between the process that opened it and the disk.
+    """
 
     def __init__(self, disk: Disk, node_id: str, fence: Fence, chance: random.Random) -> None:
         self._disk = disk

@@ -79,7 +79,10 @@ class WitnessFile:
 
 
 class Disk:
-    """See the module. `folders`: databases by name; `aside`: what was set aside, for ever."""
+    """A machine's simulated disk, which outlives its processes.
+
+    `folders`: databases by name; `aside`: what was set aside, for ever.
+    """
 
     def __init__(self, world: World, name: str) -> None:
         self._world = world

@@ -19,8 +19,10 @@ Task = tuple[Callable[[], Any], Done | None]
 
 
 class Executor:
-    """See the module. `latency()`: seconds that the next task takes; `on_start(secs)` hears of
-    each that begins."""
+    """Runs jobs one after the other in virtual time.
+
+    `latency()`: seconds that the next task takes; `on_start(secs)` hears of each that begins.
+    """
 
     def __init__(
         self,

@@ -23,7 +23,10 @@ RESTART_SECS = 0.5
 
 
 class Machine:
-    """See the module. `members`: name of every machine -> its Raft address."""
+    """A simulated computer, on which at most one node runs.
+
+    `members`: name of every machine -> its Raft address.
+    """
 
     def __init__(self, world: World, fabric: Fabric, name: str, members: dict[str, str]) -> None:
         self.world, self.fabric, self.name = world, fabric, name

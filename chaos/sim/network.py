@@ -105,7 +105,10 @@ class Link:
 
 
 class SimNetwork:
-    """See the module. `machine`, `fabric`, `chance` come from the machine that it runs on."""
+    """One node's `PeerNetwork`, over simulated connections.
+
+    `machine`, `fabric`, `chance` come from the machine that it runs on.
+    """
 
     def __init__(
         self,

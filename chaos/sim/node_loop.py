@@ -35,7 +35,10 @@ class Executor(Protocol):
 
 
 class NodeLoop(asyncio.AbstractEventLoop):
-    """See the module. `spare`: where `run_in_executor(None, ...)` goes."""
+    """The event loop of a simulated process, which can be paused and killed.
+
+    `spare`: where `run_in_executor(None, ...)` goes.
+    """
 
     def __init__(
         self,

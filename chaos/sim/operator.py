@@ -33,7 +33,10 @@ Change = AddMember | RemoveMember
 
 
 class Operator:
-    """See the module. `members()`: those that are committed; `smallest`: fewer are never wanted."""
+    """Adds and removes members while faults strike.
+
+    `members()`: those that are committed; `smallest`: fewer are never wanted.
+    """
 
     def __init__(
         self,

@@ -54,10 +54,13 @@ def _plain(answer: Any) -> Any:
 
 
 class Oracle:
-    """See the module. `index`: the last entry that anybody applied; `violate(text)` is told what
-    must not be; `on_entry(index, elapsed_ms, wall_ms)` hears of each first application. `voters`:
-    the members, `former_voters` those before the last change; `asked`: (term, change, node id) of
-    each change of members that its leader was asked for."""
+    """Applies each entry to a machine of its own, and compares every node with that.
+
+    `index`: the last entry that anybody applied; `violate(text)` is told what must not be;
+    `on_entry(index, elapsed_ms, wall_ms)` hears of each first application. `voters`: the members,
+    `former_voters` those before the last change; `asked`: (term, change, node id) of each change of
+    members that its leader was asked for.
+    """
 
     def __init__(
         self,

@@ -33,7 +33,10 @@ class Submitted(NamedTuple):
 
 
 class Order:
-    """See the module. `violate(text)` is told what must not be."""
+    """Checks that claims take tasks in the promised order, and none too early.
+
+    `violate(text)` is told what must not be.
+    """
 
     def __init__(self, violate: Callable[[str], None]) -> None:
         self._violate = violate

@@ -30,7 +30,7 @@ LIMIT = "theirs-limit"
 
 
 async def other_tenant(scene: Scene, tries: Tries) -> None:
-    """See the module."""
+    """Tries to reach another tenant's tasks through REST, gRPC and the page."""
     async with (
         await queues.holder(scene, scene.client_ports[0], "admin") as owner,
         callers(scene) as (http, rpc),

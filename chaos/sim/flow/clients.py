@@ -37,7 +37,7 @@ KEYS = (
 
 
 class FlowActors(Crowd):
-    """See the module."""
+    """The producers, workers and operator of the load that exercises flow control."""
 
     def __init__(
         self, world: World, make_caller: Callable[[random.Random], Caller], ledger: Ledger

@@ -20,7 +20,10 @@ from taskq.results import TaskState
 
 
 class Ledger:
-    """See the module. `machine` is that of the oracle."""
+    """Follows tasks and leases through the committed entries, for the checkers.
+
+    `machine` is that of the oracle.
+    """
 
     def __init__(self, world: World, machine: Machine) -> None:
         self._world = world

@@ -75,7 +75,10 @@ class Sleepers:
 
 
 class WorkflowActors(Crowd):
-    """See the module. `machine` is that of the oracle."""
+    """The clients of the load that exercises workflows and output.
+
+    `machine` is that of the oracle.
+    """
 
     def __init__(
         self, world: World, make_caller: Callable[[random.Random], Caller], machine: Machine

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.integration.pyright import diagnostics
+
 HEAD = """\
 from typing import assert_type
 import json, uuid, taskq
@@ -89,15 +86,5 @@ WRONG = [
 @pytest.mark.skipif(shutil.which("node") is None, reason="pyright needs Node.js")
 def test_a_wrong_keyword_and_a_wrong_type_are_errors(tmp_path: Path) -> None:
     lines = [*HEAD, *(f"    {call}" for call in RIGHT + WRONG)]
-    (tmp_path / "program.py").write_text("\n".join(lines))
-    (tmp_path / "pyrightconfig.json").write_text(json.dumps({"extraPaths": [str(ROOT)]}))
-    done = subprocess.run(
-        [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable],
-        cwd=tmp_path,
-        env={**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"},
-        capture_output=True,
-        text=True,
-    )
-    found = json.loads(done.stdout)["generalDiagnostics"]
-    errors = [one["range"]["start"]["line"] for one in found if one["severity"] == "error"]
-    assert {lines[number].strip() for number in errors} == set(WRONG)
+    found = diagnostics(tmp_path, lines)
+    assert {line for line, one in found if one["severity"] == "error"} == set(WRONG)

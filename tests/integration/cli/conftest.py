@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from tests.integration import warm
+from tests.integration.docs.conftest import marked
 from tests.nodes import clean_environment, serving_node
 
 TASKQ = [sys.executable, "-P", "-m", "taskq.cli"]
@@ -90,16 +91,8 @@ class Shell:
     def left(self) -> list[int]:
         """Processes that we have started, or that have our mark, and that still run."""
         # /proc shows a forked process with the environment of its parent, without the mark.
-        found = {one.pid for one in self._started if one.poll() is None}
-        for folder in Path("/proc").iterdir():
-            if folder.name.isdecimal():
-                try:
-                    marked = self._mark.encode() in (folder / "environ").read_bytes()
-                except OSError:
-                    continue
-                if marked:
-                    found.add(int(folder.name))
-        return sorted(found)
+        started = {one.pid for one in self._started if one.poll() is None}
+        return sorted(started.union(marked(self._mark)))
 
     def node(self, name: str) -> int:
         """The process of a node that one of our commands has started."""

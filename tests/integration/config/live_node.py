@@ -18,6 +18,7 @@ from taskq.client.worker_session import AsyncWorkerSession
 from taskq.protocol.codec import Reply
 from taskq.protocol.connection import ClientConnection
 from taskq.results import HelloReply
+from tests.integration.probes import asked
 
 LOCAL = {"broker.host": "127.0.0.1", "broker.port": 0, "monitoring.prometheus_port": 0}
 # Far beyond what anything here takes: a node that does not answer fails its test.
@@ -38,11 +39,7 @@ class Node:
 
     async def metrics(self) -> str:
         """The text of /metrics."""
-        host, _, port = self.addresses.monitoring.rpartition(":")
-        reader, writer = await asyncio.open_connection(host, int(port))
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n")
-        text = (await reader.read()).decode()
-        writer.close()
+        _, text = await asked(self.addresses.monitoring, "/metrics", PATIENCE_SECS)
         return text
 
 

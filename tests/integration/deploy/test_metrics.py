@@ -10,6 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from chaos.live.node import LiveNode
 from cluster.certificates.folder import issue
 from taskq import Client
+from tests.integration import probes
 from tests.integration.deploy.queries import Query, Selector, queries
 from tests.integration.deploy.rendering import ROOT, no_kubectl, render
 from tests.nodes import serving_node
@@ -33,16 +34,8 @@ def asked() -> list[Query]:
 
 
 def page(node: LiveNode) -> str:
-    host, _, port = node.addresses()["monitoring"].rpartition(":")
-
-    async def ask() -> bytes:
-        reader, writer = await asyncio.open_connection(host, int(port))
-        writer.write(b"GET /metrics HTTP/1.1\r\nHost: it\r\n\r\n")
-        answer = await reader.read(-1)
-        writer.close()
-        return answer
-
-    return asyncio.run(ask()).partition(b"\r\n\r\n")[2].decode()
+    _, text = asyncio.run(probes.asked(node.addresses()["monitoring"], "/metrics", 20))
+    return text
 
 
 @pytest.fixture(scope="module")

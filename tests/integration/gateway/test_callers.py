@@ -18,12 +18,12 @@ from tests.waiting import until
 KEYS = {"boss": ("admin", "*"), "mailer": ("producer", "mail.*")}
 
 
-def auth() -> dict[str, str]:
+def auth(keys: dict[str, tuple[str, str]] = KEYS) -> dict[str, str]:
     """Settings with a key for each name; the key is the name."""
     entries = [
         f"{{name: {name}, role: {role}, queues: '{queues}',"
         f" hash: 'sha256:{sha256(name.encode()).hexdigest()}'}}"
-        for name, (role, queues) in KEYS.items()
+        for name, (role, queues) in keys.items()
     ]
     return {"auth.enabled": "true", "auth.api_keys": f"[{', '.join(entries)}]"}
 

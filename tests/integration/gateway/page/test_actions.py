@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from hashlib import sha256
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import httpx
@@ -11,6 +11,7 @@ import pytest
 
 import taskq
 from chaos.live.node import LiveNode
+from tests.integration.gateway import test_callers
 from tests.integration.gateway.page.looking import NARROW, confirm, looking
 from tests.integration.gateway.rest_node import rest_node
 from tests.waiting import until
@@ -31,14 +32,7 @@ KEYS = {
 }
 
 
-def auth() -> dict[str, str]:
-    """Settings with a key for each name; the key is the name."""
-    entries = [
-        f"{{name: {name}, role: {role}, queues: '{queues}',"
-        f" hash: 'sha256:{sha256(name.encode()).hexdigest()}'}}"
-        for name, (role, queues) in KEYS.items()
-    ]
-    return {"auth.enabled": "true", "auth.api_keys": f"[{', '.join(entries)}]"}
+auth = partial(test_callers.auth, KEYS)
 
 
 def fail(client: taskq.Client, count: int, error: str, name: str = "send") -> list[Any]:

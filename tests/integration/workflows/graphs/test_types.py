@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[4]
+from tests.integration.pyright import diagnostics
+
 RIGHT = """\
 from typing import assert_type
 import taskq
@@ -59,15 +56,5 @@ WRONG = [
 @pytest.mark.skipif(shutil.which("node") is None, reason="pyright needs Node.js")
 def test_results_have_their_types(tmp_path: Path) -> None:
     lines = [*RIGHT, *(f"    {call}" for call in WRONG)]
-    (tmp_path / "program.py").write_text("\n".join(lines))
-    (tmp_path / "pyrightconfig.json").write_text(json.dumps({"extraPaths": [str(ROOT)]}))
-    done = subprocess.run(
-        [sys.executable, "-m", "pyright", "--outputjson", "--pythonpath", sys.executable],
-        cwd=tmp_path,
-        env={**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"},
-        capture_output=True,
-        text=True,
-    )
-    found = json.loads(done.stdout)["generalDiagnostics"]
-    errors = {lines[one["range"]["start"]["line"]].strip(): one["message"] for one in found}
+    errors = {line: one["message"] for line, one in diagnostics(tmp_path, lines)}
     assert errors.keys() == set(WRONG), errors
