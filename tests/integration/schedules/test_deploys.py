@@ -48,8 +48,11 @@ class Site:
                 stderr=log,
             )
         self.stack.callback(stop, worker)
-        until(lambda: says in self.log, within_secs=30, seen=lambda: self.log)
+        self.wait_for(says)
         return worker
+
+    def wait_for(self, text):
+        until(lambda: text in self.log, within_secs=30, seen=lambda: self.log)
 
     @property
     def log(self):
