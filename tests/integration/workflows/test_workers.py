@@ -8,6 +8,7 @@ import pytest
 
 import taskq
 from taskq.messages.steps import ReadSteps
+from tests.integration.app.conftest import lab, node  # noqa: F401
 from tests.integration.app.lab import Lab
 from tests.integration.workflows.conftest import state_of
 from tests.waiting import until
@@ -151,13 +152,13 @@ GEVENT = "from gevent import monkey; monkey.patch_all()\n"
 go = taskq.Signal("go", str)
 
 
-def effects(lab: Lab) -> list[str]:
+def effects(lab: Lab) -> list[str]:  # noqa: F811
     path = lab.folder / "effects"
     return path.read_text().splitlines() if path.exists() else []
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
-def test_with_one_slot(lab: Lab, executor: str) -> None:
+def test_with_one_slot(lab: Lab, executor: str) -> None:  # noqa: F811
     lab.write(shop=SHOP)
     lab.work("shop:app", "--executor", executor, "--concurrency", "1", "--cancel-grace", "0.1")
     assert lab.result("tree", 2) == 2_400_000
@@ -184,7 +185,7 @@ def test_with_one_slot(lab: Lab, executor: str) -> None:
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
 @pytest.mark.parametrize("name", ["saga", "saga async"])
-def test_a_cancel_never_interrupts_the_first_step(lab: Lab, executor: str, name: str) -> None:
+def test_a_cancel_never_interrupts_the_first_step(lab: Lab, executor: str, name: str) -> None:  # noqa: F811
     lab.write(shop=SHOP)
     lab.work("shop:app", "--executor", executor, "--concurrency", "2", "--cancel-grace", "0")
     handle = lab.running(name)
@@ -196,7 +197,7 @@ def test_a_cancel_never_interrupts_the_first_step(lab: Lab, executor: str, name:
     assert effects(lab) == ["charge False", "refund False"]
 
 
-def test_a_worker_warns_of_unread_signals(lab: Lab) -> None:
+def test_a_worker_warns_of_unread_signals(lab: Lab) -> None:  # noqa: F811
     lab.write(shop=SHOP)
     lab.work("shop:app", "--executor", "thread")
     completed, cancelled = lab.running("long"), lab.running("order")
@@ -210,7 +211,7 @@ def test_a_worker_warns_of_unread_signals(lab: Lab) -> None:
         assert handle.status().unread_signals == 1
 
 
-def test_a_lone_thread_stores_steps_itself_and_repeats_lost_ones(lab: Lab) -> None:
+def test_a_lone_thread_stores_steps_itself_and_repeats_lost_ones(lab: Lab) -> None:  # noqa: F811
     lab.write(shop=SHOP + LOSES_ANSWERS)
     lab.work("shop:app", "--executor", "thread")
     handle = lab.submit("quick steps")
@@ -220,7 +221,7 @@ def test_a_lone_thread_stores_steps_itself_and_repeats_lost_ones(lab: Lab) -> No
 
 
 @pytest.mark.parametrize("executor", ["process", "thread"])
-def test_under_gevent(lab: Lab, executor: str) -> None:
+def test_under_gevent(lab: Lab, executor: str) -> None:  # noqa: F811
     lab.write(shop=GEVENT + SHOP)
     lab.work("shop:app", "--executor", executor, "--concurrency", "1")
     assert lab.result("tree", 1) == 1_200_000
@@ -231,7 +232,7 @@ def test_under_gevent(lab: Lab, executor: str) -> None:
     [("process", "long"), ("thread", "long async"), ("thread", "long branches")],
 )
 def test_a_worker_that_stops_gives_it_back_between_steps(
-    lab: Lab,
+    lab: Lab,  # noqa: F811
     executor: str,
     name: str,
 ) -> None:
@@ -248,7 +249,7 @@ def test_a_worker_that_stops_gives_it_back_between_steps(
     assert effects(lab) == ["charge", "ship"]
 
 
-def test_a_process_that_is_killed_after_each_step(lab: Lab) -> None:
+def test_a_process_that_is_killed_after_each_step(lab: Lab) -> None:  # noqa: F811
     lab.write(shop=SHOP)
     lab.work("shop:app", "--concurrency", "2")
     lab.result("killed", max_retries=1, backoff=0)
