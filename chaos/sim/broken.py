@@ -44,7 +44,7 @@ from cluster.storage.leveldb.database import Database
 from cluster.storage.log.flags import NON_VOTING_FLAG
 from cluster.storage.log.log_check import read_head
 from taskq.backup.contents import Contents
-from taskq.machine.live import state as age
+from taskq.machine.live.state import State
 
 Patch = Callable[[ExitStack], None]
 
@@ -387,7 +387,7 @@ def _never_back(stack: ExitStack) -> None:
 
 @build("retention goes by the calendar", "P8", nodes=3, plan=_all_clocks(40.0))
 def _age_by_calendar(stack: ExitStack) -> None:
-    _put(stack, age, "age_time", lambda state, elapsed, wall: wall)
+    _put(stack, State, "age_time", lambda state, elapsed, wall: wall)
 
 
 # --- states (A14) ---------------------------------------------------------------------------------

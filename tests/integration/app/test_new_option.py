@@ -85,7 +85,7 @@ for result in machine.apply(encode_entry(0, 1, commands, older)).results:
 @pytest.fixture(scope="module")
 def copy(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("copy")
-    for package in ("taskq", "cluster"):
+    for package in ("taskq", "cluster", "docs"):
         shutil.copytree(ROOT / package, folder / package, ignore=shutil.ignore_patterns("*.so"))
     return folder
 

@@ -22,9 +22,9 @@ from tests.waiting import until
 # The delays of a second and more are those of deploys that take minutes.
 VERSION = """
 import taskq
-from taskq.worker import unknown
+from taskq.worker import outcomes
 
-unknown.DELAY_MS = {delay_ms}
+outcomes.UNKNOWN_DELAY_MS = {delay_ms}
 """
 OLD = """
 app = taskq.App(queue="shop")

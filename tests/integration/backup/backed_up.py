@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from taskq.backup.file_format import BackupReader, BackupWriter
+from taskq.backup.folder import NewFile
 from taskq.client.backup import open_backup
 from taskq.commands import ClaimTask, SubmitTask, TaskResult
 from tests.integration.config.live_node import running
@@ -19,7 +20,7 @@ LARGE_SIZE = 700_000
 
 async def fetch(url: str, path: Path, **how: Any) -> None:
     """A backup file from a running cluster."""
-    with BackupWriter(path, overwrite=True) as writer:
+    with BackupWriter(NewFile(path, overwrite=True)) as writer:
         async with await open_backup(url, **how) as source:
             writer.begin(source.head)
             async for chunk in source.chunks():

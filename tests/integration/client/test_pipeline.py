@@ -14,7 +14,6 @@ import pytest
 import taskq
 from taskq import commands as c
 from taskq.client import pipeline as pipelining
-from taskq.client import pipeline as sender
 from taskq.client.runtime.loop_thread import LoopThread
 from taskq.errors import ErrorCode, refuse
 from taskq.messages.flow import Enqueue
@@ -86,7 +85,7 @@ def test_the_order_is_kept_when_connections_break(client, node, carried_out):
 
 @pytest.mark.parametrize("bound", ["WAITING_COUNT_MAX", "WAITING_SIZE_MAX"])
 def test_a_submit_blocks_while_too_many_wait(client, node, monkeypatch, bound):
-    monkeypatch.setattr(sender, bound, 5)
+    monkeypatch.setattr(pipelining, bound, 5)
     in_pipeline(client, lambda: submit_all(client, 100))
     assert numbers(node) == list(range(100))
     assert max(len(one.tasks) for one in node.received if type(one) is c.SubmitTasks) <= 5
@@ -124,8 +123,8 @@ def test_an_invalid_argument_is_raised_at_its_submit(client, node):
 
 
 def test_failures_are_bounded(client, node, monkeypatch):
-    monkeypatch.setattr(sender, "FAILURE_COUNT_MAX", 10)
-    monkeypatch.setattr(sender, "WAITING_COUNT_MAX", 10)
+    monkeypatch.setattr(pipelining, "FAILURE_COUNT_MAX", 10)
+    monkeypatch.setattr(pipelining, "WAITING_COUNT_MAX", 10)
     node.member_script = lambda _: FULL
     with pytest.raises(taskq.PipelineFailed) as raised:
         in_pipeline(client, lambda: submit_all(client, 10**9))
@@ -244,7 +243,7 @@ def test_a_task_that_an_old_cluster_cannot_take_fails_alone(client, node, monkey
         for number in range(4):
             client.submit("q", b"%d" % number, unique="key" if number == 1 else None)
 
-    with pytest.raises(taskq.PipelineFailed, match="upgrade the cluster") as caught:
+    with pytest.raises(taskq.PipelineFailed, match="taskq cluster upgrade") as caught:
         in_pipeline(client, body)
     assert [one.position for one in caught.value.failures] == [1]
     assert numbers(node) == [0, 2, 3]

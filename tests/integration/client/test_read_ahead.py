@@ -10,7 +10,7 @@ import pytest
 
 import taskq
 from taskq import commands as c
-from taskq.client import read_ahead
+from taskq.client import asynchronous, read_ahead
 from taskq.results import TaskState
 from taskq.testing import Broker
 from tests.integration.client.scripted_node import ThreadedNode
@@ -30,9 +30,16 @@ def node():
 
 
 @pytest.fixture
+def alone(monkeypatch):
+    """Counts the results that were asked for one by one."""
+    counted = Mock(wraps=asynchronous.wait_for_result)
+    monkeypatch.setattr(asynchronous, "wait_for_result", counted)
+    return counted
+
+
+@pytest.fixture
 def client(node):
     with taskq.Client(node.url) as client:
-        client._wait_for_result = Mock(wraps=client._wait_for_result)
         yield client
 
 
@@ -45,19 +52,19 @@ def completed(client, node, count, size=0):
     return handles
 
 
-def test_each_result_is_asked_for_once_and_few_alone(client, node):
+def test_each_result_is_asked_for_once_and_few_alone(client, node, alone):
     handles = completed(client, node, 300)
     assert [one.result() for one in handles] == [one.id.bytes for one in handles]
     assert node.count(c.QueryStatus) == 300
-    assert client._wait_for_result.call_count == read_ahead.ROW_MIN
+    assert alone.call_count == read_ahead.ROW_MIN
 
 
 @pytest.mark.parametrize(("step", "size"), [(-1, 0), (2, 0), (1, 300_000)])
-def test_nothing_is_fetched_for_another_order_or_large_results(client, node, step, size):
+def test_nothing_is_fetched_for_another_order_or_large_results(client, node, alone, step, size):
     handles = completed(client, node, 12, size)
     for handle in handles[::step]:
         handle.result()
-    assert node.count(c.QueryStatus) == client._wait_for_result.call_count
+    assert node.count(c.QueryStatus) == alone.call_count
 
 
 def test_only_completed_tasks_are_remembered(client, node):
@@ -98,11 +105,11 @@ def test_other_handles_never_miss_a_deletion(client, node):
 
 def test_a_handle_keeps_no_other_alive(client, node):
     first, second = completed(client, node, 2)
-    ticket = weakref.ref(second._task)
+    source = weakref.ref(second._source)
     del second
     gc.collect()
-    assert ticket() is None
-    assert first._task.next() is None
+    assert source() is None
+    assert first._source.next() is None
 
 
 @pytest.mark.parametrize("by_retention", [False, True])
@@ -116,7 +123,7 @@ def test_no_result_is_kept_after_this_process_has_deleted_tasks(by_retention):
             worker.complete(task, b"done")
         for handle in handles[:5]:
             handle.result()
-        assert handles[5]._task.fetched
+        assert handles[5]._source.fetched
         if by_retention:
             broker.advance(8 * 86_400)
         else:

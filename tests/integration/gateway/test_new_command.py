@@ -75,13 +75,13 @@ ROWS = {
 }
 
 USE = """
-from cluster.gateway.grpc import text
+from docs.generate import proto
 from tests.integration.gateway import grpc_node
 from tests.integration.gateway.rest_node import REST
 import httpx
 
 def test_it(tmp_path):
-    grpc_node.PROTO.write_text(text.proto())
+    grpc_node.PROTO.write_text(proto.render())
     pb, stubs = grpc_node.generate(tmp_path / "generated")
     (tmp_path / "node").mkdir()
     with grpc_node.grpc_node(tmp_path / "node", REST) as (node, channel):
@@ -92,7 +92,7 @@ def test_it(tmp_path):
         stub.SetLease(pb.SetLeaseRequest(queue="q", lease_ms=2_500))
         assert httpx.get(f"{url}/v1/queues/q/lease/3").json() == {"lease": 7.5, "times": 3}
         assert "the new length" in httpx.get(f"{url}/openapi.json").text
-    assert "int32 lease_ms = 2;  // the new length" in text.proto()
+    assert "int32 lease_ms = 2;  // the new length" in proto.render()
 """
 # The unit tests that check declarations.
 CHECKS = (
@@ -108,7 +108,7 @@ CHECKS = (
 @pytest.fixture(scope="module")
 def copy(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("copy")
-    for package in ("taskq", "cluster", "chaos", "tests"):
+    for package in ("taskq", "cluster", "chaos", "docs", "tests"):
         shutil.copytree(ROOT / package, folder / package, ignore=shutil.ignore_patterns("*.so"))
     shutil.copy(ROOT / "pyproject.toml", folder)
     (folder / "tests/integration/gateway/test_use.py").write_text(USE, "utf-8")

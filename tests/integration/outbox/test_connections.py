@@ -198,7 +198,7 @@ async def test_each_forgotten_await_is_logged(shop, url, caplog):
 async def test_a_forgotten_call_that_is_kept_is_logged(shop, url, caplog, monkeypatch):
     import aiosqlite
 
-    monkeypatch.setattr("taskq.outbox.awaiting._PATIENCE_SECS", 0)
+    monkeypatch.setattr("taskq.outbox.awaiting._REPORT_AFTER_SECS", 0)
     async with aiosqlite.connect(url.removeprefix("sqlite:///")) as db:
         kept = outbox.add(db, shop.ship.spec(1))
     assert "was not awaited" in caplog.text

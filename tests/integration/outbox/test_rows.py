@@ -192,8 +192,8 @@ def test_a_row_waits_for_an_earlier_one_of_its_key(shop, db, url):
     outbox.add(db, debounced.spec("fresh"))
     db.commit()
     # As a running relay does between two retries, it takes only the new rows.
-    table = outbox.connections.join(db).table
-    outbox.rounds.run_round(table, shop.app.client.core.channel, outbox.table.State.NEW)
+    table = outbox.adding._join(db).table
+    outbox.rounds.run_round(table, shop.app.client.core.channel, outbox.table.RowState.NEW)
     db.commit()
     assert (states(url), shop.drain(url)) == ([WAITING, WAITING], 2)
     shop.broker.advance(5)
@@ -371,8 +371,8 @@ def test_a_database_that_is_not_in_utf_8(shop, postgres, encoding):
         order = outbox.add(db, spec)
         outbox.add(db, shop.paid.spec(spec, 7))
         outbox.add(db, shop.ship.spec("refused"))
-        table = outbox.connections.join(db).table
-        table.mark([3], outbox.table.State.REFUSED, "нет €")
-        (refused,) = table.batch(outbox.table.State.REFUSED)
+        table = outbox.adding._join(db).table
+        table.mark([3], outbox.table.RowState.REFUSED, "нет €")
+        (refused,) = table.batch(outbox.table.RowState.REFUSED)
     assert refused.error == r"\u043d\u0435\u0442 \u20ac"
     assert (shop.drain(url), shop.run(), order.result(timeout=0)) == (2, [], [7])

@@ -385,7 +385,7 @@ class TestKeptLogs:
     def test_the_copies_for_a_batch_are_bounded(self) -> None:
         put = []
         outlet = SimpleNamespace(process=os.getpid(), put=lambda *item: put.append(item[-1]))
-        member = output.Output(taskq.TaskContext(bytes(16), 1, "q", "f", 1, {}), outlet)
+        member = output.RunOutput(taskq.TaskContext(bytes(16), 1, "q", "f", 1, {}), outlet)
         for _ in range(100):
             member.log("x" * 1000, copies=1000)
         assert put == [b"x" * 1000] * 4 + [LOST]

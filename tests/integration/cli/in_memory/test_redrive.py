@@ -1,0 +1,59 @@
+"""A redrive from a step, under both names of the command."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from taskq import App, step
+from taskq.testing import Broker
+from tests.unit.cli.documented import check
+from tests.unit.cli.tasks.made import dead
+
+
+@pytest.fixture
+def order(broker: Broker) -> Any:
+    """A dead workflow. `runs()` lets it run, and returns the steps that it has carried out."""
+    steps: list[str] = []
+    with App(broker.url) as app:
+
+        @app.workflow(name="order", max_retries=0)
+        def workflow() -> None:
+            for name in ("charge", "pack"):
+                step(name, steps.append, name)
+            raise ValueError("no paper")
+
+        def runs() -> list[str]:
+            steps.clear()
+            broker.run(app)
+            return steps
+
+        task_id = str(workflow.submit().id)
+        assert runs() == ["charge", "pack"]
+        yield SimpleNamespace(id=task_id, runs=runs)
+
+
+@pytest.mark.parametrize("name", ["redrive ID", "dead redrive ID", "redrive --name order --yes"])
+def test_every_redrive_goes_back_to_a_step(name: str, order: Any, taskq: Any) -> None:
+    words = name.replace("ID", order.id).split()
+    again = {"": [], "--from pack": ["pack"], "--from-start": ["charge", "pack"]}
+    for flags, steps in again.items():
+        assert taskq(*words, *flags.split()).stdout == "1 task redriven.\n"
+        assert order.runs() == steps
+    refused = taskq(*words, "--from", "pak")
+    assert (refused.exit_code, 'has no step "pak"' in refused.stderr) == (1, True)
+    assert taskq(*words, "--from", "").exit_code == 2
+    assert taskq(*words, "--from", "pack", "--from-start").exit_code == 2
+
+
+def test_a_redrive_from_a_step_asks_about_a_filter(order: Any, broker: Broker, taskq: Any) -> None:
+    plain = dead(broker.client())
+    assert "Pass --yes" in taskq("redrive", "--all", "--from", "pack").stderr
+    assert order.runs() == []
+    outcome = taskq("redrive", "--all", "--from", "pack", "--yes", "--json")
+    document = check("redrive", json.loads(outcome.stdout))
+    assert (outcome.exit_code, document["selected"], document["done"]) == (1, 2, 1)
+    assert (document["skipped"], [*document["errors"]]) == ({"not_found": 1}, [plain])
