@@ -13,6 +13,6 @@ def test_every_key_has_a_test_that_it_acts() -> None:
     for path in sorted(Path(__file__).parent.glob("test_*_keys.py")):
         importlib.import_module(f"tests.integration.config.{path.stem}")
     importlib.import_module("tests.integration.gateway.test_tenants")
-    importlib.import_module("tests.unit.gateway.test_large_commands")
+    importlib.import_module("tests.unit.gateway.upstream.test_large_commands")
     missing = [path for path in keys() if path not in TESTED]
     assert not missing, f"no test marked with @acts for: {', '.join(missing)}"

@@ -19,7 +19,7 @@ import taskq
 from taskq import sealed
 from taskq.cli.main import cli
 from taskq.commands import TaskResult
-from taskq.functions.context import enter, state_of
+from taskq.functions.context import enter
 from taskq.functions.encryption import opened
 from taskq.testing import Broker
 from taskq.worker.executors.batch_call import as_one, outcomes_of
@@ -198,7 +198,7 @@ def test_a_batch_of_clear_and_encrypted_tasks(broker: Broker, make_app: MakeApp)
 
     @app.task(name="upper", batch=3)
     def upper(texts: list[str]) -> list[str]:
-        keys.extend(state_of(run).key.id for run in taskq.current_task().batch)
+        keys.extend(run._state.key.id for run in taskq.current_task().batch)
         return [text.upper() for text in texts]
 
     handles = [one.submit("upper", "a") for one in (plain, old, app)]

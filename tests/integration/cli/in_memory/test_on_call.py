@@ -14,9 +14,11 @@ import pytest
 import taskq as library
 from taskq.cli.terminal import progress
 from taskq.client import Client
+from taskq.client.calls.refusals import NOT_KNOWN, doubted
+from taskq.client.core import Core
 from taskq.client.terms import with_upgrade_hint
 from taskq.commands import PurgeQueue
-from taskq.errors import ConnectionFailed, ErrorCode, InvalidRequest
+from taskq.errors import ConnectionFailed, InvalidRequest, as_exception
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks
 from taskq.testing import Broker
 from tests.unit.cli.documented import check
@@ -175,15 +177,15 @@ def test_a_number_is_a_lower_bound_after_a_lost_answer(
     command: str, client: Client, taskq: Any, person: Any, monkeypatch: Any
 ) -> None:
     submit_many(client)
-    call, lost = Client.call, []
+    call, lost = Core.call, []
 
-    def lose_one(own: Client, request: Any, *rest: Any) -> Any:
+    async def lose_one(own: Core, request: Any, *rest: Any) -> Any:
         if lost or not isinstance(request, ActOnTasks | PurgeQueue):
-            return call(own, request, *rest)
-        lost.append(call(own, request, *rest))
-        return call(own, request, *rest)._replace(repeated=True)
+            return await call(own, request, *rest)
+        lost.append(await call(own, request, *rest))
+        return (await call(own, request, *rest))._replace(repeated=True)
 
-    monkeypatch.setattr(Client, "call", lose_one)
+    monkeypatch.setattr(Core, "call", lose_one)
     outcome = taskq(*command.split())
     assert (outcome.exit_code, client.count(state="scheduled").count) == (0, 0)
     assert ("at least" in outcome.stdout.lower(), "Left alone" in outcome.stderr) == (True, False)
@@ -294,10 +296,10 @@ def test_asyncio(broker: Broker, client: Client) -> None:
 
 
 def test_an_older_node_is_told_to_upgrade(client: Client, taskq: Any, monkeypatch: Any) -> None:
-    def refuse(*_: Any) -> None:
-        raise InvalidRequest(ErrorCode.UNKNOWN_MESSAGE.value, "message type 0x56")
+    async def refuse(_: Core, command: Any, *__: Any) -> None:
+        raise as_exception(doubted(NOT_KNOWN, unknown=False, command=command))
 
-    monkeypatch.setattr(Client, "call", refuse)
+    monkeypatch.setattr(Core, "call", refuse)
     with pytest.raises(InvalidRequest, match="taskq cluster upgrade"):
         client.count()
     assert "taskq dead redrive" in taskq("redrive", str(uuid.uuid4())).stderr

@@ -12,7 +12,7 @@ import pytest
 
 import taskq as library
 from taskq.cli.tasks import tree
-from taskq.client.features.steps import AsyncSteps
+from taskq.client.features.steps import Steps
 from taskq.errors import OutcomeUnknown
 from taskq.testing import Broker
 from tests.integration.gateway.page.orders import orders
@@ -115,10 +115,10 @@ def test_after_a_lost_answer_it_says_how_to_repeat(
 ) -> None:
     order = waiting_order(shop)
 
-    async def lost(*_: Any) -> None:
+    def lost(*_: Any, **__: Any) -> None:
         raise OutcomeUnknown("no answer")
 
-    monkeypatch.setattr(AsyncSteps, "_send", lost)
+    monkeypatch.setattr(Steps, "signal", lost)
     outcome = taskq("signal", order, "approved")
     assert outcome.exit_code == 4
     assert re.search(r"with --key [0-9a-f]{32}\.", outcome.stderr)
