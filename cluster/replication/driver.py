@@ -53,7 +53,6 @@ from typing import Any
 
 import structlog
 
-from cluster.replication.links.write_thread import Writer
 from cluster.replication.log.checkpoint import Checkpoints
 from cluster.replication.log.log_writer import LogWriter
 from cluster.replication.raft.clock import ClusterClock
@@ -155,7 +154,7 @@ class Driver:
         on_failure: Callable[[BaseException], None],
         on_leadership: Callable[[bool], None],
         on_leader: Callable[[str], None],
-        log_thread: Writer,
+        log_thread: Executor,
         state_thread: Executor,
     ) -> None:
         self.consensus = consensus

@@ -22,7 +22,7 @@ from taskq.client.core import Caller, Core, after_pipeline, finish, for_caller, 
 from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
 from taskq.client.network.direct import ANSWER_SECONDS
-from taskq.client.pipeline import PipelinedSubmit, PipelineSender
+from taskq.client.pipeline import PipelinedSubmit, PipelineSender, current_pipeline
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.commands import QueryStatus
@@ -93,7 +93,8 @@ class InPipeline(Source):
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
         if getattr(client.result, "__func__", None) is not self._plain_result:
             return super().result(client, timeout)  # a subclass or a mock must see each call
-        timeout = finish(self.arrive(for_caller(client.core, Caller.THREAD), timeout))
+        if not self.submit.is_answered() or current_pipeline(self._sender.channel) is not None:
+            timeout = finish(self.arrive(for_caller(client.core, Caller.THREAD), timeout))
         fetched = None
         if timeout is None or seconds_of(timeout, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
             fetched = self._fetched_result()

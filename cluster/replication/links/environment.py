@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from cluster.replication.links.build import OWN_BUILD
-from cluster.replication.links.write_thread import Writer, WriteThread
 from cluster.replication.peers.dialler import Obstacle
 from cluster.replication.peers.network import PeerNetwork
 from taskq.levels import Build
@@ -61,8 +60,6 @@ class Environment:
     random: random.Random = field(default_factory=random.Random)
     # Takes a name, and makes an executor that runs one task at a time.
     executor: Callable[[str], Executor] = _thread
-    # The same for work that needs no future.
-    writer: Callable[[str], Writer] = WriteThread
     # Has the arguments of `PeerNetwork`.
     network: Callable[..., Network] = PeerNetwork
     # Runs work that blocks for long: on the loop, or in a thread, so that the loop can go on.

@@ -117,7 +117,7 @@ def gates(source: str) -> list[int]:
 
 def test_the_machine_asks_one_gate() -> None:
     """Whoever wants to know what a change is gated by looks for `state.runs(`."""
-    known = {"state.py", "level.py"}  # the gate, and what raises the level
+    known = {"state.py"}  # the gate, and what raises the level
     for path in sorted((SOURCES / "machine").glob("*.py")):
         found = gates(path.read_text("utf-8"))
         assert bool(found) == (path.name in known), f"{path.name}: {found}"
