@@ -18,6 +18,7 @@ from taskq.primitives.interrupts import keep_interrupts as _keep_interrupts
 
 _restore_hook = _keep_interrupts()  # for the imports below
 
+import sys as _sys
 from typing import TYPE_CHECKING
 
 from taskq import compiled as compiled  # first: it decides which build later imports find
@@ -243,6 +244,14 @@ __all__ = [
     "step_async",
     "uuid",
 ]
+
+# Pickles of 0.3.0, for example in a web app's cache, name the modules that had these classes.
+_FORMER_MODULES = (
+    *("features.blocks", "features.lanes", "features.limits", "features.schedule_status"),
+    *("operations", "operations.actions", "operations.search", "operations.task_names"),
+    *("output.items", "output.stream", "pipeline.block", "pipeline.sender", "waiting"),
+)
+_sys.modules.update({f"taskq.client.{name}": _sys.modules[__name__] for name in _FORMER_MODULES})
 
 
 if not TYPE_CHECKING:  # type checkers would allow every name

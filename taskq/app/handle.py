@@ -11,7 +11,7 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Caller, Core, finish, for_caller
+from taskq.client.core import Core, finish, thread_core
 from taskq.client.handle import BaseHandle, Source
 from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
@@ -38,8 +38,6 @@ _HABITS = {
 class _AppHandle(BaseHandle[Client], Generic[Result]):
     """A handle that decodes the result."""
 
-    __slots__ = ("_app", "_decode", "_given_client")
-
     def __init__(
         self,
         client: Client | None,
@@ -54,9 +52,13 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         self._decode = decode
 
     @property
-    def _client(self) -> Client:  # type: ignore[override]
+    def _client(self) -> Client:
         """A child's is found when it is needed: a replay makes many handles and asks none."""
         return self._given_client or cast("App", self._app).client
+
+    @_client.setter
+    def _client(self, client: Client) -> None:
+        self._given_client = client
 
     @property
     def _encryption(self) -> Encrypted | None:
@@ -137,8 +139,6 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
 class Handle(_AppHandle[Result]):
     """A task that was submitted. Its methods block; `await handle` waits for the result."""
 
-    __slots__ = ()
-
     def result(self, timeout: Duration | None = None) -> Result:
         """Waits for the task to end, at most `timeout` (default: as long as it takes). Returns the
         function's result, converted by its annotation, or None if no result is kept.
@@ -155,29 +155,23 @@ class Handle(_AppHandle[Result]):
 
     def status(self) -> TaskStatus:
         """The state and history of the task. Raises NotFound."""
-        finish(self._source.prepare(self._core, "status"))
+        finish(self._source.prepare(thread_core(self._client), "status"))
         return self._client.status(self._source.task_id)
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels a waiting task at once and asks a running one to stop; `force` does not wait
         for its worker. A [workflow](workflows.md#cancelling) that has begun is asked to stop in
         every state. Raises NotFound."""
-        finish(self._source.prepare(self._core, "cancel"))
+        finish(self._source.prepare(thread_core(self._client), "cancel"))
         return self._source.ended() or self._client.cancel(self._source.task_id, force=force)
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """The lines that are kept of the task's log: of one attempt, or of all. Raises NotFound."""
-        return finish(self._logs(self._core, attempt))
-
-    @property
-    def _core(self) -> Core:
-        return for_caller(self._client.core, Caller.THREAD)
+        return finish(self._logs(thread_core(self._client), attempt))
 
 
 class AsyncHandle(_AppHandle[Result]):
     """A task that was submitted, for asyncio code. `await handle` waits for the result."""
-
-    __slots__ = ()
 
     async def result(self, timeout: Duration | None = None) -> Result:
         """See `Handle.result`."""

@@ -6,7 +6,6 @@ several threads, and in a forked child, which makes a connection of its own.
 
 from __future__ import annotations
 
-import functools
 import inspect
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
@@ -21,10 +20,13 @@ from taskq.client.core import (
     blocking,
     converting,
     deadline_of,
+    described_as,
     finish,
     for_caller,
     iterating,
     on_loop,
+    request,
+    thread_core,
 )
 from taskq.client.current_run import refuse_in_workflow
 from taskq.client.features.actions import Actions
@@ -163,7 +165,7 @@ class Client:
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, seconds, bool(retry_full))
-        return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit, _RESULT)))
+        return TaskHandle(self, self._read_ahead.submitted(InPipeline(pipeline, submit)))
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
         """`with client.pipeline():` makes this thread's submits in the block return at once. They
@@ -175,7 +177,7 @@ class Client:
         """
         return Pipeline(self.core, deadline_of(self.core, timeout), retry_full=bool(retry_full))
 
-    result = blocking(AsyncClient.result)
+    result = _plain_result = blocking(AsyncClient.result)
     submit_many = converting(AsyncClient.submit_many, _handles)
     submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
@@ -184,7 +186,11 @@ class Client:
     count = blocking(AsyncClient.count)
     task_names = blocking(AsyncClient.task_names)
     stop_worker = blocking(AsyncClient.stop_worker)
-    call = blocking(AsyncClient.call)
+
+    def call(self, command: Any, timeout: Duration | None = None) -> Any:
+        """Sends any command of the registry and returns its reply. The other methods use it."""
+        return finish(request(for_caller(self.core, Caller.THREAD), command, timeout))
+
     status = blocking(AsyncClient.status)
     statuses = blocking(AsyncClient.statuses)
     find = blocking(AsyncClient.find)
@@ -203,6 +209,10 @@ class Client:
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)
     ping = blocking(AsyncClient.ping)
+
+    def _has_own_result(self) -> bool:
+        """Whether a subclass or a mock has replaced `result`. Handles must then call that."""
+        return getattr(self.result, "__func__", None) is not Client._plain_result
 
     @property
     def schedules(self) -> Schedules[TaskHandle]:
@@ -267,16 +277,12 @@ class Client:
                 on_cancel=on_cancel,
             )
 
-        return WorkerSession(blocking(on_loop)(self, make, self.core.channel.timeout))
+        return WorkerSession(finish(on_loop(thread_core(self), make, self.core.channel.timeout)))
 
 
 def awaited(client: Client) -> AsyncClient:
     """The core of a blocking client, for coroutines on any event loop."""
     return for_caller(client.core, Caller.OTHER_LOOP)
-
-
-# A pipeline's handles read ahead only as long as nobody has replaced this method.
-_RESULT = Client.result
 
 
 def _of_session(
@@ -287,7 +293,6 @@ def _of_session(
     whole method runs there."""
     place = list(inspect.signature(method).parameters).index("timeout") - 1
 
-    @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
         given: dict[str, Any] = kwargs
         timeout: Any = args[place] if place < len(args) else given.get("timeout")
@@ -296,7 +301,7 @@ def _of_session(
         seconds += seconds_of(given.get("wait") or 0, "wait")
         return finish(on_loop(core, lambda _: method(self.core, *args, **kwargs), seconds))
 
-    return waits
+    return described_as(method, waits)
 
 
 class WorkerSession:

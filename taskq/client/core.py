@@ -25,7 +25,9 @@ import inspect
 import math
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import suppress
 from enum import Enum, auto
+from types import FunctionType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 from taskq.client.calls.moment import Duration, seconds_of
@@ -58,9 +60,13 @@ class Core:
 
     channel: Channel
     _caller = Caller.OWN_LOOP
+    # The blocking client whose method is running. A subclass may watch the requests in its `call`.
+    _face: Any = None
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the registry and returns its reply. The other methods use it."""
+        if self._face is not None and blocks(self):
+            return self._face.call(command, timeout)
         return await request(self, command, timeout)
 
     def send(
@@ -73,16 +79,27 @@ class Core:
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         return self.channel.send(command, seconds, **how)
 
-    async def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
+    def pages(self, command: Any, limit: int | None = None) -> AsyncIterator[list[Any]]:
         """The pages of a listing command as the node sends them, at most `limit` records."""
-        rest = math.inf if limit is None else limit
-        while rest > 0:
-            records, after = await self.call(command._replace(limit=int(min(rest, PAGE_COUNT))))
-            yield records[: int(min(rest, len(records)))]
-            rest -= len(records)
-            if after is None:
-                return
-            command = next_page(command, after)
+        return _Pages(self, command, math.inf if limit is None else limit)
+
+
+class _Pages(AsyncIterator[list[Any]]):
+    """Not a generator, because an event loop would adopt that; see `iterating`."""
+
+    def __init__(self, core: Core, command: Any, rest: float) -> None:
+        self._core, self._command, self._rest = core, command, rest
+
+    async def __anext__(self) -> list[Any]:
+        if self._rest <= 0:
+            raise StopAsyncIteration
+        count = int(min(self._rest, PAGE_COUNT))
+        records, after = await self._core.call(self._command._replace(limit=count))
+        page: list[Any] = records[: int(min(self._rest, len(records)))]
+        self._rest = 0 if after is None else self._rest - len(records)
+        if self._rest > 0:
+            self._command = next_page(self._command, after)
+        return page
 
 
 class ClientPart:
@@ -176,16 +193,23 @@ def finish(awaitable: Awaitable[Value]) -> Value:
     raise AssertionError("a coroutine of the blocking face has used asyncio outside of on_loop")
 
 
+def thread_core(face: Any) -> Any:
+    """The `core` of a blocking object, for a call in this thread."""
+    core = for_caller(face.core, Caller.THREAD)
+    if isinstance(core, Core):
+        core._face = face
+    return core
+
+
 def blocking(
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
 ) -> Callable[Concatenate[Any, P], Value]:
     """The blocking form of a coroutine function, as a method of an object with a `core`."""
 
-    @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
-        return finish(method(for_caller(self.core, Caller.THREAD), *args, **kwargs))
+        return finish(method(thread_core(self), *args, **kwargs))
 
-    return waits
+    return described_as(method, waits)
 
 
 def converting(
@@ -193,13 +217,11 @@ def converting(
     convert: Callable[[Any, Value], Shown],
 ) -> Callable[Concatenate[Any, P], Shown]:
     """Like `blocking`, but the method returns `convert(self, value)`."""
-    value_of = blocking(method)
 
-    @functools.wraps(method)
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Shown:
-        return convert(self, value_of(self, *args, **kwargs))
+        return convert(self, finish(method(thread_core(self), *args, **kwargs)))
 
-    return _returning(waits, convert.__annotations__["return"])
+    return described_as(method, waits, convert.__annotations__["return"])
 
 
 def iterating(
@@ -207,33 +229,31 @@ def iterating(
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:
     """Like `blocking`, for a method that yields values."""
 
-    @functools.wraps(method)
     def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
-        values = method(for_caller(self.core, Caller.THREAD), *args, **kwargs)
+        values = method(thread_core(self), *args, **kwargs)
+        # An event loop that runs in this thread adopts an async generator at its first `anext`, and
+        # closes it when the loop ends. A blocking iterator may outlive that loop.
+        hooks = sys.get_asyncgen_hooks()
         try:
-            yield _first(values)
+            sys.set_asyncgen_hooks(None, None)
+            first = anext(values)
+        finally:
+            sys.set_asyncgen_hooks(*hooks)
+        with suppress(StopAsyncIteration):
+            yield finish(first)
             while True:
                 yield finish(anext(values))
-        except StopAsyncIteration:
-            return
 
-    return _returning(iterates, method.__annotations__["return"].removeprefix("Async"))
+    return described_as(method, iterates, method.__annotations__["return"].removeprefix("Async"))
 
 
-def _first(values: AsyncIterator[Value]) -> Value:
-    """An event loop that runs in this thread adopts each async generator at its first step, and
-    closes it when the loop ends. A blocking iterator may outlive that loop."""
-    hooks = sys.get_asyncgen_hooks()
-    sys.set_asyncgen_hooks(None, None)
-    try:
-        return finish(anext(values))
-    finally:
-        sys.set_asyncgen_hooks(*hooks)
-
-
-def _returning(function: Callable[P, Shown], kind: str) -> Callable[P, Shown]:
-    """Sets the return type that editors and `help` show."""
-    function.__annotations__ = {**function.__annotations__, "return": kind}
-    signature = inspect.signature(function)
-    function.__signature__ = signature.replace(return_annotation=kind)  # type: ignore[attr-defined]
+def described_as(method: Any, function: Value, returns: str = "") -> Value:
+    """Gives a blocking function the name, docstring and signature of its coroutine function."""
+    made: Any = functools.update_wrapper(function, method)  # type: ignore[arg-type]
+    returns = returns or method.__annotations__["return"]
+    made.__annotations__ = {**method.__annotations__, "return": returns}
+    made.__signature__ = inspect.signature(method).replace(return_annotation=returns)
+    # `get_type_hints` looks names up in the module of what is wrapped, and `mock` would take a
+    # wrapped coroutine function for a sign that the method is async.
+    made.__wrapped__ = FunctionType(made.__code__, method.__globals__, closure=made.__closure__)
     return function

@@ -12,7 +12,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Core, blocking
+from taskq.client.core import Core, finish, thread_core
 from taskq.client.output import (
     After,
     AsyncOutputStream,
@@ -21,6 +21,7 @@ from taskq.client.output import (
     TaskLog,
     read_log,
 )
+from taskq.client.result import wait_for_result
 from taskq.client.views import CancelStatus, TaskStatus
 
 
@@ -32,6 +33,7 @@ class BlockingClient(Protocol):
     def status(self, task_id: bytes) -> TaskStatus: ...
     def result(self, task_id: bytes, *, timeout: Duration | None) -> bytes | None: ...
     def cancel(self, task_id: bytes, *, force: bool) -> CancelStatus: ...
+    def _has_own_result(self) -> bool: ...
 
 
 class Source:
@@ -69,7 +71,7 @@ class Source:
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
         """Blocks until the task has ended, and returns its result."""
-        return client.result(self.task_id, timeout=timeout)
+        return finish(wait_for_result(thread_core(client), self.task_id, timeout))
 
     def ended(self) -> CancelStatus | None:
         """The answer to a cancel, if the task is known to have ended."""
@@ -165,7 +167,10 @@ class TaskHandle(BaseHandle[BlockingClient]):
 
     def result(self, timeout: Duration | None = None) -> bytes | None:
         """Waits for the result; see `Client.result`."""
-        return self._source.result(self._client, timeout)
+        client, source = self._client, self._source
+        if type(source) is Source or client._has_own_result():
+            return client.result(source.task_id, timeout=timeout)
+        return source.result(client, timeout)  # a pipeline's handles read ahead
 
     def cancel(self, force: bool = False) -> CancelStatus:
         """Cancels the task; see `Client.cancel`."""
@@ -180,4 +185,4 @@ class TaskHandle(BaseHandle[BlockingClient]):
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """See `Handle.logs`."""
-        return blocking(read_log)(self._client, self._source.task_id, attempt)
+        return finish(read_log(thread_core(self._client), self._source.task_id, attempt))

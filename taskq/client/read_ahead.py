@@ -15,14 +15,14 @@ import time
 import weakref
 from contextlib import suppress
 from copy import copy
-from typing import Any
 
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.core import Caller, Core, after_pipeline, finish, for_caller, switch
+from taskq.client.core import Core, after_pipeline, finish, switch, thread_core
 from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
 from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.pipeline import PipelinedSubmit, PipelineSender, current_pipeline
+from taskq.client.result import time_left, wait_for_result
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.commands import QueryStatus
@@ -45,13 +45,12 @@ _forgotten_at = -math.inf
 
 
 class InPipeline(Source):
-    """A submit in a pipeline. `plain_result` is `Client.result` as taskq defines it."""
+    """A submit in a pipeline."""
 
-    __slots__ = ("__weakref__", "_plain_result", "_sender", "fetched", "following", "row", "submit")
+    __slots__ = ("__weakref__", "_sender", "fetched", "following", "row", "submit")
 
-    def __init__(self, sender: PipelineSender, submit: PipelinedSubmit, plain_result: Any) -> None:
+    def __init__(self, sender: PipelineSender, submit: PipelinedSubmit) -> None:
         self._sender = sender
-        self._plain_result = plain_result
         self.submit = submit
         self.following: weakref.ref[InPipeline] | None = None  # the client's next submit
         self.row = 0  # how many results were collected in order just before this one
@@ -88,17 +87,18 @@ class InPipeline(Source):
         await after_pipeline(core, deadline)
         if wait := self._sender.wait_for(self.submit.is_answered, deadline):
             await switch(core, *wait)
-        return timeout if deadline is None else round(max(0.0, deadline - time.monotonic()), 3)
+        return timeout if deadline is None else time_left(deadline)
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
-        if getattr(client.result, "__func__", None) is not self._plain_result:
-            return super().result(client, timeout)  # a subclass or a mock must see each call
+        began, left, fetched = time.monotonic(), timeout, None
         if not self.submit.is_answered() or current_pipeline(self._sender.channel) is not None:
-            timeout = finish(self.arrive(for_caller(client.core, Caller.THREAD), timeout))
-        fetched = None
-        if timeout is None or seconds_of(timeout, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
+            left = finish(self.arrive(thread_core(client), timeout))
+        if left is None or seconds_of(left, "timeout") > FETCH_SECONDS + ANSWER_SECONDS:
             fetched = self._fetched_result()
-        result = fetched[0] if fetched else super().result(client, timeout)
+        if fetched:
+            result = fetched[0]
+        else:
+            result = finish(wait_for_result(thread_core(client), self.task_id, timeout, began))
         if (following := self.next()) is not None:
             following.row = min(self.row + 1, COUNT_MAX, SIZE_MAX // (len(result or b"") + 1))
         self.row = 0

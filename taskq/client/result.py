@@ -32,10 +32,13 @@ STUCK_LOOK_SECONDS = 1.0
 _DIRECT_WAIT_MS = int(ANSWER_SECONDS * 1000 / 2)
 
 
-async def wait_for_result(core: Core, task: bytes, timeout: Duration | None) -> bytes | None:
-    """`Client.result` for the 16 bytes of an id."""
+async def wait_for_result(
+    core: Core, task: bytes, timeout: Duration | None, began: float | None = None
+) -> bytes | None:
+    """`Client.result` for the 16 bytes of an id. `timeout` counts from `began`, a time of
+    `time.monotonic`; by default from now."""
     seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
-    deadline = time.monotonic() + seconds
+    deadline = (began or time.monotonic()) + seconds
     if timeout is None:
         stall = StallTimeout(core.channel.timeout, is_deadline=False)
     else:
@@ -85,6 +88,11 @@ async def _ask_until_end(
             raise _still_running(task, timeout)
         if run is not None:
             await run.look(view.state, min(deadline - loop.time(), channel.timeout))
+
+
+def time_left(deadline: float) -> float:
+    """The time-out for the rest of a wait. Never 0, which would have the client's deadline."""
+    return round(max(deadline - time.monotonic(), 0.001), 3)
 
 
 def _still_running(task: bytes, timeout: float) -> TimeoutError:

@@ -13,6 +13,7 @@ from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, finish, for_caller, switch
 from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
+from taskq.client.result import time_left
 from taskq.client.runtime.watch import StallTimeout
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, NotFound
@@ -92,7 +93,7 @@ class InOutbox(Source):
                 await self._poll_in_turns(channel, left)
             pause = min(2 * pause, _PAUSE_SECS[1])
         self._has_arrived = True
-        return None if timeout is None else round(max(0.0, began + given - time.monotonic()), 3)
+        return None if timeout is None else given and time_left(began + given)
 
     async def _poll_in_turns(self, channel: Channel, secs: float) -> None:
         """Asks until the task is there, for at most `secs`. Only a miss keeps its turn for a pause,

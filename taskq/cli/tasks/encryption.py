@@ -19,7 +19,7 @@ from taskq.cli.terminal.output import note, print_answer, print_json, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import AsyncClient, Client
-from taskq.client.core import blocking, on_loop
+from taskq.client.core import finish, on_loop, thread_core
 from taskq.client.features.search import FoundTask
 from taskq.client.output import Follower, read_log
 from taskq.client.views import TaskStatus
@@ -101,8 +101,9 @@ def _needs(client: Client, tasks: Iterable[FoundTask]) -> Iterator[tuple[str, se
         return await asyncio.gather(*map(partial(_need, core), some, statuses))
 
     left = (one for one in tasks if one.queue != WEBHOOK_QUEUE)
+    core = thread_core(client)
     while some := list(islice(left, _READ_COUNT)):
-        yield from blocking(on_loop)(client, partial(of_all, some), client.core.channel.timeout)
+        yield from finish(on_loop(core, partial(of_all, some), core.channel.timeout))
 
 
 async def _need(

@@ -26,10 +26,10 @@ from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
 from taskq.client import Client
-from taskq.client.core import blocking
+from taskq.client.core import finish, thread_core
 from taskq.client.features.actions import ActionResult
 from taskq.client.features.actions import purge as purge_all
-from taskq.client.features.search import TaskCount
+from taskq.client.features.search import FoundTask, TaskCount
 from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
 from taskq.messages.actions import LEVEL, Action, SkipReason
@@ -104,18 +104,27 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
     means their start."""
     task_ids = tasks.task_ids
     if from_step is not None:
-        if task_ids is None:
-            task_ids = _confirmed_ids(client, REDRIVE, tasks.where, yes=yes)
-        return _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, from_step), 1)
+        listed = {} if task_ids is not None else _confirmed(client, REDRIVE, tasks.where, yes=yes)
+        request = partial(_redrive_from, client, from_step, listed)
+        return _in_chunks(REDRIVE, list(listed) if task_ids is None else task_ids, request, 1)
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
     return act(client, REDRIVE, tasks, yes=yes)
 
 
-def _redrive_from(client: Client, step: str, task_ids: Sequence[UUID]) -> list[TaskqError | None]:
-    """As `Client.redrive`, for one task."""
+def _redrive_from(
+    client: Client, step: str, listed: Mapping[UUID, FoundTask], task_ids: Sequence[UUID]
+) -> list[TaskqError | None]:
+    """As `Client.redrive`, for one task. The request has no condition, so a task that a filter has
+    `listed` is looked at once more."""
+    (task_id,) = task_ids
     try:
-        client.steps.redrive(*task_ids, from_step=step)
+        if (was := listed.get(task_id)) is not None:
+            now = client.status(task_id, args=False)
+            if (now.state, now.ended_at, now.attempt) != (was.state, was.ended_at, was.attempt):
+                text = f"task {task_id} has changed since it was selected"
+                return [RequestRefused(SkipReason.CHANGED.value, text)]
+        client.steps.redrive(task_id, from_step=step)
     except RequestRefused as error:
         if error.code not in _REASON_OF_CODE:
             raise
@@ -182,7 +191,7 @@ def purge(client: Client, queue: str, *, yes: bool) -> Outcome:
         confirm(question, "purge", "purged")
     outcome = Outcome(PURGE, waiting)
     with working(PURGE.done, waiting) as work:
-        outcome.add(blocking(purge_all)(client, queue, work.reach))
+        outcome.add(finish(purge_all(thread_core(client), queue, work.reach)))
     return outcome
 
 
@@ -252,20 +261,20 @@ def _count(client: Client, where: Mapping[str, Any], states: Sequence[str]) -> _
     return _Counted(where, by_state, counts[states[0]].as_of)
 
 
-def _confirmed_ids(
+def _confirmed(
     client: Client, verb: Verb, where: Mapping[str, Any], *, yes: bool
-) -> list[UUID]:
+) -> dict[UUID, FoundTask]:
     """Lists the tasks of a filter and asks, for a request that takes no filter."""
-    found: dict[UUID, str] = {}
+    found: dict[UUID, FoundTask] = {}
     with status_line() as tell:
         for state in _states(verb, where):
             progress = Examined(f"Listing {state} tasks", tell)
             tasks = client.search(**{**where, "state": state}, args=False, progress=progress)
-            found |= {task.id: state for task in tasks}
+            found |= {task.id: task for task in tasks}
             note_partly_searched(progress.last.partly_searched if progress.last else 0)
     if not yes:
-        _confirm(verb, Counter(found.values()))
-    return list(found)
+        _confirm(verb, Counter(task.state.name.lower() for task in found.values()))
+    return found
 
 
 def _look_up(client: Client, task_ids: Sequence[UUID]) -> _Seen:

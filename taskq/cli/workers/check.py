@@ -28,7 +28,7 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.cli.workers.replayer import Replayer, Stalled, Unchecked
 from taskq.client import AsyncClient, Client
-from taskq.client.core import blocking, on_loop
+from taskq.client.core import finish, on_loop, thread_core
 from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
 from taskq.errors import NotFound
@@ -135,8 +135,9 @@ def _read_all(client: Client, task_ids: list[UUID]) -> Iterator[_Workflow | None
         return await asyncio.gather(*(_read(core, one.bytes) for one in some))
 
     left = iter(task_ids)
+    core = thread_core(client)
     while some := list(islice(left, _READ_COUNT)):
-        yield from blocking(on_loop)(client, partial(of_all, some), client.core.channel.timeout)
+        yield from finish(on_loop(core, partial(of_all, some), core.channel.timeout))
 
 
 async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:

@@ -23,6 +23,7 @@ from taskq.client.core import (
     Core,
     blocking,
     next_page,
+    thread_core,
 )
 from taskq.client.features.search import TaskFilter, filter_fields
 from taskq.client.handle import BlockingClient
@@ -149,6 +150,7 @@ def _method(
 
     method.__name__ = method.__qualname__ = action.value
     method.__doc__ = about
+    method.__annotations__ = {k: v for k, v in act.__annotations__.items() if k != "action"}
     method.__signature__ = inspect.signature(partial(act, action))  # type: ignore[attr-defined]
     return method
 
@@ -182,7 +184,7 @@ class Actions:
     """
 
     def __init__(self, client: BlockingClient) -> None:
-        self.core = AsyncActions(client.core)
+        self.core = AsyncActions(thread_core(client))
 
     cancel = blocking(AsyncActions.cancel)
     redrive = blocking(AsyncActions.redrive)

@@ -14,6 +14,8 @@ from taskq.client.core import (
     ClientPart,
     Core,
     blocking,
+    finish,
+    thread_core,
 )
 from taskq.client.features.schedule_options import (
     ScheduleOptions,
@@ -238,7 +240,7 @@ class Schedule(Generic[H]):
     def trigger(self) -> H:
         """Submits its task now, also during a pause and whatever `overlap` says. Returns the
         task's handle; its `joined` is true if an earlier task has the unique key."""
-        return self._handle(blocking(AsyncSchedule.trigger)(self))
+        return self._handle(finish(thread_core(self).trigger()))
 
     def backfill(
         self, since: datetime, until: datetime | None = None, *, limit: int = BACKFILL_COUNT
@@ -250,7 +252,7 @@ class Schedule(Generic[H]):
         A due time whose task is still kept gets no second one. So after an error such as QueueFull,
         call it again. Raises ValueError, and submits nothing, for more than `limit` due times.
         """
-        made = blocking(AsyncSchedule.backfill)(self, since, until, limit=limit)
+        made = finish(thread_core(self).backfill(since, until, limit=limit))
         return [self._handle(one) for one in made]
 
 
@@ -284,7 +286,7 @@ class Schedules(Generic[H]):
     def put(
         self, name: str, task: TaskSpec | WithoutArguments, **options: Unpack[ScheduleOptions]
     ) -> Schedule[H]:
-        blocking(AsyncSchedules.put)(self, name, task, **options)
+        finish(thread_core(self).put(name, task, **options))
         return self[name]
 
     put.__doc__ = AsyncSchedules.put.__doc__

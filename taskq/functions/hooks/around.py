@@ -136,6 +136,11 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
+    if asyncio._get_running_loop() is loop and asyncio.current_task(loop) is not None:
+        raise RuntimeError(
+            "a blocking call such as task.spec() cannot run async hooks from inside one; use"
+            " submit_async, or asyncio.to_thread"
+        )
     events: deque[_Request | CallOutcome] = deque()
     bell = Bell()
     running: list[asyncio.Task[None]] = []

@@ -1,7 +1,13 @@
 """The code of an operation runs where it was called; only its requests go to the event loop."""
 
 import asyncio
+import copy
+import inspect
+import subprocess
+import sys
 import threading
+import typing
+import weakref
 
 import pytest
 
@@ -12,9 +18,8 @@ from taskq.testing import Broker
 
 
 @pytest.fixture
-def client():
-    with Broker() as broker:
-        yield broker.client()
+def client(broker):
+    return broker.client()
 
 
 def test_the_programs_code_runs_in_the_callers_thread_and_may_use_the_client(client):
@@ -76,3 +81,75 @@ def test_on_cancel_gets_a_notice_that_is_also_the_message(client):
     assert type(notices[0]) is taskq.CancelNotice
     assert isinstance(notices[0], CancelRequested)
     assert notices == [(task.task_id, task.token)]
+
+
+def test_a_subclass_of_the_client_sees_the_requests_in_call(broker):
+    seen = []
+
+    class Audited(taskq.Client):
+        def call(self, command, timeout=None):
+            seen.append(type(command).__name__)
+            return super().call(command, timeout)
+
+    with Audited(broker.url) as client:
+        handle = client.submit("q")
+        client.count()
+        list(client.search())
+        client.actions.cancel(queue="q")
+        client.purge_queue("q")
+        handle.logs()
+    assert seen == ["CountTasks", "SearchTasks", "ActOnTasks", "PurgeQueue", "ReadLog"]
+
+
+@pytest.mark.parametrize("face", [taskq.Client, taskq.Actions, taskq.Map, taskq.WorkerSession])
+def test_no_tool_takes_a_blocking_method_for_async(face):
+    """From Python 3.13 on, `mock` looks at what a function wraps."""
+    methods = inspect.getmembers(face, inspect.isfunction)
+    assert [name for name, one in methods if inspect.iscoroutinefunction(inspect.unwrap(one))] == []
+
+
+def test_the_types_of_a_blocking_method_can_be_read():
+    assert typing.get_type_hints(taskq.Client.status)["return"] is taskq.TaskStatus
+    assert typing.get_type_hints(taskq.Actions.cancel)["return"] is taskq.ActionResult
+
+
+def test_handles_can_be_copied_labelled_and_referred_to_weakly(broker):
+    with taskq.App(broker.url) as app:
+        one = app.task(name="one")(lambda: 1)
+
+        @app.workflow(name="parent", max_retries=0)
+        def parent():
+            child = one.submit()
+            child.label = "first"
+            return weakref.ref(child)().label, copy.copy(child).result()
+
+        handle = parent.submit()
+        broker.run(app)
+        assert copy.copy(handle).result(timeout=5) == ["first", 1]
+
+
+def test_the_time_out_of_a_pipelined_handle_is_the_callers(client):
+    with client.pipeline(), pytest.raises(TimeoutError, match=r"within 0\.3 s|pipeline has"):
+        client.submit("q").result(0.3)
+
+
+def test_a_spec_in_an_async_hook_is_refused_instead_of_stopping_all_clients(broker):
+    with taskq.App(broker.url) as app:
+        one = app.task(name="one")(lambda: 1)
+
+        @app.around_submit
+        async def audited(submission, call_next):
+            one.spec()
+
+        with pytest.raises(RuntimeError, match="use submit_async"):
+            one.submit()
+
+
+def test_a_pickle_finds_classes_where_the_last_release_had_them():
+    """The first one is loaded before anything has imported taskq."""
+    places = {"operations.search": "FoundTask", "waiting": "WaitReason", "output.items": "Piece"}
+    places |= {"features.limits": "LimitStatus", "pipeline.sender": "FailedSubmit"}
+    program = "import pickle, sys\nfor x in sys.argv[1:]: print(pickle.loads(x.encode()).__name__)"
+    pickles = [f"ctaskq.client.{module}\n{name}\n." for module, name in places.items()]
+    said = subprocess.check_output([sys.executable, "-c", program, *pickles], text=True)
+    assert said.split() == list(places.values())

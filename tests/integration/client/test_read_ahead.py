@@ -10,7 +10,7 @@ import pytest
 
 import taskq
 from taskq import commands as c
-from taskq.client import asynchronous, read_ahead
+from taskq.client import read_ahead
 from taskq.results import TaskState
 from taskq.testing import Broker
 from tests.integration.client.scripted_node import ThreadedNode
@@ -32,8 +32,8 @@ def node():
 @pytest.fixture
 def alone(monkeypatch):
     """Counts the results that were asked for one by one."""
-    counted = Mock(wraps=asynchronous.wait_for_result)
-    monkeypatch.setattr(asynchronous, "wait_for_result", counted)
+    counted = Mock(wraps=read_ahead.wait_for_result)
+    monkeypatch.setattr(read_ahead, "wait_for_result", counted)
     return counted
 
 

@@ -33,7 +33,7 @@ Read = Callable[[AsyncClient, Any], Awaitable[Any]]
 @pytest.fixture(autouse=True)
 def _long_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     """No place becomes free by itself while a test runs."""
-    monkeypatch.setattr("taskq.client.asynchronous.RESULT_WAIT_SECONDS", 300)
+    monkeypatch.setattr("taskq.client.result.RESULT_WAIT_SECONDS", 300)
     monkeypatch.setattr("taskq.client.output.WAIT_SECONDS", 300)
 
 

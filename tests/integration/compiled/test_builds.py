@@ -19,8 +19,8 @@ ROOT = Path(__file__).parents[3]
 EXTENSION = "taskq/compiled/extension"
 WHICH = """
 from taskq.compiled import BUILD
-from taskq.machine.live import ttl
-print(BUILD, type(ttl.start_ttl).__name__, sep="; ")
+from taskq.machine.live import moves
+print(BUILD, type(moves.start_ttl).__name__, sep="; ")
 """
 # The digest of every write of every entry, in simulated clusters with faults.
 WRITES = """

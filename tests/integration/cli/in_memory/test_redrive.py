@@ -57,3 +57,17 @@ def test_a_redrive_from_a_step_asks_about_a_filter(order: Any, broker: Broker, t
     document = check("redrive", json.loads(outcome.stdout))
     assert (outcome.exit_code, document["selected"], document["done"]) == (1, 2, 1)
     assert (document["skipped"], [*document["errors"]]) == ({"not_found": 1}, [plain])
+
+
+def test_a_task_that_changes_during_the_question_is_left_alone(
+    order: Any, broker: Broker, taskq: Any, person: Any
+) -> None:
+    def die_again() -> None:
+        broker.advance(1)
+        broker.client().redrive([order.id])
+        order.runs()
+
+    person.meanwhile = die_again
+    outcome = taskq("redrive", "--name", "order", "--from-start", "--json")
+    assert json.loads(outcome.stdout)["skipped"] == {"changed": 1}
+    assert order.runs() == []
