@@ -28,6 +28,8 @@ from taskq.limits import ERROR_SIZE_MAX
 _OURS = tuple(
     str(Path(__file__).parents[1] / name) for name in ("app", "functions", "worker", "workflows")
 )
+# A library, too, if taskq runs from a clone.
+_CLIENT = str(Path(__file__).parents[1] / "client")
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
 _TRACEBACK = "Traceback (most recent call last):"
 _MARK = b"\n[...]\n"
@@ -154,7 +156,7 @@ def _user_frames(trace: TracebackType | None) -> list[traceback.FrameSummary]:
 
 def _is_library(file: str) -> bool:
     installed = "site-packages" in file or "dist-packages" in file
-    return installed or file.startswith((_STANDARD_LIBRARY, "<"))
+    return installed or file.startswith((_STANDARD_LIBRARY, _CLIENT, "<"))
 
 
 def _place(trace: TracebackType | None) -> str:

@@ -274,7 +274,7 @@ def _confirmed(
             note_partly_searched(progress.last.partly_searched if progress.last else 0)
     if not yes:
         _confirm(verb, Counter(task.state.name.lower() for task in found.values()))
-    return found
+    return dict(reversed(found.items()))  # a search has the newest first
 
 
 def _look_up(client: Client, task_ids: Sequence[UUID]) -> _Seen:

@@ -153,3 +153,15 @@ def test_a_pickle_finds_classes_where_the_last_release_had_them():
     pickles = [f"ctaskq.client.{module}\n{name}\n." for module, name in places.items()]
     said = subprocess.check_output([sys.executable, "-c", program, *pickles], text=True)
     assert said.split() == list(places.values())
+
+
+def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):
+    with taskq.App(broker.url) as app:
+
+        @app.task(name="tidy", max_retries=0)
+        def tidy():
+            app.client.cancel(bytes(16))
+
+        handle = tidy.submit()
+        broker.run(app)
+        assert handle.status().reason.endswith(", in tidy)")

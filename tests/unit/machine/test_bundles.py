@@ -163,6 +163,7 @@ OTHER = {int: 77, bool: True, str: "other", bytes: b"other", dict: {"a": "b"}}
 NOT_IN_HEAD = {"id", "place", "moved_wall"}  # a completed task has neither of the last two
 
 
+@pytest.mark.pure  # a compiled class has no annotations
 @pytest.mark.parametrize("field", sorted(set(Task.__annotations__) - NOT_IN_HEAD))
 def test_each_field_of_a_head_is_kept(field):
     first, second = Task(id_of(1, 1)), Task(id_of(1, 2))
