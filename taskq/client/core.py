@@ -35,10 +35,18 @@ from taskq.client.network.channel import Channel
 from taskq.client.pipeline import current_pipeline
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
+from taskq.commands import PurgeQueue
 from taskq.errors import ProtocolError
+from taskq.messages.actions import ActOnTasks, ListTaskNames, StopWorker
+from taskq.messages.output import ReadLog
+from taskq.messages.search import CountTasks, SearchTasks
 
 # Records that a listing asks for at once.
 PAGE_COUNT = 500
+# Since 0.3.0 these go through `Client.call`, where a subclass can watch them, and no others do.
+_THROUGH_FACE = frozenset(
+    (ActOnTasks, CountTasks, ListTaskNames, PurgeQueue, ReadLog, SearchTasks, StopWorker)
+)
 
 P = ParamSpec("P")
 Value = TypeVar("Value")
@@ -60,12 +68,11 @@ class Core:
 
     channel: Channel
     _caller = Caller.OWN_LOOP
-    # The blocking client whose method is running. A subclass may watch the requests in its `call`.
-    _face: Any = None
+    _face: Any = None  # the blocking client whose method is running
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the registry and returns its reply. The other methods use it."""
-        if self._face is not None and blocks(self):
+        if self._face is not None and type(command) in _THROUGH_FACE:
             return self._face.call(command, timeout)
         return await request(self, command, timeout)
 

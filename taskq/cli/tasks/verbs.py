@@ -104,9 +104,14 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
     means their start."""
     task_ids = tasks.task_ids
     if from_step is not None:
-        listed = {} if task_ids is not None else _confirmed(client, REDRIVE, tasks.where, yes=yes)
+        if task_ids is not None:
+            return _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, from_step, {}), 1)
+        listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
         request = partial(_redrive_from, client, from_step, listed)
-        return _in_chunks(REDRIVE, list(listed) if task_ids is None else task_ids, request, 1)
+        outcome = _in_chunks(REDRIVE, list(listed), request, 1)
+        if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
+            outcome.errors.clear()  # their parents were redriven
+        return outcome
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
     return act(client, REDRIVE, tasks, yes=yes)
@@ -121,6 +126,9 @@ def _redrive_from(
     try:
         if (was := listed.get(task_id)) is not None:
             now = client.status(task_id, args=False)
+            if now.parent in listed:  # its work would be done twice
+                text = f"task {task_id} is left to its parent"
+                return [RequestRefused(SkipReason.LEFT_TO_PARENT.value, text)]
             if (now.state, now.ended_at, now.attempt) != (was.state, was.ended_at, was.attempt):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]

@@ -22,6 +22,7 @@ from contextvars import Token, copy_context
 from types import CoroutineType
 from typing import Any, NamedTuple
 
+from taskq.client.runtime.green import green_library
 from taskq.client.runtime.loop_thread import Bell
 
 # Each wait has a limit: gevent raises LoopExit for one without it in a thread of its pool.
@@ -136,7 +137,8 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
-    if asyncio._get_running_loop() is loop and asyncio.current_task(loop) is not None:
+    is_inside = asyncio._get_running_loop() is loop and asyncio.current_task(loop) is not None
+    if is_inside and not green_library():  # a greenlet also sees the loop of another one
         raise RuntimeError(
             "a blocking call such as task.spec() cannot run async hooks from inside one; use"
             " submit_async, or asyncio.to_thread"

@@ -88,6 +88,7 @@ def test_a_subclass_of_the_client_sees_the_requests_in_call(broker):
 
     class Audited(taskq.Client):
         def call(self, command, timeout=None):
+            self.ping()  # does not come back here
             seen.append(type(command).__name__)
             return super().call(command, timeout)
 

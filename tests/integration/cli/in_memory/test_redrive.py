@@ -71,3 +71,13 @@ def test_a_task_that_changes_during_the_question_is_left_alone(
     outcome = taskq("redrive", "--name", "order", "--from-start", "--json")
     assert json.loads(outcome.stdout)["skipped"] == {"changed": 1}
     assert order.runs() == []
+
+
+def test_a_child_is_left_to_its_parent_if_the_filter_has_both(broker: Broker, taskq: Any) -> None:
+    with App(broker.url) as app:
+        charge = app.task(name="charge", max_retries=0)(lambda: 1 / 0)
+        app.workflow(name="order", max_retries=0)(lambda: charge.submit().result()).submit()
+        broker.run(app)
+        outcome = taskq("redrive", "--all", "--yes", "--from-start", "--json")
+    said = json.loads(outcome.stdout)
+    assert (outcome.exit_code, said["skipped"]) == (0, {"left_to_parent": 1})
