@@ -72,7 +72,7 @@ class Core:
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the registry and returns its reply. The other methods use it."""
-        if self._face is not None and type(command) in _THROUGH_FACE:
+        if self._face is not None and blocks(self) and type(command) in _THROUGH_FACE:
             return self._face.call(command, timeout)
         return await request(self, command, timeout)
 
@@ -107,6 +107,10 @@ class _Pages(AsyncIterator[list[Any]]):
         if self._rest > 0:
             self._command = next_page(self._command, after)
         return page
+
+    async def aclose(self) -> None:
+        """Ends the listing, as that of a generator would."""
+        self._rest = 0
 
 
 class ClientPart:

@@ -109,8 +109,8 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
         request = partial(_redrive_from, client, from_step, listed)
         outcome = _in_chunks(REDRIVE, list(listed), request, 1)
-        if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
-            outcome.errors.clear()  # their parents were redriven
+        if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT, SkipReason.CHANGED}:
+            outcome.errors.clear()  # as without a step, these are no errors
         return outcome
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)

@@ -64,6 +64,10 @@ class LoopThread:
         """Whether that is its loop."""
         return loop is self._loop
 
+    def runs_here(self, loop: asyncio.AbstractEventLoop) -> bool:
+        """Whether that is its loop, and runs in the caller's thread or greenlet."""
+        return loop is self._loop and self._runner == threading.get_ident()
+
     def runs_elsewhere(self, loop: asyncio.AbstractEventLoop) -> bool:
         """Whether that is its loop, and runs in another thread than the caller's."""
         return loop is self._loop and self._runner not in (None, threading.get_ident())

@@ -22,8 +22,7 @@ from contextvars import Token, copy_context
 from types import CoroutineType
 from typing import Any, NamedTuple
 
-from taskq.client.runtime.green import green_library
-from taskq.client.runtime.loop_thread import Bell
+from taskq.client.runtime.loop_thread import Bell, loop_thread
 
 # Each wait has a limit: gevent raises LoopExit for one without it in a thread of its pool.
 _WAIT_SECONDS = 1.0
@@ -137,8 +136,7 @@ def on_loop(
     call_next: Function = lambda: None,
 ) -> Any:
     """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
-    is_inside = asyncio._get_running_loop() is loop and asyncio.current_task(loop) is not None
-    if is_inside and not green_library():  # a greenlet also sees the loop of another one
+    if loop_thread().runs_here(loop):
         raise RuntimeError(
             "a blocking call such as task.spec() cannot run async hooks from inside one; use"
             " submit_async, or asyncio.to_thread"

@@ -13,6 +13,7 @@ import pytest
 
 import taskq
 from taskq.client import core
+from taskq.client.output import read_log
 from taskq.commands import CancelRequested
 from taskq.testing import Broker
 
@@ -166,3 +167,9 @@ def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):
         handle = tidy.submit()
         broker.run(app)
         assert handle.status().reason.endswith(", in tidy)")
+
+
+def test_work_on_the_loop_does_not_come_back_to_the_blocking_client(client):
+    task_id = client.submit("q").id.bytes
+    read = core.on_loop(core.thread_core(client), lambda own: read_log(own, task_id, None), 30)
+    assert core.finish(read).lines == ()
