@@ -237,7 +237,7 @@ async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> An
         if not (due and isinstance(error, asyncio.CancelledError)):
             return error
         due = False
-        # If somebody else has cancelled as well, that counts.
+        # If other code has also cancelled the task, that cancellation takes precedence.
         return error if task.uncancel() else _Cancelling(_text(limit_ms))
 
     timer = task.get_loop().call_later(limit_ms / 1000, expire)

@@ -211,7 +211,7 @@ class WebhookDispatcher:
 def _event_body(ended: _EndedTask, task: TaskView | None) -> bytes:
     """`task`: what the cluster has under that id now, for the result."""
     data = ended.model_dump(mode="json", exclude={"url", "ended_wall_ms"})
-    # After its retention, the id may have been given to a task of somebody else.
+    # After its retention, another client may have reused the id.
     same = task and (task.queue, task.ended_wall_ms) == (ended.queue, ended.ended_wall_ms)
     if task and same and task.result is not None and len(task.result) <= RESULT_SIZE_MAX:
         data |= write_content("result", task.result, task.headers, as_bytes=False)

@@ -446,7 +446,7 @@ class HeldRequests:
                 self.clock.add(one)
 
     def take_next(self) -> Forwarded | None:
-        """Takes out the request that has waited longest. None if there is none."""
+        """Removes and returns the oldest request, or returns None if no request is held."""
         while self.queue:
             one = self.queue.popleft()
             if not one.answered:

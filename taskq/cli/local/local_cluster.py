@@ -235,7 +235,7 @@ def claim(data: Path, count: int) -> None:
 
 
 def secret_of(data: Path) -> str:
-    """The secret that the nodes of this folder share. It is made if there is none."""
+    """The secret that the nodes of this folder share. Creates it on first use."""
     path = data / "raft-secret"
     with contextlib.suppress(FileNotFoundError):
         secret = path.read_text().strip()

@@ -299,7 +299,7 @@ class _Plan(NamedTuple):
 
 
 def _name_of(status: ClusterStatus, given: str | None) -> str:
-    """The name that all members begin with. Raises Failure if there is none, or not the given."""
+    """The common prefix of the members' names. Raises Failure if it is missing or unexpected."""
     members = [one.node_id for one in voters(nodes_of(status))]
     names = {found["name"] if (found := _NUMBERED.fullmatch(one)) else "" for one in members}
     name = given or min(names, default="")

@@ -6,8 +6,8 @@ A line is ranked in its kind only while its lane has room, also in its rate. A k
 while its name is not blocked and its limits have room (`gates.py`). So the first line of that kind
 may be served, however many tasks are held back.
 
-A rank is (time that the lane has worked, place of the line's first task) as one number. Whoever
-changes either, or the room of a lane, calls `rerank`, which passes the change up to the band.
+A rank is (time that the lane has worked, place of the line's first task) as one number. Code that
+changes either, or the room of a lane, must call `rerank`, which passes the change up to the band.
 """
 
 from __future__ import annotations
