@@ -26,8 +26,9 @@ from taskq import messages as messages  # next: others make tables from the whol
 from taskq.app.application import App
 from taskq.app.graph import Graph, Part, chain, group
 from taskq.app.handle import AsyncHandle, Handle
-from taskq.app.signals import Signal
+from taskq.app.signals import Signal, each
 from taskq.app.task import PendingSubmit, Submission, Task
+from taskq.app.values import Value
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, WorkerSession
 from taskq.client.features.actions import ActionResult, Actions, AsyncActions
@@ -83,6 +84,7 @@ from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
     InvalidRequest,
+    NotAnswered,
     NotFound,
     OutcomeUnknown,
     PermissionDenied,
@@ -170,6 +172,7 @@ __all__ = [
     "MapView",
     "Maps",
     "NoRetry",
+    "NotAnswered",
     "NotFound",
     "OutcomeUnknown",
     "OutputStream",
@@ -220,6 +223,7 @@ __all__ = [
     "TaskSteps",
     "TaskqError",
     "Unavailable",
+    "Value",
     "WaitReason",
     "Worker",
     "WorkerError",
@@ -228,6 +232,7 @@ __all__ = [
     "WorkerStatus",
     "chain",
     "current_task",
+    "each",
     "first",
     "first_async",
     "gather",

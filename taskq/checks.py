@@ -22,6 +22,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.schedules.admission import WITH_TIMINGS, admitted, puts_in
 from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.steps import PutSteps, Wait
 
 # Says why a task may not notify a URL, or returns None. A node's answer follows its settings. The
@@ -49,6 +50,9 @@ def check_tasks(command: Any, new_id: Callable[[], bytes], why_not_notify: WhyNo
     shape = type(command)
     if shape is SubmitTask:
         return command._replace(id=new_id()) if command.id is None else command
+    if shape is Deliver or shape is DeliverFromRun:
+        checked = command.start and check_tasks(Enqueue([command.start]), new_id, why_not_notify)
+        return checked if type(checked) is Refusal else command
     if shape is Enqueue:
         for fields in command.tasks:
             if refusal := _refused_webhook(terms_in(fields), why_not_notify):

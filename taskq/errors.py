@@ -15,6 +15,7 @@
         +-- TaskFailed            the task is dead; carries the remote error text
         +-- TaskCancelled
         +-- TaskExpired           its TTL ended before a worker took it
+        +-- NotAnswered           a workflow will not answer a signal
 
 A refusal travels as a value (`Refusal`); only the client turns it into an exception.
 """
@@ -190,7 +191,7 @@ class ProtocolError(TaskqError):
 
 
 class TaskError(TaskqError):
-    """A task ended without a result. `task_id` is its id as text."""
+    """A task has no result or answer. `task_id` is its id as text."""
 
     def __init__(self, task_id: str, message: str) -> None:
         super().__init__(message)
@@ -211,6 +212,10 @@ class TaskCancelled(TaskError):
 
 class TaskExpired(TaskError):
     """The task's TTL ended before a worker took it."""
+
+
+class NotAnswered(TaskError):
+    """A workflow will not answer a signal: it has ended or gone on, or the value was invalid."""
 
 
 _REFUSALS: dict[str, type[RequestRefused]] = {

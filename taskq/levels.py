@@ -35,7 +35,8 @@ FEATURES = {
     " a workflow goes on while one of its steps awaits a retry; a restart keeps earlier"
     " output, and encrypts the workflow; encrypted output is limited by its clear size; unread"
     " signals are shown, and their keys count across restarts; a workflow that has lost its first"
-    " run can undo it",
+    " run can undo it; values of tasks; signals that close, start a workflow or get an answer;"
+    " tasks that keep their place until they end",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -135,6 +136,12 @@ OUTPUT_OUTLASTS_RESTART = 4
 OUTPUT_BY_CLEAR_SIZE = 4
 # After every entry, flow control watches the same tasks as on a node that has just started.
 WATCH_AS_AFTER_START = 4
+# A signal can be closed, start its receiver, and get an answer.
+MAILBOX = 4
+# Tasks have named values.
+VALUES = 4
+# A dead child goes with its step, if a redrive of its parent makes that step anew.
+REPLACED_CHILDREN_GO = 4
 
 
 class Build(NamedTuple):

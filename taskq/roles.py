@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from taskq.messages.mailbox import ReadAnswer
 from taskq.registry import Message, Role, Sort
 
 VIEWER = "viewer"
@@ -17,8 +18,9 @@ ROLES = tuple(_CARRIES)
 
 def only_looks(message: Message) -> bool:
     """Whether a message is a question that changes nothing. Not a backup: only admins may read
-    everything at once."""
-    return message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
+    everything at once. Nor the answer to a signal, which is for its sender even if it is hidden."""
+    is_question = message.role is Role.PRODUCER and message.sort in (Sort.READ, Sort.CLUSTER)
+    return is_question and message.shape is not ReadAnswer
 
 
 def may_send(role: str, message: Message) -> bool:

@@ -28,6 +28,7 @@ STEP: Final = b"step"
 SIGNAL: Final = b"signal"
 OUTPUT: Final = b"output"
 LOG: Final = b"log"
+VALUE: Final = b"value"
 
 CONTENT_TYPE: Final = "application/vnd.taskq.encrypted"
 # Claims add it to the name of an encrypted task, so that a worker of version 0.2.0 or earlier takes

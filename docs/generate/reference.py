@@ -75,11 +75,11 @@ CHAPTERS = {
             "sleep_async",
             "shield",
             "patched",
-            "Signal",
         ),
         *("gather", "gather_async", "first", "first_async", "restart"),
         *("StepFailed", "CancelRequested", "Suspended"),
     ],
+    "Talking to a workflow": ["Signal", "each", "Value"],
     "Graphs": ["Graph", "Part", "chain", "group"],
     "Reading and changing steps": ["Steps", "TaskSteps", "StepStatus"],
     "The outbox": OUTBOX,
@@ -266,7 +266,7 @@ def _returned(member: Any) -> str:
 def _is_made_by_callers(thing: type) -> bool:
     """Whether a program calls the class; all others come out of the library."""
     clients = taskq.App, taskq.Client, taskq.AsyncClient
-    values = taskq.TaskSpec, taskq.Signal, taskq.Encrypted, taskq.Retry, taskq.Pause
+    values = taskq.TaskSpec, taskq.Signal, taskq.Value, taskq.Encrypted, taskq.Retry, taskq.Pause
     return thing in (*clients, *values, taskq.Worker, outbox.Relay)
 
 

@@ -1,35 +1,32 @@
-"""Signals: values that a program sends to one workflow, which waits for them."""
+"""Signals: values that a program sends to one workflow, which reads and may answer them."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
-from uuid import UUID, uuid4
-from weakref import WeakSet
+from uuid import UUID
 from zlib import crc32
 
 from taskq import sealed
-from taskq.app.apps import app_for, encryption_for, task_of
-from taskq.app.handle import app_of_handle
+from taskq.app.apps import find_task
+from taskq.app.sending import Addressee, SignalSpec, Target
 from taskq.client.asynchronous import AsyncClient
-from taskq.client.blocking import Client, awaited
-from taskq.client.calls.moment import Duration
-from taskq.client.core import Caller, finish, for_caller
+from taskq.client.calls.moment import Duration, duration_ms
+from taskq.client.core import finish
 from taskq.client.current_run import current_workflow
-from taskq.client.handle import BaseHandle, Source, client_of, source_of
-from taskq.client.network.channel import Channel
+from taskq.client.features.talking import TimeLimit, not_answered
+from taskq.client.handle import source_of
 from taskq.client.submission import TaskSpec
-from taskq.errors import ErrorCode, NotFound, RequestRefused, StaleToken
-from taskq.functions.encryption import Encrypted
+from taskq.limits import DURATION_MS_MAX
 from taskq.messages.steps import (
+    CLOSE_COUNT_MAX,
     NAME_SIZE_MAX,
     SEPARATOR,
     VALUE_SIZE_MAX,
-    FindReceiver,
-    SendSignal,
+    Step,
+    Timer,
     is_name,
 )
 from taskq.typed.codec import JSON
@@ -38,33 +35,41 @@ from taskq.typed.shape import Mismatch
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import ChildOfRun, H, named
 from taskq.workflows.coroutines.conductor import conductor_of
-from taskq.workflows.runs.history import SIGNAL, WAIT
-from taskq.workflows.runs.run import Run, running_step
-from taskq.workflows.runs.values import Schema, problem_of, schema_of_type
+from taskq.workflows.receiving import AnswerWait, SignalLoop
+from taskq.workflows.runs.history import OK, SIGNAL, WAIT, note_of
+from taskq.workflows.runs.mailbox import SignalKind
+from taskq.workflows.runs.results import signal_value
+from taskq.workflows.runs.run import Run, running_workflow, workflow_run
+from taskq.workflows.runs.values import (
+    CLEAR_SIZE_MAX,
+    UNSET,
+    Schema,
+    opened_answer,
+    problem_of,
+    schema_of_type,
+)
 from taskq.workflows.runs.waits import Choice
-from taskq.workflows.steps import step, step_async
+from taskq.workflows.steps import constant, step, step_async
 
 if TYPE_CHECKING:
     import typing_extensions
 
     from taskq.app.application import App
 
-    Value = typing_extensions.TypeVar("Value", default=Any)
+    Sent = typing_extensions.TypeVar("Sent", default=Any)
+    Reply = typing_extensions.TypeVar("Reply", default=Any)
 else:
-    Value = TypeVar("Value")
-
-# The channels of clients whose keys may send signals, but not under a lease.
-_denied: WeakSet[Channel] = WeakSet()
+    Sent, Reply = TypeVar("Sent"), TypeVar("Reply")
 
 Timeout = Duration | datetime | None
-Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
 
 
-class Signal(Generic[Value]):
+class Signal(Generic[Sent, Reply]):
     """A kind of message to workflows: `approved = taskq.Signal("approved", str)`.
 
     Values are written as JSON and converted by `type`, as the arguments of a task are. A signal is
-    kept until its workflow ends, so it may come before the wait.
+    kept until its workflow ends, so it may come before the wait. With the type of an `answer`,
+    senders can [ask](talking.md#ask-and-answer).
     """
 
     __module__ = "taskq"
@@ -72,34 +77,44 @@ class Signal(Generic[Value]):
         __class_getitem__ = classmethod(GenericAlias)
 
     @overload
-    def __init__(self, name: str, type: type[Value]) -> None: ...
+    def __init__(self, name: str, type: type[Sent], *, answer: type[Reply]) -> None: ...
     @overload
-    def __init__(self, name: str, type: object = ...) -> None: ...
+    def __init__(self, name: str, type: type[Sent], *, answer: object = ...) -> None: ...
+    @overload
+    def __init__(self, name: str, type: object = ..., *, answer: type[Reply]) -> None: ...
+    @overload
+    def __init__(self, name: str, type: object = ..., *, answer: object = ...) -> None: ...
 
-    def __init__(self, name: str, type: Any = Any) -> None:
-        _check_text(name, "name")
+    def __init__(self, name: str, type: Any = Any, *, answer: Any = UNSET) -> None:
+        check_text(name, "name")
         if SEPARATOR in name:
             raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
         self.name = name
-        self._type = type
-        self._made: Schema | None = None
+        self._value = DeclaredType(f"signal {name}: the value", type)
+        self._answer = (
+            None if answer is UNSET else DeclaredType(f"signal {name}: the answer", answer)
+        )
 
     def __repr__(self) -> str:
         return f"<Signal {self.name}>"
 
     @property
-    def _form(self) -> Schema:
-        """Made at the first use: the type may name classes that are defined later."""
-        if self._made is None:
-            self._made = schema_of_type(JSON, self._type)
-        return self._made
+    def _kind(self) -> SignalKind:
+        return SignalKind(self.name, self._value.schema, self._answer is not None)
+
+    @property
+    def _answer_type(self) -> DeclaredType:
+        if self._answer is None:
+            advice = f"declare its type, as in Signal({self.name!r}, ..., answer=int)"
+            raise _final(TypeError(f"signal {self.name}: it has no answer; {advice}"))
+        return self._answer
 
     # --- waiting ----------------------------------------------------------------------------------
 
     @overload
-    def wait(self, *, timeout: Timeout = None, name: str | None = None) -> Value: ...
+    def wait(self, *, timeout: Timeout = None, name: str | None = None) -> Sent: ...
     @overload
-    def wait(self, *handles: H, timeout: Timeout = None, name: str | None = None) -> Value | H: ...
+    def wait(self, *handles: H, timeout: Timeout = None, name: str | None = None) -> Sent | H: ...
 
     def wait(self, *handles: Any, timeout: Timeout = None, name: str | None = None) -> Any:
         """In a workflow: returns the value of the oldest signal of this kind that no wait has
@@ -111,14 +126,14 @@ class Signal(Generic[Value]):
         run = blocking_run("wait")
         by_name = named(run, handles) if handles else {}
         kind, value = wait(run, self._choice(run, by_name, timeout, name))
-        return value if kind == SIGNAL else by_name[value]
+        return self._received(run, *value) if kind == SIGNAL else by_name[value]
 
     @overload
-    async def wait_async(self, *, timeout: Timeout = None, name: str | None = None) -> Value: ...
+    async def wait_async(self, *, timeout: Timeout = None, name: str | None = None) -> Sent: ...
     @overload
     async def wait_async(
         self, *handles: H, timeout: Timeout = None, name: str | None = None
-    ) -> Value | H: ...
+    ) -> Sent | H: ...
 
     async def wait_async(
         self, *handles: Any, timeout: Timeout = None, name: str | None = None
@@ -128,20 +143,45 @@ class Signal(Generic[Value]):
         await conductor.check()
         by_name = named(conductor.run, handles)
         kind, value = await conductor.wait(self._choice(conductor.run, by_name, timeout, name))
-        return value if kind == SIGNAL else by_name[value]
+        return self._received(conductor.run, *value) if kind == SIGNAL else by_name[value]
 
     def _choice(self, run: Run, children: Any, timeout: Timeout, name: str | None) -> Choice:
         own = self.name if name is None else name
-        return Choice(run, own, WAIT, tuple(children), timeout, (self.name, self._form))
+        return Choice(run, own, WAIT, tuple(children), timeout, self._kind)
+
+    def _received(self, run: Run, signal: Step, value: Any) -> Any:
+        run.mailbox.received(signal, self._kind)
+        return value
+
+    def each(self, *, idle: Duration | None = None) -> SignalLoop[Sent]:
+        """In a workflow: the values of all signals of this kind, in order, for `for` or
+        `async for`. The loop names its own steps.
+
+        It ends when it has waited for `idle` and no signal is left; by default it never does. The
+        signal is closed from then on, until the workflow restarts. Raises CancelRequested.
+        """
+        return SignalLoop(workflow_run("each"), [self._kind], _idle_ms(idle), lambda _, one: one)
+
+    def answer(self, value: Reply = None) -> None:  # type: ignore[assignment]
+        """In a workflow: answers the signal of this kind that it has read last. The answer is a
+        step, which is stored with the next step, wait or end. Coroutines call it, too.
+
+        Raises TypeError or ValueError if the value does not fit, and RuntimeError if no signal
+        awaits an answer.
+        """
+        run = workflow_run("answer")
+        if not run.is_halted:  # else a suspension unwinds the function
+            run.mailbox.answer(self.name, self._answer_type.write(value, CLEAR_SIZE_MAX))
 
     # --- sending ----------------------------------------------------------------------------------
 
     def send(
         self,
         to: Target,
-        value: Value = None,  # type: ignore[assignment]
+        value: Sent = None,  # type: ignore[assignment]
         *,
         key: str | None = None,
+        start: bool = False,
         queue: str | None = None,
         app: App | None = None,
     ) -> bool:
@@ -152,72 +192,215 @@ class Signal(Generic[Value]):
         `order.spec(17)`, or the key itself with its `queue`. `app` says which cluster, if there is
         no handle and the program's apps use several. In a workflow, the send is a step.
 
+        With `start`, the spec is submitted if no task of its unique key takes the signal.
+
         Raises TypeError if the value does not fit, NotFound, and RequestRefused if the task has
-        ended.
+        ended or has closed the signal.
         """
-        sending = self._sending(to, value, key, queue, app)
+        sending = self._sending(to, value, key, start, queue, app)
         if current_workflow.get(None) is not None:
             blocking_run("send")
-            return step(self._step_name(to, key), sending.blocking)
+            return step(_step_name(f"send {self.name} to", to, key), sending.blocking)
         return sending.blocking()
 
     async def send_async(
         self,
         to: Target,
-        value: Value = None,  # type: ignore[assignment]
+        value: Sent = None,  # type: ignore[assignment]
         *,
         key: str | None = None,
+        start: bool = False,
         queue: str | None = None,
         app: App | None = None,
     ) -> bool:
         """`send` for asyncio code."""
-        sending = self._sending(to, value, key, queue, app)
+        sending = self._sending(to, value, key, start, queue, app)
         if current_workflow.get(None) is not None:
-            return await step_async(self._step_name(to, key), sending.awaited)
+            return await step_async(_step_name(f"send {self.name} to", to, key), sending.awaited)
         return await sending.awaited()
 
     def spec(
         self,
         to: Target,
-        value: Value = None,  # type: ignore[assignment]
+        value: Sent = None,  # type: ignore[assignment]
         *,
         key: str | None = None,
+        start: bool = False,
         queue: str | None = None,
         app: App | None = None,
     ) -> SignalSpec:
         """The signal as [`outbox.add`](outbox.md) takes it. The arguments are those of `send`."""
-        return self._sending(to, value, key, queue, app)
+        return self._sending(to, value, key, start, queue, app)
 
     def _sending(
-        self, to: Target, value: Any, key: str | None, queue: str | None, app: App | None
+        self,
+        to: Target,
+        value: Any,
+        key: str | None,
+        start: bool,
+        queue: str | None,
+        app: App | None,
     ) -> SignalSpec:
+        packed = self._value.packed(value)
+        if key is not None:
+            check_text(key, "key")
+        spec = _to_start(to, start, app)
+        addressee = Addressee(to, queue, app, "to")
+        size = len(packed) + (0 if addressee.encryption is None else sealed.OVERHEAD)
+        self._value.check_size(size, VALUE_SIZE_MAX)
+        return SignalSpec(addressee, self.name, packed, key, spec)
+
+    # --- asking -----------------------------------------------------------------------------------
+
+    def ask(
+        self,
+        to: Target,
+        value: Sent = None,  # type: ignore[assignment]
+        *,
+        key: str | None = None,
+        start: bool = False,
+        timeout: Duration | None = None,
+        queue: str | None = None,
+        app: App | None = None,
+    ) -> Reply:
+        """Sends the signal as `send` does, and returns the workflow's answer. A repeat with the
+        same `key` gets the same answer. A workflow that asks is suspended until it has one.
+
+        Raises what `send` raises, and NotAnswered if the workflow ends or goes on without
+        answering. After `timeout` it raises TimeoutError; the workflow still has the signal.
+        """
+        ask = _Ask(self._sending(to, value, key, start, queue, app), self._answer_type, timeout)
+        answer: Reply
+        if running_workflow() is None:
+            answer = finish(ask.in_place(ask.signal.addressee.blocking_core("ask_async")))
+        else:
+            run = blocking_run("ask")
+            name, timer, waitable = ask.prepare(run, to)
+            step(name, ask.signal.blocking, timer)
+            answer = ask.result(run, name, wait(run, waitable))
+        return answer
+
+    async def ask_async(
+        self,
+        to: Target,
+        value: Sent = None,  # type: ignore[assignment]
+        *,
+        key: str | None = None,
+        start: bool = False,
+        timeout: Duration | None = None,
+        queue: str | None = None,
+        app: App | None = None,
+    ) -> Reply:
+        """`ask` for asyncio code."""
+        ask = _Ask(self._sending(to, value, key, start, queue, app), self._answer_type, timeout)
+        answer: Reply
+        if running_workflow() is None:
+            answer = await ask.in_place(ask.signal.addressee.async_core())
+        else:
+            conductor = conductor_of("ask_async")
+            await conductor.check()
+            name, timer, waitable = ask.prepare(conductor.run, to)
+            await step_async(name, ask.signal.awaited, timer)
+            answer = ask.result(conductor.run, name, await conductor.wait(waitable))
+        return answer
+
+
+def each(
+    *signals: Signal[Any, Any], idle: Duration | None = None
+) -> SignalLoop[tuple[Signal[Any, Any], Any]]:
+    """`Signal.each` for several kinds: `for signal, value in taskq.each(added, removed)`. The
+    signals come in the order in which the cluster has got them, and are closed together."""
+    run = workflow_run("each")
+    if not all(isinstance(one, Signal) for one in signals):
+        raise run.final(TypeError("signals: each argument must be a taskq.Signal"))
+    by_name = {one.name: one for one in signals}
+    if not 0 < len(signals) == len(by_name) <= CLOSE_COUNT_MAX:
+        raise run.final(ValueError(f"signals: must be 1 to {CLOSE_COUNT_MAX}, of different names"))
+    kinds = [one._kind for one in signals]
+    return SignalLoop(run, kinds, _idle_ms(idle), lambda name, value: (by_name[name], value))
+
+
+class _Ask:
+    """One call of `ask`. In a workflow it is three steps: its key, the send, and a timer that the
+    answer ends."""
+
+    def __init__(self, signal: SignalSpec, kind: DeclaredType, timeout: Duration | None) -> None:
+        self.signal, self._type, self._timeout = signal, kind, timeout
+
+    async def in_place(self, client: AsyncClient) -> Any:
+        answer = await self.signal.ask(client, TimeLimit(self._timeout))
+        encryption = self.signal.addressee.encryption
+        return self._type.read(opened_answer(encryption, answer.value, answer.task_id, answer.step))
+
+    def prepare(self, run: Run, to: Target) -> tuple[str, Timer, AnswerWait]:
+        """The name of the send, its timer, and the wait for that."""
+        signal, timeout = self.signal, self._timeout
+        if run.is_direct:
+            raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
+        ms = DURATION_MS_MAX if timeout is None else max(duration_ms(timeout, "timeout"), 1)
+        name = _step_name(f"ask {signal.name} of", to, signal.key)
+        if signal.key is None:  # unlike `step_key`, it stays the same after a redrive
+            signal.key = str(constant(run, note_of(name, "key"), UUID, run.host.new_uuid, True))
+        timer = Timer(note_of(name, "answer"), ms)
+        return name, timer, AnswerWait(run, timer.name, signal.name, has_timeout=bool(timeout))
+
+    def result(self, run: Run, name: str, timer: Step) -> Any:
+        """If an error kills the workflow, a redrive asks again with the same key."""
+        signal, steps = self.signal.name, (name, timer.name)
+        if timer.child_id is None:
+            raise run.final(TimeoutError(f'the answer to "{signal}" has timed out'), steps)
+        if timer.outcome != OK:
+            raise run.final(not_answered(timer.child_id, signal, timer.error), steps)
+        schema = self._type.schema._replace(encryption=self.signal.addressee.encryption)
+        answer = timer._replace(name=signal + SEPARATOR + timer.child_name)
+        return signal_value(run, timer.name, answer, schema)
+
+
+class DeclaredType:
+    """The type of a signal, an answer or a value. `title` begins the text of its errors."""
+
+    def __init__(self, title: str, annotation: Any) -> None:
+        self._title, self._annotation = title, annotation
+        self._schema: Schema | None = None
+
+    @property
+    def schema(self) -> Schema:
+        """Made at the first use: the type may name classes that are defined later."""
+        if self._schema is None:
+            self._schema = schema_of_type(JSON, self._annotation)
+        return self._schema
+
+    def packed(self, value: Any) -> bytes:
+        """The JSON of a value. Raises TypeError."""
         reading = Reading(checks_time=current_workflow.get(None) is None)  # alike in every run
         try:
-            packed = reading(partial(self._form.write, value, is_exact=False))
+            return reading(partial(self.schema.write, value, is_exact=False))
         except Mismatch as error:
-            raise TypeError(f"signal {self.name}: the value{problem_of(error)}") from None
-        if key is not None:
-            _check_text(key, "key")
-        client, address = _address(to, queue, app)
-        encryption = encryption_for(app or _app_of(to))
-        size = len(packed) + (0 if encryption is None else sealed.OVERHEAD)
-        if size > VALUE_SIZE_MAX:
-            sizes = f"{size:,} bytes, and may have {VALUE_SIZE_MAX:,}"
-            raise ValueError(f"signal {self.name}: the value has {sizes}")
-        return SignalSpec(client, address, source_of(to), self.name, packed, key, encryption)
+            raise TypeError(f"{self._title}{problem_of(error)}") from None
 
-    def _step_name(self, to: Target, key: str | None) -> str:
-        if isinstance(child := source_of(to), ChildOfRun):
-            whom: object = child.name
-        else:
-            whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
-        name = f"send {self.name} to {whom}" + ("" if key is None else f" as {key}")
-        if len(name) <= NAME_SIZE_MAX:
-            return name
-        return f"{name[: NAME_SIZE_MAX - 9]} {crc32(name.encode()):08x}"
+    def check_size(self, size: int, size_max: int) -> None:
+        """Raises ValueError."""
+        if size > size_max:
+            raise ValueError(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
+
+    def write(self, value: Any, size_max: int) -> bytes:
+        """Both of these. A workflow is not retried for their errors."""
+        try:
+            self.check_size(len(packed := self.packed(value)), size_max)
+        except (TypeError, ValueError) as error:
+            raise _final(error) from None
+        return packed
+
+    def read(self, packed: bytes) -> Any:
+        """The value of that JSON. Raises TypeError."""
+        try:
+            return Reading(checks_time=False)(self.schema.read, packed, None, {})
+        except (Mismatch, ValueError) as error:
+            raise TypeError(f"{self._title}{problem_of(error)}") from None
 
 
-def _check_text(text: object, argument: str) -> None:
+def check_text(text: object, argument: str) -> None:
+    """Raises TypeError or ValueError unless the text may be a name or a key."""
     if not isinstance(text, str):
         raise TypeError(f"{argument}: must be a string, not {type(text).__name__}")
     if not is_name(text):
@@ -225,104 +408,38 @@ def _check_text(text: object, argument: str) -> None:
         raise ValueError(f"{argument}: {problem}")
 
 
-# An id, or a queue and a unique key.
-_Address = UUID | tuple[str, str]
+def _to_start(to: Target, start: object, app: App | None) -> TaskSpec[Any] | None:
+    if not isinstance(start, bool):
+        raise TypeError(f"start: must be True or False, not {type(start).__name__}")
+    if not start:
+        return None
+    if not isinstance(to, TaskSpec):
+        raise TypeError(f"to: start=True needs workflow.spec(...), not {type(to).__name__}")
+    if to.unique is None:
+        raise ValueError(f"to: start=True needs a unique key; give {to.name} the option unique")
+    if (task := find_task(app, to.name)) is not None and task.rules.workflow is None:
+        raise TypeError(f"to: {to.name} is not a workflow, so it cannot read signals")
+    return to
 
 
-def _address(to: Target, queue: str | None, app: App | None) -> tuple[Any, _Address]:
-    """The client to send with, and where to."""
-    if isinstance(to, BaseHandle):
-        if isinstance(child := source_of(to), ChildOfRun) and child.run.is_direct:
-            raise RuntimeError("a child of a direct call cannot get signals; submit the workflow")
-        return client_of(to), to.id
-    if isinstance(to, TaskSpec):
-        if to.unique is None:
-            raise ValueError(f"to: {to.name} has no unique key; pass a handle or an id")
-        task = None if app is not None else task_of(None, to)
-        return (app_for(app) if task is None else task._app).client, (to.queue, to.unique)
-    if not isinstance(to, UUID | str):
-        raise TypeError(f"to: must be a handle, an id, a spec or a key, not {type(to).__name__}")
-    app = app_for(app)
-    if isinstance(to, str) and queue is None:
-        with suppress(ValueError):
-            to = UUID(to)
-    return app.client, to if isinstance(to, UUID) else (queue or app._queue, to)
+def _idle_ms(idle: Duration | None) -> int | None:
+    try:
+        return None if idle is None else duration_ms(idle, "idle")
+    except (TypeError, ValueError) as error:
+        raise _final(error) from None
 
 
-def _app_of(to: Target) -> App | None:
-    """The app that a handle or spec comes from."""
-    task = task_of(None, to) if isinstance(to, TaskSpec) else None
-    return app_of_handle(to) if task is None else task._app
+def _final(error: Exception) -> Exception:
+    run = running_workflow()
+    return error if run is None else run.final(error)
 
 
-class SignalSpec:
-    """One signal on its way. `source` is that of the handle that it goes to, if any."""
-
-    def __init__(
-        self,
-        client: Client | AsyncClient,
-        to: _Address,
-        source: Source | None,
-        name: str,
-        value: bytes,
-        key: str | None,
-        encryption: Encrypted | None,
-    ) -> None:
-        self.client, self.to, self.source = client, to, source
-        self.name, self.key = name, key
-        self._value, self._encryption = value, encryption
-        self._is_step = current_workflow.get(None) is not None
-
-    def sealed(self, receiver: bytes = b"") -> bytes:
-        """The value as it is sent. Any workflow of the app takes it, unless `receiver` is an id."""
-        if self._encryption is None:
-            return self._value
-        place = sealed.SIGNAL, self.name.encode(), receiver
-        return self._encryption.first.seal(self._value, *place)
-
-    def blocking(self) -> bool:
-        if isinstance(self.client, AsyncClient):
-            raise TypeError("to: the handle of an AsyncClient needs send_async")
-        return finish(self._send(for_caller(self.client.core, Caller.THREAD)))
-
-    async def awaited(self) -> bool:
-        if isinstance(self.client, AsyncClient):
-            return await self._send(self.client)
-        return await self._send(awaited(self.client))
-
-    async def _send(self, client: AsyncClient) -> bool:
-        running, key = running_step(), self.key
-        if key is None and self._is_step and running is not None:
-            key = running.key  # the step may run twice
-        run = None if running is None or running.run.is_direct else running.run
-        key = uuid4().hex if key is None else key
-        is_denied = False
-        if run is not None and client.channel not in _denied:
-            # Sent under the lease, it tells the cluster that begun work needs the receiver.
-            try:
-                return await self._send_by_lease(client, run, key)
-            except RequestRefused as error:
-                is_denied = error.code == ErrorCode.PERMISSION_DENIED
-                if not (is_denied or isinstance(error, NotFound | StaleToken)):  # another cluster
-                    raise
-        try:
-            to = self.to if isinstance(self.to, UUID) else await client.steps.holder(*self.to)
-            is_new = await client.steps.signal(to, self.name, self.sealed(to.bytes), key=key)
-            if is_denied:
-                _denied.add(client.channel)
-            return is_new
-        except RequestRefused as error:
-            if error.code != ErrorCode.PERMISSION_DENIED or run is None:
-                raise
-        return await self._send_by_lease(client, run, key)
-
-    async def _send_by_lease(self, client: AsyncClient, run: Run, key: str) -> bool:
-        """Needs a key that may run tasks."""
-        lease, to = (run.state.task_id, run.context.token), self.to
-        if isinstance(to, UUID):
-            receiver = to.bytes
-        else:
-            receiver = (await client.call(FindReceiver(*lease, *to))).task_id
-        value = self.sealed(receiver)
-        sent = await client.call(SendSignal(*lease, receiver, self.name, key, value))
-        return not sent.known
+def _step_name(verb: str, to: Target, key: str | None) -> str:
+    if isinstance(child := source_of(to), ChildOfRun):
+        whom: object = child.name
+    else:
+        whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
+    name = f"{verb} {whom}" + ("" if key is None else f" as {key}")
+    if len(name) <= NAME_SIZE_MAX:
+        return name
+    return f"{name[: NAME_SIZE_MAX - 9]} {crc32(name.encode()):08x}"

@@ -376,6 +376,11 @@ def take_back(context: TaskContext, step: str) -> None:
         output.take_back(step)
 
 
+def outputs_of(context: TaskContext) -> list[RunOutput]:
+    """The output of a run, or those of all tasks of its batch."""
+    return context._outputs()
+
+
 def _granted(lease_ms: int) -> timedelta:
     return timedelta(milliseconds=lease_ms)
 

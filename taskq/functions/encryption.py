@@ -10,6 +10,7 @@ A value is bound to its purpose and its place, as associated data:
     step          the task's id and the step's name
     signal        the signal's name, and the receiver's id if the sender knows it
     output, log   the task's id
+    value         the task's id and the value's name
 
 Everything that a run writes is encrypted with the key of its payload, so the program that submitted
 the task can read it during a key rotation.

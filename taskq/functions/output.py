@@ -1,4 +1,4 @@
-"""What a run tells while it runs: its output, its progress, and the lines of its log.
+"""What a run tells while it runs: its output, its progress, its values, and the lines of its log.
 
 Each is handed to an `Outlet` at once, so nothing waits here for a computation to end, or is lost
 with a process. The worker gathers and sends them (`taskq/worker/output`).
@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from taskq import sealed
 from taskq.client.current_run import current_run, current_workflow
+from taskq.functions.encryption import FIXED_NONCE
 from taskq.limits import KIB, MIB
-from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT
+from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT, VALUE_COUNT_MAX
 from taskq.primitives.exact import exact
 from taskq.results import U63
 
@@ -32,6 +33,7 @@ PIECE = 0  # bytes
 AGAIN = 1  # None; the step begins anew within the run
 LINE = 2  # bytes
 PROGRESS = 3  # (done, of)
+VALUE = 4  # (bytes, order); its name stands in the place of the step
 
 # So many lines of a replay can explain its error.
 _WITHHELD_COUNT_MAX = 100
@@ -70,6 +72,9 @@ class RunOutput:
         self._weight = self._asked = self._stored = 0
         self._progress: tuple[float, float | None] | None = None
         self._log_weight = 0
+        # By name, the values that are not put yet, each with its order; and all names.
+        self.unsent: dict[str, tuple[bytes, list[int]]] = {}
+        self._value_names: set[str] = set()
         # Lines that a workflow seems to repeat, each with the number of steps before it.
         self._withheld: deque[tuple[str, int]] = deque(maxlen=_WITHHELD_COUNT_MAX)
 
@@ -122,6 +127,25 @@ class RunOutput:
         if progress != self._progress and not is_repeated() and (outlet := self._own_outlet()):
             outlet.put(self._context.token, PROGRESS, "", progress)
             self._progress = progress
+
+    def set_value(self, name: str, data: bytes, order: list[int]) -> None:
+        """Keeps a value for `send_values`. Raises ValueError if its name is one too many."""
+        if name not in self._value_names and len(self._value_names) >= VALUE_COUNT_MAX:
+            raise ValueError(f"value {name}: a task may have at most {VALUE_COUNT_MAX} values")
+        self._value_names.add(name)
+        self.unsent[name] = data, order
+
+    def send_values(self) -> None:
+        """Puts the latest value of each name. Equal values have equal bytes even if they are
+        encrypted, so a workflow that sets one again in its next run changes nothing."""
+        state, outlet = self._context._state, self._own_outlet()
+        for name in list(self.unsent):
+            data, order = self.unsent.pop(name, (b"", []))  # another thread may have taken it
+            if data and outlet is not None:
+                if state.key is not None:
+                    place = sealed.VALUE, state.task_id, name.encode()
+                    data = state.key.seal(data, *place, nonce=FIXED_NONCE)
+                outlet.put(self._context.token, VALUE, name, (data, order))
 
     def log(self, text: str, copies: int) -> None:
         """Puts a line of the log, which so many tasks get. It never waits for room."""

@@ -1,4 +1,4 @@
-"""Messages of what a run tells while it runs: pieces of output, its progress, and lines of its log.
+"""Messages of what a run tells while it runs: its output, progress, values and log.
 
 Output and log are two rings of a task, each numbered from 1. The cluster does not read their bytes.
 """
@@ -8,10 +8,10 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Annotated, Any, Final, NamedTuple
 
-from taskq import limits
+from taskq import levels, limits
 from taskq.commands import Number, Stale, Wait
 from taskq.fields import Content, Int, ListOf, Maybe, Record, Text
-from taskq.messages.steps import MaybeName
+from taskq.messages.steps import NAME_SIZE_MAX, MaybeName
 from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
     U63,
@@ -35,6 +35,8 @@ OUTPUT_SIZE_MAX: Final = limits.MIB
 LOG_SIZE_MAX: Final = 256 * limits.KIB
 # Bytes of one piece or line.
 PIECE_SIZE_MAX: Final = 64 * limits.KIB
+# Named values of one task. Each may be as large as a piece.
+VALUE_COUNT_MAX: Final = 32
 # In the place of a piece or line: one or more were lost here.
 LOST: Final = b""
 
@@ -49,6 +51,7 @@ PAGE_COUNT_MAX: Final = 4_000
 
 _PIECE = Content(PIECE_SIZE_MAX)
 Pieces = Annotated[list[bytes], ListOf(_PIECE, WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
+ValueName = Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the value"]
 ContentType = Annotated[Words, "the task's header `content-type`; empty: it has none"]
 
 
@@ -60,28 +63,61 @@ class Part(NamedTuple):
     again: Annotated[Flag, "true: the step began anew before these, within the same run"] = False
 
 
+Sequence = Annotated[Number, "1 for the first write of the run, and one more for each further"]
+Parts = Annotated[list[Part], ListOf(Record(Part), WRITE_WEIGHT_MAX // PART_WEIGHT), "its output"]
+Lines = Annotated[Pieces, "lines of its log; an empty one says that some were lost here"]
+NewProgress = Annotated[ProgressDone, "how much is done; nil: as before"]
+
+
 class Write(NamedTuple):
     """What a run has told since its last write."""
 
     task_id: TaskId
     token: Token
-    sequence: Annotated[Number, "1 for the first write of the run, and one more for each further"]
-    parts: Annotated[
-        list[Part], ListOf(Record(Part), WRITE_WEIGHT_MAX // PART_WEIGHT), "its output"
-    ] = []
-    lines: Annotated[Pieces, "lines of its log; an empty one says that some were lost here"] = []
-    progress: Annotated[ProgressDone, "how much is done; nil: as before"] = None
+    sequence: Sequence
+    parts: Parts = []
+    lines: Lines = []
+    progress: NewProgress = None
     progress_of: ProgressOf = None
 
 
-def weight_of(write: Write) -> int:
+class NewValue(NamedTuple):
+    """A value that a run has set."""
+
+    name: ValueName
+    data: Annotated[bytes, _PIECE, "JSON, unless the app encrypts it"]
+    order: Annotated[
+        list[int],
+        ListOf(Int(0, U63), 8),
+        "it is ignored if an earlier run's value has a greater order; empty: it always counts",
+    ] = []
+
+
+class ValueWrite(NamedTuple):
+    """A write of WriteValues: the fields of Write, and values."""
+
+    task_id: TaskId
+    token: Token
+    sequence: Sequence
+    parts: Parts = []
+    lines: Lines = []
+    progress: NewProgress = None
+    progress_of: ProgressOf = None
+    values: Annotated[list[NewValue], ListOf(Record(NewValue), VALUE_COUNT_MAX), "its values"] = []
+
+
+def weight_of(write: Write | ValueWrite) -> int:
     """The bytes of a write, with `PIECE_WEIGHT` for each piece and line, and `PART_WEIGHT` for each
-    part and for the write itself."""
+    part and value, and for the write itself."""
     parts: Any = write.parts  # they may be lists, as they came
     weight = PART_WEIGHT * (1 + len(parts))
     for pieces in (write.lines, *[part[1] for part in parts]):
         weight += PIECE_WEIGHT * len(pieces) + sum(map(len, pieces))
-    return weight
+    return weight + sum([PART_WEIGHT + len(one[1]) for one in getattr(write, "values", ())])
+
+
+def _weight_of_all(command: Any) -> int:
+    return sum([weight_of(ValueWrite(*one)) for one in command.writes]) // PART_WEIGHT
 
 
 class EntryKind(StrEnum):
@@ -142,7 +178,7 @@ class LogPage(NamedTuple):
     member=Done,
     since=LEVEL,
     scope=By.TASK,
-    weight=lambda command: sum([weight_of(Write(*one)) for one in command.writes]) // PART_WEIGHT,
+    weight=_weight_of_all,
 )
 class WriteOutput(NamedTuple):
     """Writes of running tasks, answered one by one in order. A repeated write changes nothing. One
@@ -185,4 +221,56 @@ class ReadLog(NamedTuple):
     task_id: TaskId
     attempt: Annotated[MaybeCount, "only those of this run; nil: of all"] = None
     after: Annotated[Count, "only lines after this number"] = 0
+    stale: Stale = False
+
+
+@message(
+    0x5F,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=BatchReply,
+    member=Done,
+    since=levels.VALUES,
+    scope=By.TASK,
+    weight=_weight_of_all,
+)
+class WriteValues(NamedTuple):
+    """WriteOutput, with named values. Both commands count in one `sequence`. A value weighs its
+    bytes and 1 KiB. A task keeps the 32 names that were set last."""
+
+    writes: Annotated[
+        list[ValueWrite],
+        ListOf(Record(ValueWrite), limits.BATCH_COUNT_MAX, 1),
+        "the writes, in order",
+    ]
+
+
+class NamedValue(NamedTuple):
+    """The latest value that a task has set under a name."""
+
+    name: ValueName
+    version: Annotated[Count, "grows with each change"]
+    value: Annotated[bytes | None, Maybe(_PIECE), "JSON, unless the app encrypts it; nil: hidden"]
+
+
+class ValuePage(NamedTuple):
+    """Values of a task, in the order of their names."""
+
+    values: Annotated[list[NamedValue], ListOf(Record(NamedValue), VALUE_COUNT_MAX)]
+    version: Annotated[Count, "`version` for the next request"]
+    state: Annotated[State, "state of the task"]
+    hidden: Annotated[Flag, "true: only the names are shown, because of `taskq-hide-args`"]
+
+
+@route("GET /v1/tasks/{task_id}/values", "Read the values of a task")
+@message(0x66, Sort.READ, role=Role.PRODUCER, reply=ValuePage, scope=By.TASK)
+class ReadValues(NamedTuple):
+    """The values of a task. With `wait_ms` the answer waits until they have another `version`, or
+    the task has ended. It is refused below feature level 4."""
+
+    task_id: TaskId
+    name: Annotated[str, Text(NAME_SIZE_MAX), "only the value of this name; empty: all"] = ""
+    version: Annotated[Count, "`version` of the last answer; 0: there was no value"] = 0
+    wait_ms: Annotated[Wait, "how long to wait for a change"] = 0
+    reveal: Annotated[Flag, "true: also hidden values, unless the key is a viewer's"] = False
     stale: Stale = False

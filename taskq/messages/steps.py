@@ -7,7 +7,7 @@ task numbers all that happens to its steps, in the order of the log.
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
@@ -40,6 +40,8 @@ LEVEL: Final = 3
 SIGNAL_KEY_COUNT_MAX: Final = 10_000
 # Names in `StepPage.read_to`. After more, workers read all signals once again.
 READ_NAME_COUNT_MAX: Final = 32
+# Signals that one result may close, and the newer steps that it looks at before it gives up.
+CLOSE_COUNT_MAX: Final = 32
 # Claims add this to the name of a task that has put a step or waited.
 STEPS_SUFFIX: Final = "+steps"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)
@@ -75,6 +77,16 @@ def is_name(text: str) -> bool:
     return 0 < len(text) <= NAME_SIZE_MAX and text.isprintable()
 
 
+def answer_name(signal: str, number: int) -> str:
+    """The name of the step that answers the signal `name/key` with this number."""
+    return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(answer {number})"
+
+
+def close_name(signal: str) -> str:
+    """The name of the step that closes the signals of this name."""
+    return f"{signal}{SEPARATOR}(closed)"
+
+
 class StepKind(StrEnum):
     """The kinds that the machine knows. A run may give its results any other, such as `step`."""
 
@@ -96,6 +108,10 @@ class StepKind(StrEnum):
     FIRST = "first"
     # What a run notes for later runs. From level 4 on, it gives the task no retries back.
     NOTE = "note"
+    # From level 4 on: the answer to a signal, or with an error why it gets none (`answer_name`).
+    ANSWER = "answer"
+    # From level 4 on: the task takes no more signals of a name (`close_name`).
+    CLOSE = "(close)"
 
 
 class StepOutcome(StrEnum):
@@ -170,8 +186,13 @@ Numbers = Annotated[list[int], ListOf(Int(0, U63), STEP_COUNT_MAX // 2)]
 
 
 def _weight_of(command: PutSteps | Wait) -> int:
-    """A child is a step and a task."""
-    return len(command.results) + 2 * len(command.children) + len(command.timers) or 1
+    """A child is a step and a task. An answer has a receipt, and may wake its asker."""
+    lists: Any = command.results  # as they came, perhaps without a kind
+    results: int = sum([_WEIGHTS.get(one[1], 1) if len(one) > 1 else 1 for one in lists])
+    return results + 2 * len(command.children) + len(command.timers) or 1
+
+
+_WEIGHTS: Final = {StepKind.ANSWER.value: 3, StepKind.CLOSE.value: CLOSE_COUNT_MAX}
 
 
 class StepsStored(NamedTuple):
@@ -210,6 +231,7 @@ class Step(NamedTuple):
     child_has_steps: Annotated[Flag, "in ReadSteps, true: the child has steps itself"] = False
     child_suspended: Annotated[Flag, "in ReadSteps, true: the child is suspended"] = False
     content_type: Annotated[Words, "in ReadSteps, the encoding of `value`; empty: JSON"] = ""
+    asked: Annotated[Flag, "true: a signal whose sender waits for an answer"] = False
 
 
 class StepPage(NamedTuple):
@@ -293,6 +315,10 @@ class PutSteps(NamedTuple):
     From feature level 4 on, a single result of the kind `(workflow)` is not stored, and does not
     begin the task. The cluster only learns its name, so that a cancel lets a first step be undone.
 
+    From that level on, a result of the kind `(close)` with the value `17/a/b` closes the signals
+    `a` and `b`, unless one has come after the number 17. Either way, it counts as `told`. A result
+    `a/(answer 9)` of the kind `answer` is what ReadAnswer tells of the signal `a` with number 9.
+
     It is refused with `RESULT_TOO_LARGE` if a value or all steps of the task would be too large,
     and with `QUEUE_FULL` if it has new children while more tasks wait than may.
     """
@@ -358,8 +384,8 @@ def without_children(wait: Wait, pause_ms: int = 1_000) -> Wait:
 )
 class Signal(NamedTuple):
     """Gives a task a signal, which is kept with its steps. A new signal to a task that has ended or
-    is dead is refused with `WRONG_STATE`, and one to a task that has as many as it may with
-    `QUEUE_FULL`.
+    is dead, or has closed the signal, is refused with `WRONG_STATE`, and one to a task that has as
+    many as it may with `QUEUE_FULL`.
 
     The same name and key count once. If a restart has dropped the signal, that holds for the repeat
     window, and from feature level 4 on until 10,000 later signals have been dropped."""

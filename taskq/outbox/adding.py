@@ -11,7 +11,7 @@ from uuid import UUID, uuid4
 from taskq.app.application import App
 from taskq.app.apps import APPS, app_for
 from taskq.app.handle import AsyncHandle, Handle
-from taskq.app.signals import SignalSpec
+from taskq.app.sending import SignalSpec
 from taskq.app.task import origin_of
 from taskq.client import Client
 from taskq.client.current_run import current_run, refuse_in_workflow, runs_of

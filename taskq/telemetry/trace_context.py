@@ -10,6 +10,7 @@ from typing import Any
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.mailbox import Deliver
 
 # A task that is being submitted, without or with terms.
 Outgoing = SubmitTask | NewTask
@@ -73,6 +74,8 @@ def carrying(command: Any, context: Mapping[str, str]) -> Any:
         return command
     if isinstance(command, Outgoing):
         return command._replace(headers=with_context(command.headers, context))
+    if isinstance(command, Deliver) and command.start is not None:
+        return command._replace(start=carrying(command.start, context))
     if isinstance(command, SubmitTasks | Enqueue):
         return command._replace(tasks=[carrying(task, context) for task in command.tasks])
     return command

@@ -168,6 +168,9 @@ class _CheckedRun(Run):
         # The wait at which a run without other asyncio tasks was suspended.
         self.waits_at = ""
 
+    def lacks(self, level: int) -> bool:
+        return False  # its page does not tell the level
+
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         if self.is_alone:
             self.waits_at = waitables[0].name if waitables else ""

@@ -22,13 +22,23 @@ from taskq.client.identifier import new_task_id
 from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Ended, FunctionCall, failed
 from taskq.functions.hooks.around import is_coroutine
-from taskq.messages.steps import Child, LoadSteps, PutSteps, Restart, Step, StepPage, StepsStored
+from taskq.messages.steps import (
+    SEPARATOR,
+    Child,
+    LoadSteps,
+    PutSteps,
+    Restart,
+    Step,
+    StepPage,
+    StepsStored,
+    close_name,
+)
 from taskq.results import TaskState
 from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec
 from taskq.workflows.blocking import drive
 from taskq.workflows.coroutines.conductor import Conductor, conductor_for
 from taskq.workflows.runs.errors import Suspended
-from taskq.workflows.runs.history import CHILD, OK, TIMER
+from taskq.workflows.runs.history import CHILD, CLOSE, OK, TIMER
 from taskq.workflows.runs.host import Done, Host
 from taskq.workflows.runs.run import Definition, Run
 from taskq.workflows.runs.waits import Waitable
@@ -118,6 +128,9 @@ class DirectRun(Run):
     def _stored(self, command: PutSteps) -> StepsStored:
         for result in command.results:
             self._timers.pop(result.timer, None)
+            if result.kind == CLOSE:
+                for name in (result.value or b"").decode().split(SEPARATOR)[1:]:
+                    self._add(Step(close_name(name), CLOSE, 0, 0, OK, 0))
         for timer in command.timers:
             self._timers[timer.name] = timer.at_wall_ms or self._wall_ms + timer.delay_ms
         numbers = [self._last + 1 + index for index in range(len(command.results))]

@@ -234,10 +234,12 @@ def uuid(name: str) -> UUID:
     return constant(run, name, UUID, run.host.new_uuid)
 
 
-def constant(run: Run, name: str, kind: type[R], make: Callable[[], R]) -> R:
+def constant(
+    run: Run, name: str, kind: type[R], make: Callable[[], R], is_checked: bool = False
+) -> R:
     """A step without effects. It is stored with the run's next command, before anything can
     depend on it."""
-    stored, schema = run.steps.use(name, STEP), schema_of_type(run.codec.plain, kind)
+    stored, schema = run.steps.use(name, STEP, is_checked), schema_of_type(run.codec.plain, kind)
     if stored is not None:
         found: R = step_value(run, stored, schema, is_in_order=False)
         return found
@@ -301,6 +303,6 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
         payload = run.definition.payload(run.codec.plain, args, kwargs)
     except TypeError as error:
         raise run.final(error) from None
-    context, read = run.context, run.steps.read_signals()
+    context, read = run.context, run.mailbox.read_numbers()
     payload = run.codec.for_restart(payload, context, run.exchange.page)
     raise run.halt(Restart(state_of(context).task_id, context.token, payload, read))

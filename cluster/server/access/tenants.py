@@ -25,12 +25,14 @@ from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, LIMITS_PER_TASK_MAX
 from taskq.machine.machine import Machine
 from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
 from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, PutSteps, Wait
 from taskq.terms import limit_names
 
+_STARTING = Deliver, DeliverFromRun
 MAKE_TASKS = frozenset(
-    {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *WITH_TIMINGS}
+    {SubmitTask, SubmitTasks, Enqueue, PutSteps, Wait, TriggerSchedule, *_STARTING, *WITH_TIMINGS}
 )
 # The members of a batch are plain lists, which may lack fields at their end.
 _ID, _QUEUE = SubmitTask._fields.index("id"), SubmitTask._fields.index("queue")
@@ -90,7 +92,9 @@ class Tenants:
 
 
 def _members_in(command: Any) -> list[Any]:
-    """The new tasks that a command has as plain lists: those of a batch, or children."""
+    """The new tasks that a command has as plain lists: of a batch or a signal, or children."""
+    if type(command) in _STARTING:
+        return [command.start] if command.start else []
     if type(command) in (PutSteps, Wait):
         return [fields for _, fields, *_ in command.children]
     return list(command.tasks) if type(command) in (SubmitTasks, Enqueue) else []

@@ -40,8 +40,9 @@ from taskq.machine.output.writing import without_content
 from taskq.machine.schedules.admission import WITH_TIMINGS
 from taskq.messages.actions import LEVEL, ActOnTasks, StopWorker
 from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.maps import GetKeys
-from taskq.messages.output import ReadOutput, WriteOutput
+from taskq.messages.output import ReadOutput, ReadValues, WriteOutput, WriteValues
 from taskq.messages.steps import LoadSteps, PutSteps, Wait
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
@@ -62,6 +63,7 @@ _MAY_WAIT = frozenset(shape for shape in QUESTIONS if hasattr(shape, "wait_ms"))
 _COSTLY = (commands.DescribeTask, LoadSteps)
 _DESCRIBE_COST = ROUND_COST // 10
 _CLAIM = MESSAGE_OF[commands.ClaimTask].code
+_SUBMIT = MESSAGE_OF[commands.SubmitTask].code
 
 # Otherwise the command would stop the node, after it has entered the log.
 for _row in MESSAGES.values():
@@ -123,7 +125,10 @@ class Dispatcher:
             Enqueue: self._enqueue,
             PutSteps: self._put_steps,
             Wait: self._put_steps,
+            Deliver: self._submit_many,
+            DeliverFromRun: self._submit_many,
             WriteOutput: self._write_output,
+            WriteValues: self._write_output,
             ActOnTasks: self._act,
             StopWorker: self._stop_worker,
             **dict.fromkeys(WITH_TIMINGS, self._schedule),
@@ -148,6 +153,7 @@ class Dispatcher:
             commands.Heartbeat: self._heartbeat,
             commands.RegisterWorker: self._register,
             commands.DeregisterWorker: self._deregister,
+            ReadValues: self._read_values,
         }
 
     def _forwarded_handlers(self) -> dict[type, Handler]:
@@ -391,6 +397,13 @@ class Dispatcher:
             self.answer(session, tag)
         elif not self._parks_at_once(session, tag):
             self.replica.read_barrier(self._after_barrier, (session, tag))
+
+    def _read_values(self, session: Requester, tag: Tag) -> None:
+        """Hidden values are for programs, which may submit, and not for viewers."""
+        if _SUBMIT not in session.handlers:
+            command = tag.request.command._replace(reveal=False)
+            tag = tag._replace(request=tag.request._replace(command=command))
+        self._read(session, tag)
 
     def _parks_at_once(self, session: Requester, tag: Tag) -> bool:
         """Parks a query that has to wait, without a barrier, if no entry is under way. The entry

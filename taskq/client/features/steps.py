@@ -47,6 +47,7 @@ class StepStatus:
     - `dropped`: it has killed the task, and runs again after a redrive.
     - `child_state`: the child's state now; None if the child is no longer kept.
     - `content_type`: the encoding of `value`; empty for JSON.
+    - `asked`: it is a signal whose sender waits for an answer.
     """
 
     name: str
@@ -68,6 +69,7 @@ class StepStatus:
     child_has_steps: bool
     child_suspended: bool
     content_type: str
+    asked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,8 +95,11 @@ def _enqueue_once(
     return answer
 
 
-def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued | Refusal:
-    """Submits a task with its terms, which are as on the wire.
+def enqueue_one(
+    state: State, draft: Draft, written: dict[str, str], *, may_join: bool = True
+) -> Enqueued | Refusal:
+    """Submits a task with its terms, which are as on the wire. Without `may_join`, a task whose
+    unique key is taken becomes the successor.
 
     Refused: as a submit is; NOT_FOUND for a limit; ALREADY_EXISTS for a key."""
     new = draft.task
@@ -114,7 +117,11 @@ def enqueue_one(state: State, draft: Draft, written: dict[str, str]) -> Enqueued
         hold = find_hold(state, key) if is_legacy else living_hold(state, key)
     if hold is not None and new.parent:
         return _child_meets(terms, hold)
-    if hold is not None and (answer := _meet(state, draft, written, key, hold)) is not None:
+    if (
+        hold is not None
+        and may_join
+        and (answer := _meet(state, draft, written, key, hold)) is not None
+    ):
         return answer
     refusal = None
     if not new.parent:  # the parent of a child has asked for room

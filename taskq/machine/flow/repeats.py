@@ -103,7 +103,7 @@ def _since_at(note: bytes) -> int:
 def keep_longer(state: State, task_id: bytes) -> bool:
     """The time of an id is over. Gives it more if it has joined a task that is still known."""
     note = state.tasks.forgotten_ids.note_of(task_id) if state.runs(levels.JOINED_IDS_LAST) else b""
-    if not note or note[ID_SIZE:] == _BRIEF:
+    if not note or note[ID_SIZE:] == _BRIEF or note.startswith(task_id):  # a signal's receipt
         return False
     records, joined, since = state.memory(Flow).records, note[:ID_SIZE], note[_since_at(note) :]
     if not _is_needed(state, joined):

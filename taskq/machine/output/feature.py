@@ -12,9 +12,9 @@ from taskq import levels
 from taskq.limits import KIB
 from taskq.machine.live.feature import Feature, OutputHooks
 from taskq.machine.live.state import State
-from taskq.machine.output import questions
+from taskq.machine.output import questions, values
 from taskq.machine.output.marks import begin_again, forget_oldest, label_of, size_of
-from taskq.machine.output.memory import ERASURE, HEAD, MARK, NAME, PART, OutputHead, Outputs
+from taskq.machine.output.memory import ERASURE, HEAD, MARK, NAME, PART, VALUE, OutputHead, Outputs
 from taskq.machine.output.writing import set_progress, write_output
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
@@ -22,7 +22,7 @@ from taskq.machine.records.record import unpack
 from taskq.machine.store.counters import OutputCounts
 from taskq.machine.store.task import BEGUN, Task, phase_of
 from taskq.messages import output
-from taskq.messages.output import ReadLog, ReadOutput, WriteOutput
+from taskq.messages.output import ReadLog, ReadOutput, ReadValues, WriteOutput, WriteValues
 
 # A block that is deleted counts once more for each so many bytes.
 _WORK_SIZE: Final = 16 * KIB
@@ -30,6 +30,7 @@ _WORK_SIZE: Final = 16 * KIB
 _HEADS = "the heads of output do not match their tasks"
 _BLOCKS = "the blocks of output do not match their heads"
 _MARKS = "the steps that have written output do not match their heads"
+_VALUES = "the values of tasks do not match their heads"
 # The family and the origin.
 _PREFIX_SIZE = 9
 
@@ -110,7 +111,8 @@ def _erase(state: State, limit: int) -> int:
         if (count := min(left, head.mark_count)) > 0:
             forget_oldest(view, head, count)
             left -= count
-        if head.mark_count or head.log.has_blocks:
+        left -= values.delete_values(view, head)
+        if head.has_parts:
             erasures.add(due.when, due.rest, head.encode())
     return limit - max(left, 0)
 
@@ -144,12 +146,16 @@ class _OutputTally:
             sizes = ring.size - ring.tail_size, ring.overhead - ring.tail_overhead
             self._left[_BLOCKS] += _span(ring.prefix, *ends, *sizes)
         self._left[_MARKS] += hash(head.prefix) * (head.mark_size << 32 | head.mark_count)
+        for name, value in head.values.items():
+            self._left[_VALUES] += hash((head.prefix, name, value.size))
 
     def _take_part(self, key: bytes, record: bytes) -> None:
         prefix, rest = key[:_PREFIX_SIZE], key[_PREFIX_SIZE + 1 :]
         kind, fields = key[_PREFIX_SIZE : _PREFIX_SIZE + 1], unpack(record)
         if kind == NAME:
             self._left[_MARKS] += hash((prefix, rest.decode(), fields[1]))
+        elif kind == VALUE:
+            self._left[_VALUES] -= hash((prefix, rest.decode(), len(fields[0])))
         elif kind == MARK:
             self._left[_MARKS] -= hash((prefix, fields[0], keys.from_u64(rest)))
             self._left[_MARKS] -= hash(prefix) * (size_of(fields[0]) << 32 | 1)
@@ -174,11 +180,15 @@ def _span(prefix: bytes, last: int, before: int, size: int, overhead: int = 0) -
 
 
 OUTPUT = Feature(
-    handlers={WriteOutput: write_output},
-    questions={ReadOutput: questions.read_output, ReadLog: questions.read_log},
+    handlers={WriteOutput: write_output, WriteValues: write_output},
+    questions={
+        ReadOutput: questions.read_output,
+        ReadLog: questions.read_log,
+        ReadValues: values.read_values,
+    },
     scope_rules={},
     memory=Outputs,
-    awaited={ReadOutput: questions.awaited},
+    awaited={ReadOutput: questions.awaited, ReadValues: values.awaited},
     next_due=lambda state: (state.memory(Outputs).erasures.next(), NEVER),
     # Half of an entry's work at most: tasks are due, too.
     advance=lambda state, limit: _erase(state, (limit + 1) // 2),

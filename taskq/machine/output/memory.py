@@ -5,6 +5,7 @@ E <id>                       head: progress, the last write, the tails of both r
 Q <origin 8> o <number 8>    the block of output that follows this number     l ...  of the log
 Q <origin 8> n <step>        who has written the step's pieces (`marks.py`)
 Q <origin 8> m <number 8>    where a step first wrote, or last began again
+Q <origin 8> v <name>        a value (`values.py`)
 R <since 8> <origin 8>       head of a task that is gone, until its other records are deleted
 
 `origin` is the token of the task's first write. So a later task with the same id has other keys.
@@ -12,7 +13,7 @@ R <since 8> <origin 8>       head of a task that is gone, until its other record
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from taskq.machine.live.state import State
 from taskq.machine.output.ring import Ring
@@ -26,12 +27,21 @@ from taskq.machine.store.task import OPEN, Task
 HEAD: Final = keys.OUTPUT_COUNTS
 PART: Final = b"Q"
 ERASURE: Final = b"R"
-OUTPUT, LOG, NAME, MARK = b"o", b"l", b"n", b"m"
+OUTPUT, LOG, NAME, MARK, VALUE = b"o", b"l", b"n", b"m", b"v"
 
 # What a head costs beside its rings. For limits in bytes.
 _HEAD_SIZE: Final = 100
 # Heads that stay decoded. Each takes 64 KiB at most.
 _KEPT_COUNT: Final = 512
+
+
+class KeptValue(NamedTuple):
+    """What the head knows of a value. `token` is that of the run that has set it last."""
+
+    version: int
+    size: int
+    token: int
+    order: list[int]
 
 
 class OutputHead:
@@ -54,16 +64,25 @@ class OutputHead:
         self.unfinished: list[str] = []
         # The restarts since the first write, and the token of the run that made the last one.
         self.restart_count = self.restart_token = 0
+        self.values: dict[str, KeptValue] = {}
         self.counted = 0  # its bytes in the counts; 0: it has no record yet
 
     @property
     def size(self) -> int:
         """The bytes that all records of the task's output are counted with."""
-        return _HEAD_SIZE + self.output.stored_size + self.log.stored_size + self.mark_size
+        values = sum([_HEAD_SIZE + one.size for one in self.values.values()])
+        return _HEAD_SIZE + self.output.stored_size + self.log.stored_size + self.mark_size + values
+
+    @property
+    def has_parts(self) -> bool:
+        """Whether the task has further records beside this one."""
+        return bool(self.mark_count or self.log.has_blocks or self.values)
 
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
-        later = (self.restart_count, self.restart_token) if self.restart_count else ()
+        values = [[name, *one] for name, one in sorted(self.values.items())]
+        has_later = self.restart_count or values
+        later = (self.restart_count, self.restart_token, *values) if has_later else ()
         # fmt: off
         return pack(
             self.origin, self.output.fields, self.log.fields, self.phase, self.token,
@@ -85,7 +104,8 @@ class OutputHead:
             *later,
         ) = rest
         # fmt: on
-        head.restart_count, head.restart_token = later or (0, 0)
+        head.restart_count, head.restart_token = later[:2] or (0, 0)
+        head.values = {name: KeptValue(*fields) for name, *fields in later[2:]}
         head.counted = head.size
         return head
 
@@ -127,7 +147,7 @@ class Outputs:
         head = self.head_of(task)
         self._count_out(state, task, head)
         self._view.delete(HEAD + task.id)
-        if head.mark_count or head.log.has_blocks:
+        if head.has_parts:
             head.output.tail, head.log.tail = [], []
             self.erasures.add(state.elapsed, keys.u64(head.origin), head.encode())
 

@@ -11,20 +11,29 @@ from taskq.machine.live.state import State
 from taskq.machine.output.marks import begin_again, label_of, note_writer
 from taskq.machine.output.memory import HEAD, OutputHead, Outputs
 from taskq.machine.output.ring import Overhead
+from taskq.machine.output.values import set_value
 from taskq.machine.rules.outcome import stale
 from taskq.machine.store.task import OPEN
 from taskq.messages import output
-from taskq.messages.output import LOST, Part, Write, WriteOutput, weight_of
+from taskq.messages.output import (
+    LOST,
+    NewValue,
+    Part,
+    ValueWrite,
+    WriteOutput,
+    WriteValues,
+    weight_of,
+)
 from taskq.results import BatchReply, Done
 
 # While the cluster has as much output as it may, a ring does not grow beyond this.
 RING_SIZE_MIN: Final = 16 * KIB
 
 
-def write_output(state: State, command: WriteOutput) -> BatchReply | Refusal:
+def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply | Refusal:
     """Refused: INVALID_REQUEST. A write: that, NOT_FOUND, STALE_TOKEN, WRONG_STATE."""
     members: Any = command.writes  # lists, as they came
-    writes = [Write(*fields) for fields in members]
+    writes = [ValueWrite(*fields) for fields in members]
     weights = [weight_of(write) for write in writes]
     if sum(weights) > output.COMMAND_WEIGHT_MAX:
         return _too_heavy("writes", sum(weights), output.COMMAND_WEIGHT_MAX)
@@ -42,7 +51,7 @@ def _too_heavy(what: str, weight: int, weight_max: int) -> Refusal:
     return refuse(ErrorCode.INVALID_REQUEST, text)
 
 
-def _write(state: State, write: Write) -> Done | Refusal:
+def _write(state: State, write: ValueWrite) -> Done | Refusal:
     lease = state.leases.valid(write.task_id, write.token)
     if lease is None:
         return stale(state, write.task_id)
@@ -74,6 +83,8 @@ def _write(state: State, write: Write) -> Done | Refusal:
     head.log.trim(view, output.LOG_SIZE_MAX)
     if write.progress is not None:
         set_progress(head, write.progress, write.progress_of)
+    for value in write.values:
+        set_value(state, task.id, head, NewValue(*value))
     memory.save(state, task, head)
     if before != (head.output.last, head.progress_version):
         state.written.add(HEAD + task.id)
@@ -106,15 +117,17 @@ def set_progress(head: OutputHead, done: float | None, of: float | None) -> bool
     return True
 
 
-def without_content(command: WriteOutput) -> WriteOutput:
+def without_content(command: WriteOutput | WriteValues) -> WriteOutput | WriteValues:
     """The command for a cluster whose disk is nearly full: its pieces and lines are lost. To refuse
-    it would hold up runs, whose ends make room."""
+    it would hold up runs, whose ends make room. Progress and values are kept."""
     members: Any = command.writes
     writes: list[Any] = []
-    for write in (Write(*fields) for fields in members):
+    for fields in members:
+        write = ValueWrite(*fields)
         parts: Any = [
             [step, [LOST] if pieces else [], *more]
             for step, pieces, *more in [list(part) for part in write.parts]
         ]
-        writes.append(list(write._replace(parts=parts, lines=[LOST] if write.lines else [])))
-    return WriteOutput(writes)
+        kept = write._replace(parts=parts, lines=[LOST] if write.lines else [])
+        writes.append(list(kept[: len(fields)]))
+    return command._replace(writes=writes)

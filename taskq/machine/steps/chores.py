@@ -2,7 +2,8 @@
 
     sweep   cancels open children
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
-    search  marks the signals that were read below feature level 4, when their task has ended
+    search  when a task has ended, marks the signals that it has read below feature level 4, and
+            tells the workflows that wait for its answers
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
 
 An entry looks at `WORK_MAX` steps at most. What is left makes an `Advance` due at once. Sweeps
@@ -20,7 +21,7 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import signals
+from taskq.machine.steps import answers, mailbox, signals
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     ALL,
@@ -151,6 +152,7 @@ def _drop(state: State, head: StepsHead) -> bool:
             continue
         if is_signal:
             signals.remember(state, head, step.name)
+            answers.note_outcome(state, head.id, step)
             _note_read(head, step)
         elif head.read_signals is None:
             _cancel_child(state, head, step, ALL)
@@ -159,6 +161,9 @@ def _drop(state: State, head: StepsHead) -> bool:
             head.low = position
     if head.cursor:
         return False
+    if not _take_back_signals(state, head):
+        head.cursor = head.last
+        return False
     head.drop_from, head.read_signals = 0, None
     if state.runs(levels.SIGNAL_BACKLOG) and head.count == head.signal_count + bool(head.cancel):
         _keep_backlog(state, head)
@@ -166,10 +171,25 @@ def _drop(state: State, head: StepsHead) -> bool:
     return True
 
 
+def _take_back_signals(state: State, head: StepsHead) -> bool:
+    """A drop has opened the task's signals again. Returns whether nothing is left to do."""
+    successor = mailbox.successor_with_signals(state, head) if state.runs(levels.MAILBOX) else None
+    if successor is None:
+        return True
+    memory = state.memory(Workflows)
+    origin = memory.head_of(state, successor)
+    steps = _next_steps(memory, origin)
+    if not all(mailbox.take_back(state, head, successor, step) for _, step in steps):
+        origin.cursor = 0  # the rest waits for the next restart
+    return not origin.cursor
+
+
 def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
-    if head.reads == KNOWN:
+    if head.has_askers:
+        head.kept_to = 0  # the search must see all signals
+    elif head.reads == KNOWN:
         state.step_counts.unread_signals += head.signal_count - head.read_count
         return
     head.reads, head.cursor = SEARCHING, 0
@@ -183,10 +203,13 @@ def _search(state: State, head: StepsHead) -> bool:
         return True
     for _, step in _next_steps(state.memory(Workflows), head):
         mark_read(state, head, step)
+        if step.askers:
+            answers.note_outcome(state, head.id, step)
     if head.cursor:
         return False
     head.reads = KNOWN
     if head.phase != OPEN:  # else it was redriven meanwhile
+        head.has_askers = False
         count_unread(state, head)
     return True
 

@@ -12,7 +12,16 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER
 from taskq.machine.rules.cancel import BY_FORCE_REASON
-from taskq.machine.steps import questions, records, rewinding, runs, signals, waking
+from taskq.machine.steps import (
+    answers,
+    mailbox,
+    questions,
+    records,
+    rewinding,
+    runs,
+    signals,
+    waking,
+)
 from taskq.machine.steps.children import note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
@@ -40,6 +49,7 @@ from taskq.machine.store.task import (
     shown,
 )
 from taskq.messages import steps
+from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
 
 _NOTHING_DUE: Final = NEVER, NEVER
 
@@ -73,6 +83,7 @@ def _settle(state: State) -> None:
     if memory.has_new_chores:
         do_chores(state)
     store_ends(state)
+    answers.tell_askers(state)
     memory.save(state)
 
 
@@ -204,21 +215,27 @@ STEPS = Feature(
         steps.SendSignal: waking.send_signal,
         steps.Restart: rewinding.restart,
         steps.RedriveFrom: rewinding.redrive_from,
+        Deliver: mailbox.deliver,
+        DeliverFromRun: mailbox.deliver_from_run,
     },
     questions={
         steps.ReadSteps: questions.read_steps,
         steps.LoadSteps: questions.load_steps,
         steps.FindKey: questions.find_key,
         steps.FindReceiver: questions.find_receiver,
+        ReadAnswer: answers.read_answer,
     },
+    awaited={ReadAnswer: answers.awaited},
     scope_rules={
         steps.PutSteps: _by_run,
         steps.Wait: _by_run,
         steps.SendSignal: _by_both_tasks,
         steps.FindReceiver: _by_both_tasks,
+        Deliver: mailbox.why_out_of_scope,
+        DeliverFromRun: mailbox.why_out_of_scope,
     },
     memory=Workflows,
-    growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom),
+    growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom, Deliver, DeliverFromRun),
     next_due=_next_due,
     advance=_advance,
     settle=_settle,

@@ -4,13 +4,13 @@ after an entry, so a sleeping workflow costs none."""
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import DueIndex
-from taskq.machine.records.record import pack, unpack
+from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.steps.records import (
     CHORE,
@@ -24,6 +24,7 @@ from taskq.machine.steps.records import (
     StepsHead,
     StoredStep,
     child_key,
+    encode_step,
     name_key,
     signal_read_by,
     size_of,
@@ -65,6 +66,7 @@ class Workflows:
         self.names: set[bytes] = set()
         # Of the present entry.
         self.ends: list[ChildEnd] = []
+        self.asks: list[tuple[bytes, str, Any]] = []  # receiver, signal, and one of its askers
         self.wanted_child = b""  # its parent redrives it just now
         self.has_new_chores = False
         self.work_left = WORK_MAX
@@ -158,7 +160,7 @@ class Workflows:
         head.last += 1
         assert step.made == head.last
         view, position = self.view, keys.u64(head.last)
-        view.create(STEP + head.id + position, pack(*step))
+        view.create(STEP + head.id + position, encode_step(step))
         view.create(name_key(head.id, step.name, step.kind), position)
         if not step.outcome and step.kind == TIMER:
             self.timers[step.due_clock].add(step.due_ms, timer_rest(head.id, step))
@@ -174,7 +176,7 @@ class Workflows:
         head.last += 1
         view, position = self.view, keys.u64(head.last)
         view.delete(step_key(head.id, step.made))
-        view.create(STEP + head.id + position, pack(*resolved))
+        view.create(STEP + head.id + position, encode_step(resolved))
         view.put(name_key(head.id, step.name), position)
         self._close_child(head, step)
         growth = size_of(resolved) - size_of(step)

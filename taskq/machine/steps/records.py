@@ -67,6 +67,11 @@ SPARING: Final = 1
 ALL: Final = 2
 BY_FORCE: Final = 3
 
+# `StoredStep.flags` of a signal: its sender waits for an answer; it was sent to a unique key, whose
+# task it would have started.
+ASKED: Final = 1
+STARTING: Final = 2
+
 
 class StoredStep(NamedTuple):
     """The record of a step."""
@@ -85,6 +90,14 @@ class StoredStep(NamedTuple):
     due_clock: int = NO_DUE
     due_ms: int = 0
     marked_by: int = 0  # the token of a run that wants it dropped if the task dies
+    # Of a signal, from feature level 4 on. Each asker is the id, origin and position of a timer.
+    flags: int = 0
+    askers: Any = ()
+
+
+def encode_step(step: StoredStep) -> bytes:
+    """The record. Without the later fields, it has the bytes of feature level 3."""
+    return pack(*step) if step.flags or step.askers else pack(*step[:-2])
 
 
 def size_of(step: StoredStep) -> int:
@@ -149,6 +162,8 @@ class StepsHead:
         self.reads = UNKNOWN
         # The keys of dropped signals have the numbers from `key_low` up to before `key_high`.
         self.key_low = self.key_high = 0
+        # Whether a workflow may wait for the answer to one of its signals.
+        self.has_askers = False
 
     @property
     def whole_size(self) -> int:
@@ -158,8 +173,9 @@ class StepsHead:
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
-        if self.reads or self.read_count or self.key_high:
+        if self.reads or self.read_count or self.key_high or self.has_askers:
             later += [self.read_count, self.reads, self.key_low, self.key_high]
+            later += [True] * self.has_askers
         else:
             del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
         # fmt: off
@@ -196,6 +212,7 @@ class StepsHead:
             head.passed = later[4]
         if len(later) > 5:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
+        head.has_askers = len(later) > 9
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

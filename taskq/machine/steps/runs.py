@@ -20,6 +20,7 @@ from taskq.machine.rules.ending import (
     return_to_place,
 )
 from taskq.machine.rules.outcome import end_lease, record_failure, repeated, reply_for, stale
+from taskq.machine.steps.answers import answered
 from taskq.machine.steps.children import add_child, redrive_child
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -32,13 +33,14 @@ from taskq.machine.steps.records import (
     TIMER,
     StepsHead,
     StoredStep,
+    encode_step,
     name_key,
     size_of,
     step_key,
     timer_rest,
 )
 from taskq.machine.steps.room import wait_for_room
-from taskq.machine.steps.signals import mark_read
+from taskq.machine.steps.signals import CLOSE, close, mark_read
 from taskq.machine.steps.waking import back_off, is_reached, open_timer, store_cancel, suspend
 from taskq.machine.store.counters import workflow_key
 from taskq.machine.store.leases import Lease
@@ -69,6 +71,7 @@ from taskq.messages.steps import (
 from taskq.results import OutcomeReply
 
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
+_ANSWER: Final[str] = StepKind.ANSWER.value
 _WORKFLOW: Final[str] = StepKind.WORKFLOW.value
 # Names of workflows that are stored. Further ones are not held back at the cluster's limits.
 NAME_COUNT_MAX: Final = 10_000
@@ -353,8 +356,14 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
     memory, head = state.memory(Workflows), begin(state, task)
     for position, step in wanted.replaced:
         memory.remove(state, head, position, step)
+    closes: list[StepResult] = []
     for result in wanted.results:
+        if result.kind == CLOSE and state.runs(levels.MAILBOX):
+            closes.append(result)
+            continue
         wanted.numbers[result.name] = _add_result(state, head, result)
+        if result.kind == _ANSWER and state.runs(levels.MAILBOX):
+            answered(state, task, result.name)
         if task.has_output:
             state.output.step_ended(state, task, result.name)
     dropped = {step.name: step for _, step in wanted.replaced}
@@ -363,6 +372,8 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
             add_child(state, task, head, child)
     for timer in wanted.timers:
         _add_timer(state, head, timer)
+    for result in closes:  # last, so that no step of the command has one of their names
+        close(state, head, result.value)
     if wanted.children and head.cancel and not head.cancel_point:
         memory.add_sweep(state, head, SPARING)
     state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
@@ -413,5 +424,5 @@ def _mark(state: State, head: StepsHead, name: str, token: int) -> None:
     however many steps were marked."""
     found = state.memory(Workflows).find(head.id, name_key(head.id, name))
     if found is not None and found[1].outcome and not head.is_dropped(found[1]):
-        state.view.put(step_key(head.id, found[0]), pack(*found[1]._replace(marked_by=token)))
+        state.view.put(step_key(head.id, found[0]), encode_step(found[1]._replace(marked_by=token)))
         head.marked_by = token

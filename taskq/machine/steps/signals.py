@@ -1,4 +1,4 @@
-"""What a task remembers of its signals: which it has read, and the keys of those that are gone.
+"""What a task remembers of its signals: which it has read or closed, and the keys of dropped ones.
 
 A signal is read for as long as the result of a wait names it. That result puts its position behind
 the signal's own, in the record of the signal's name. `Workflows.remove` takes the mark away. So the
@@ -13,6 +13,9 @@ Below feature level 4, a task keeps none. Only hashes are stored, which have the
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
 from taskq import levels
 from taskq.keyed_ids import keyed_id
 from taskq.machine.live.state import State
@@ -21,6 +24,7 @@ from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     KEY_SIZE,
     KNOWN,
+    OK,
     SIGNAL,
     StepsHead,
     StoredStep,
@@ -31,6 +35,11 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.store.task import COMPLETED, Task
 from taskq.messages import steps
+from taskq.messages.steps import CLOSE_COUNT_MAX, NAME_SIZE_MAX, SEPARATOR, StepKind, close_name
+
+CLOSE: Final[str] = StepKind.CLOSE.value
+# The value of such a result: the last number that the run has read, and the names of signals.
+_CLOSING: Final = re.compile(rf"[0-9]{{1,18}}(?:/[^/]{{1,{NAME_SIZE_MAX}}}){{1,{CLOSE_COUNT_MAX}}}")
 
 
 def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
@@ -51,6 +60,33 @@ def unread_count(state: State, task: Task) -> int:
     """How many signals a task has left unread; 0 if it has not ended, or if that is not known."""
     head = state.memory(Workflows).read_head(task.id) if task.state >= COMPLETED else None
     return head.signal_count - head.read_count if head is not None and head.reads == KNOWN else 0
+
+
+def is_closed(state: State, task_id: bytes, signal: str) -> bool:
+    """Whether a task has closed the signals of this name. Dropping that step opens them again."""
+    if state.lacks(levels.MAILBOX):
+        return False
+    found = state.memory(Workflows).find(task_id, name_key(task_id, close_name(signal)))
+    return found is not None and found[1].kind == CLOSE
+
+
+def close(state: State, head: StepsHead, value: bytes | None) -> None:
+    """Closes signals, unless one may have come since the run has read its steps. Either way the
+    task is told, so that it reads them again."""
+    head.told += 1
+    memory, text = state.memory(Workflows), (value or b"").decode("utf-8", "replace")
+    if not _CLOSING.fullmatch(text):
+        return
+    seen, *names = text.split(SEPARATOR)
+    if head.last - int(seen) > CLOSE_COUNT_MAX:
+        return
+    for _, step in memory.steps_after(head, int(seen)):
+        if step.kind == SIGNAL and step.name.partition(SEPARATOR)[0] in names:
+            return
+    for name in map(close_name, names):
+        if not memory.position_at(name_key(head.id, name)):
+            step = StoredStep(name, CLOSE, head.last + 1, state.wall, OK, state.wall)
+            memory.add(state, head, step)
 
 
 def was_dropped(state: State, head: StepsHead, name: str) -> bool:

@@ -30,7 +30,7 @@ from taskq.machine.steps.records import (
     size_of,
     timer_rest,
 )
-from taskq.machine.steps.signals import was_dropped
+from taskq.machine.steps.signals import is_closed, was_dropped
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
@@ -130,23 +130,24 @@ def save_task(state: State, task: Task) -> None:
         state.tasks.save(task)
 
 
-def signal(state: State, command: Signal) -> Signalled | Refusal:
+def signal(state: State, command: Signal, flags: int = 0) -> Signalled | Refusal:
     """Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
-    if SEPARATOR in command.name:
-        return refuse(ErrorCode.INVALID_REQUEST, f'name: must not contain "{SEPARATOR}"')
-    if not command.key:
-        return refuse(ErrorCode.INVALID_REQUEST, "key: is required")
+    if (refusal := why_invalid(command)) is not None:
+        return refusal
     task = state.tasks.load(command.task_id)
     if task is None:
         return no_task(command.task_id)
     memory, name = state.memory(Workflows), command.name + SEPARATOR + command.key
     head = memory.read_head(task.id) if task.steps else None
-    if head is not None and _knows_signal(state, head, name):
+    if head is not None and knows_signal(state, head, name):
         return Signalled(task.id, known=True)
     made = 1 if head is None else head.last + 1
-    step = StoredStep(name, SIGNAL, made, state.wall, OK, state.wall, command.value)
+    step = StoredStep(name, SIGNAL, made, state.wall, OK, state.wall, command.value, flags=flags)
     if (refusal := _why_no_signal(task, head, step)) is not None:
         return refusal
+    if head is not None and is_closed(state, task.id, command.name):
+        text = f'task {shown(task.id)} has closed the signal "{command.name}"'
+        return refuse(ErrorCode.WRONG_STATE, text)
     is_first = head is None
     head = memory.head_of(state, task)
     if is_first:
@@ -170,18 +171,38 @@ def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
     if lease is None:
         return stale(state, command.task_id)
     answer = signal(state, Signal(command.to, command.name, command.key, command.value))
-    memory = state.memory(Workflows)
-    head = memory.read_head(command.to)
-    if head and head.phase == EARLY and state.steps.is_workflow(state, state.leases.task_of(lease)):
-        # The sender may wait for an answer, so the receiver is not held at `steps_max_bytes`.
-        receiver = state.tasks.load(command.to)
-        assert receiver is not None, "signals without their task"
-        memory.set_phase(state, memory.head_of(state, receiver), OPEN)
-        let_go(state, receiver)
+    admit_receiver(state, state.leases.task_of(lease), command.to)
     return answer
 
 
-def _knows_signal(state: State, head: StepsHead, name: str) -> bool:
+def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
+    """A workflow may wait for an answer, so its receiver is not held at `steps_max_bytes`."""
+    memory = state.memory(Workflows)
+    head = memory.read_head(task_id)
+    if head and head.phase == EARLY and state.steps.is_workflow(state, sender):
+        receiver = state.tasks.load(task_id)
+        assert receiver is not None, "signals without their task"
+        memory.set_phase(state, memory.head_of(state, receiver), OPEN)
+        let_go(state, receiver)
+
+
+def why_invalid(command: Signal) -> Refusal | None:
+    """Refuses the name or the key of a signal."""
+    if SEPARATOR in command.name:
+        return refuse(ErrorCode.INVALID_REQUEST, f'name: must not contain "{SEPARATOR}"')
+    return None if command.key else refuse(ErrorCode.INVALID_REQUEST, "key: is required")
+
+
+def why_too_large(value: bytes) -> Refusal | None:
+    """Refuses the value of a signal."""
+    if len(value) <= steps.VALUE_SIZE_MAX:
+        return None
+    text = f"value: {len(value)} bytes; a signal may have at most {steps.VALUE_SIZE_MAX}"
+    return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
+
+
+def knows_signal(state: State, head: StepsHead, name: str) -> bool:
+    """Whether a task has had the signal `name/key`."""
     is_kept = state.view.get(name_key(head.id, name, SIGNAL)) is not None
     return is_kept or was_dropped(state, head, name)
 
@@ -190,11 +211,9 @@ def _why_no_signal(task: Task, head: StepsHead | None, step: StoredStep) -> Refu
     if task.state >= COMPLETED:
         text = f"task {shown(task.id)} is {TaskState(task.state).name.lower()}: it takes no signals"
         return refuse(ErrorCode.WRONG_STATE, text)
-    if (size := len(step.value or b"")) > steps.VALUE_SIZE_MAX:
-        text = f"value: {size} bytes; a signal may have at most {steps.VALUE_SIZE_MAX}"
-        return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
-    if head is None:
-        return None
+    refusal = why_too_large(step.value or b"")
+    if refusal is not None or head is None:
+        return refusal
     count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX
     if head.signal_count >= count_max // 2 or head.signal_size + size_of(step) > size_max // 2:
         text = f"a task may keep {count_max // 2} signals of {size_max // 2} bytes in all"

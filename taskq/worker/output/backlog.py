@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from taskq import sealed
-from taskq.functions.output import LINE, PROGRESS
+from taskq.functions.output import LINE, PROGRESS, VALUE
 from taskq.limits import MIB
 from taskq.messages.output import (
     LOG_SIZE_MAX,
@@ -20,8 +20,9 @@ from taskq.messages.output import (
     PART_WEIGHT,
     PIECE_WEIGHT,
     WRITE_WEIGHT_MAX,
+    NewValue,
     Part,
-    Write,
+    ValueWrite,
 )
 
 # The least time between two writes of a run.
@@ -84,8 +85,8 @@ class _Waiting(deque[Item]):
 
 
 class Backlog:
-    """The pieces, log lines and progress of one run, from `add` until the cluster has stored them.
-    Times are seconds of any monotonic clock."""
+    """The pieces, log lines, progress and values of one run, from `add` until the cluster has
+    stored them. Times are seconds of any monotonic clock."""
 
     def __init__(self, task_id: bytes, token: int) -> None:
         self.task_id = task_id
@@ -93,10 +94,11 @@ class Backlog:
         self.pieces = _Waiting(PIECES_WEIGHT_MAX)
         self.lines = _Waiting(LINES_WEIGHT_MAX)
         # The write that is under way.
-        self.write: Write | None = None
+        self.write: ValueWrite | None = None
         # Whether the cluster takes nothing more of this run.
         self.is_refused = False
         self._progress: tuple[Any, Any] | None = None
+        self._values: dict[str, NewValue] = {}
         self._sequence = 0
         self._next_at = 0.0
         # Whether the last write left something behind.
@@ -110,7 +112,7 @@ class Backlog:
     @property
     def has_waiting(self) -> bool:
         """Whether there is something to take."""
-        return bool(self.pieces or self.lines or self._progress)
+        return bool(self.pieces or self.lines or self._progress or self._values)
 
     @property
     def weight(self) -> int:
@@ -131,6 +133,8 @@ class Backlog:
             self._next_at = max(self._next_at, now)
         if kind == PROGRESS:
             self._progress = value
+        elif kind == VALUE:
+            self._values[step] = NewValue(step, *value)
         else:
             (self.lines if kind == LINE else self.pieces).add((step, value))
 
@@ -144,17 +148,24 @@ class Backlog:
         else:
             done()
 
-    def take(self, now: float) -> Write:
+    def take(self, now: float) -> ValueWrite:
         """Makes the next write."""
         room = WRITE_WEIGHT_MAX - PART_WEIGHT
+        values, spare = [], room // 2 if self.pieces or self.lines else 0
+        for name, one in list(self._values.items()):
+            if (weight := PART_WEIGHT + len(one.data)) <= room - spare:
+                values.append(self._values.pop(name))
+                room -= weight
         lines, left = [], room // 2 if self.pieces else room
         while self.lines and (weight := _weight(self.lines[0])) <= left:
             lines.append(self.lines.take()[1] or LOST)
             left, room = left - weight, room - weight
         self._sequence += 1
-        progress, self._progress = self._progress or (None, None), None
+        (done, of), self._progress = self._progress or (None, None), None
         parts = self._take_parts(room)
-        self.write = Write(self.task_id, self.token, self._sequence, parts, lines, *progress)
+        self.write = ValueWrite(
+            self.task_id, self.token, self._sequence, parts, lines, done, of, values
+        )
         # Counted from when it was due: a delay must not hold up all later writes of a steady run.
         is_on_time = now - INTERVAL_SECS / 2 < self._next_at <= now
         self._next_at = (self._next_at if is_on_time else now) + INTERVAL_SECS
@@ -178,7 +189,7 @@ class Backlog:
         return parts
 
     def _pass_marks(self) -> None:
-        while self._marks:
+        while self._marks and not self._values:
             piece_count, line_count, done = self._marks[0]
             if not (self.pieces.has_passed(piece_count) and self.lines.has_passed(line_count)):
                 break
@@ -190,7 +201,7 @@ class Backlog:
         """The cluster has stored `write`, or will never store it or anything later."""
         self.write = None
         if is_refused:
-            self.is_refused, self._progress = True, None
+            self.is_refused, self._progress, self._values = True, None, {}
             self.pieces, self.lines = _Waiting(0), _Waiting(0)
             self._after_write += [done for _, _, done in self._marks]
             self._marks.clear()

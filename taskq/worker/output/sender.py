@@ -1,13 +1,13 @@
 """Sends what the runs of a worker write, on one event loop.
 
     threads --put--> inbox --+
-    pool processes -----add--+--> the backlog of each run --> WriteOutput
+    pool processes -----add--+--> the backlog of each run --> WriteOutput, or WriteValues
 
 One command is under way at a time. It has a write of each run that is due, so load makes commands
 larger. It is repeated unchanged until it is answered, which keeps each run's output in order and
 stores it once.
 
-Version 0.2.0 closes the connection if a command that it does not know has a long list. So until
+An older node closes the connection if a command that it does not know has a long list. So until
 the cluster has accepted one, each command follows a short one that changes nothing.
 """
 
@@ -26,14 +26,16 @@ from typing import Any
 from uuid import UUID
 
 from taskq.client.leases.contact import PAUSE_SECS, is_temporary
-from taskq.errors import NotFound, Refusal, StaleToken, as_exception
+from taskq.errors import ErrorCode, NotFound, Refusal, StaleToken, as_exception
 from taskq.functions.output import PIECE
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.output import (
     COMMAND_WEIGHT_MAX,
     WRITE_WEIGHT_MAX,
+    ValueWrite,
     Write,
     WriteOutput,
+    WriteValues,
     weight_of,
 )
 from taskq.worker.output.backlog import PIECES_WEIGHT_MAX, Backlog, Done
@@ -51,6 +53,9 @@ _REFUSED = (
     "The output, progress and kept logs of task %s are discarded, and perhaps those of others. "
     "They need feature level 3 (see `taskq cluster upgrade`). The cluster answered: %s"
 )
+_NO_VALUES = (
+    "The values of task %s are discarded, and perhaps those of others. The cluster answered: %s"
+)
 _DROPPED = (
     "Task %s writes faster than the cluster stores, so its oldest pieces are dropped. A coroutine "
     "that awaits current_task().write_async(...) waits instead."
@@ -64,7 +69,7 @@ class OutputSender:
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        request: Callable[[WriteOutput], asyncio.Future[Any]],
+        request: Callable[[WriteOutput | WriteValues], asyncio.Future[Any]],
         task_of: Callable[[int], bytes | None],
     ) -> None:
         self.process = os.getpid()
@@ -83,7 +88,7 @@ class OutputSender:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
         self._is_sending = False
-        self._is_supported = False
+        self._supported: set[type] = set()
         self._is_hurried = False
         self._is_closed = False
         self._warned: set[str] = set()
@@ -248,22 +253,29 @@ class OutputSender:
         if self._is_closed:
             return
         writes = [one.write for one in backlogs if one.write]
-        if not self._is_supported:  # a write that skips a number is refused by itself
-            writes = [Write(writes[0].task_id, writes[0].token, writes[0].sequence + 1)]
+        shape = WriteValues if any(one.values for one in writes) else WriteOutput
+        if shape not in self._supported:  # a write that skips a number is refused by itself
+            writes = [ValueWrite(writes[0].task_id, writes[0].token, writes[0].sequence + 1)]
         try:
-            future = self._request(WriteOutput(writes))
+            if shape is WriteValues:
+                future = self._request(WriteValues(writes))
+            else:
+                future = self._request(WriteOutput([Write(*one[:-1]) for one in writes]))
         except Exception as error:  # noqa: BLE001 - no run may wait for ever
             future = self._loop.create_future()
             future.set_exception(error)
-        future.add_done_callback(partial(self._answered, backlogs))
+        future.add_done_callback(partial(self._answered, shape, backlogs))
 
-    def _answered(self, backlogs: list[Backlog], future: asyncio.Future[Any]) -> None:
+    def _answered(self, shape: type, backlogs: list[Backlog], future: asyncio.Future[Any]) -> None:
         if future.cancelled() or (future.exception() is None and self._is_closed):
             return
         errors: list[BaseException | None] = [future.exception()] * len(backlogs)
-        if errors[0] is None and not self._is_supported:
-            self._is_supported = True
+        if errors[0] is None and shape not in self._supported:
+            self._supported.add(shape)
             self._send(backlogs)
+            return
+        if shape is WriteValues and getattr(errors[0], "code", "") == ErrorCode.UNKNOWN_MESSAGE:
+            self._send_without_values(backlogs, errors[0])
             return
         if errors[0] is None:
             answers = future.result().answers
@@ -282,6 +294,13 @@ class OutputSender:
         else:
             self._is_sending = False
             self._send_due()
+
+    def _send_without_values(self, backlogs: list[Backlog], error: BaseException | None) -> None:
+        for backlog in backlogs:
+            if backlog.write is not None and backlog.write.values:
+                self._warn_once(_NO_VALUES, UUID(bytes=backlog.task_id), error)
+                backlog.write = backlog.write._replace(values=[])
+        self._send(backlogs)
 
     def _refused(self, backlog: Backlog, error: BaseException) -> None:
         if not (self._is_closed or isinstance(error, StaleToken | NotFound)):

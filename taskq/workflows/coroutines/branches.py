@@ -92,6 +92,12 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
             self._conductor.moved()
         return self.send(None)
 
+    @property
+    def heir(self) -> Branch | None:
+        """See `Caller`."""
+        living = next((one for one in self.line() if not (one.task and one.task.done())), None)
+        return None if living is self else living
+
     def is_handling(self) -> bool:
         """Whether it has waited in a handler of an exception, and has not left that since."""
         return bool(self.handled())

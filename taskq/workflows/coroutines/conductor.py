@@ -477,6 +477,7 @@ class Conductor:
         """The run keeps its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
         self._lookout.look_later()
+        self.run.send_values(unless_repeated=True)
         if not (self._waiting or self._lookout.has_waited_long):
             return False
         if not self.is_working:

@@ -57,6 +57,11 @@ class Caller:
     # What `taskq.shield()` has set, or what it has inherited from its maker.
     shield = _NOTHING
 
+    @property
+    def heir(self) -> Caller | None:
+        """If it has ended, the nearest of its makers that has not."""
+        return None
+
     def is_handling(self) -> bool:
         """Whether it stands in the handler of an exception that `sys.exception()` misses."""
         return False

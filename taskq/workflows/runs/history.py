@@ -18,6 +18,8 @@ SIGNAL: Final = StepKind.SIGNAL.value
 CANCEL: Final = StepKind.CANCEL.value
 CANCEL_POINT: Final = StepKind.CANCEL_POINT.value
 BACKOFF: Final = StepKind.BACKOFF.value
+ANSWER: Final = StepKind.ANSWER.value
+CLOSE: Final = StepKind.CLOSE.value
 OK: Final = StepOutcome.OK.value
 STEP: Final = "step"
 # Its function has returned something else than its plain annotation says.
@@ -50,6 +52,11 @@ _STEP_SIZE = 500
 def mark_of(signal: Step) -> str:
     """The name of the step which records that a signal could not be read."""
     return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
+
+
+def read_of(signal: Step) -> str:
+    """The name of the step by which a loop has taken a signal."""
+    return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}(read {signal.number})"
 
 
 def note_of(name: str, subject: str) -> str:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid5
 
@@ -29,12 +28,10 @@ from taskq.workflows.runs.history import (
     CHILD,
     INTERRUPTION,
     LAST,
-    MARK_ERROR,
     PATCHED,
     STEP,
     UNTYPED_STEP,
     as_in_code,
-    mark_of,
     note_of,
 )
 from taskq.workflows.runs.values import Schema, problem_of
@@ -100,12 +97,6 @@ class RunSteps:
         self._interruptions: list[StepResult] = []
         self._interrupted: set[str] = set()
         self._has_new_children = False
-        # The signals that waits of this run have taken.
-        self.taken: set[str] = set()
-        # By name, how many of the oldest signals are known to be taken.
-        self._taken_counts: dict[str, int] = {}
-        # By name, how waits of this run read signals.
-        self.signal_schemas: dict[str, Schema] = {}
 
     # --- names ------------------------------------------------------------------------------------
 
@@ -274,18 +265,6 @@ class RunSteps:
             _log.warning(text, context.name, context.id, stored.kind, stored.name, lack)
             raise run.release()
 
-    # --- signals ----------------------------------------------------------------------------------
-
-    def unread(self, name: str) -> Iterator[Step]:
-        """The signals of this name that no wait has taken, the oldest first."""
-        arrived, counts = self._history.arrivals.get(name, []), self._taken_counts
-        for index in range(counts.setdefault(name, 0), len(arrived)):
-            one = arrived[index]
-            if one.name not in self.taken and one.name not in self._history.taken:
-                yield one
-            elif index == counts[name]:
-                counts[name] += 1
-
     def problem_with(self, signal: Step, schema: Schema) -> str:
         """Why the value of a signal cannot be read; "" if it can."""
         try:
@@ -295,16 +274,3 @@ class RunSteps:
         except _UNREADABLE as error:
             return f"its value{problem_of(error)}"
         return ""
-
-    def passes_over(self, signal: Step, schema: Schema) -> bool:
-        """Whether a signal has killed the task before a redrive, and still cannot be read."""
-        return mark_of(signal) in self._history.steps and bool(self.problem_with(signal, schema))
-
-    def read_signals(self) -> list[int]:
-        """The numbers of the signals that a restart drops."""
-        history = self._history
-        done = history.taken | self.taken
-        if any(step.error_type == MARK_ERROR for step in history.steps.values()):
-            for name, schema in self.signal_schemas.items():  # without marks they would kill again
-                done.update(one.name for one in self.unread(name) if self.passes_over(one, schema))
-        return sorted(history.signals[name].number for name in done if name in history.signals)

@@ -32,6 +32,7 @@ from taskq.workflows.runs.errors import Suspended, causes, leaves
 from taskq.workflows.runs.exchange import Exchange
 from taskq.workflows.runs.history import History
 from taskq.workflows.runs.host import Host
+from taskq.workflows.runs.mailbox import Mailbox
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.values import Schema, StepCodec
 from taskq.workflows.runs.waits import Waitable, wait_for
@@ -116,6 +117,7 @@ class Run:
         self.steps = RunSteps(self)
         self.exchange = Exchange(self, has_begun=history is not None)
         self.cancel = Cancel(self)
+        self.mailbox = Mailbox(self)
         # The thread of a plain function, or what drives the run of a coroutine.
         self.thread_id = 0
         self.conductor: Conducting | None = None
@@ -154,6 +156,27 @@ class Run:
     def step_count(self) -> int:
         """How many steps its code has reached."""
         return len(self.steps.used)
+
+    def lacks(self, level: int) -> bool:
+        """Whether the run has read that its cluster is below this feature level."""
+        page = self.exchange.page
+        return page is not None and page.level < level and not self.is_direct
+
+    # --- values -----------------------------------------------------------------------------------
+
+    @property
+    def order(self) -> list[int]:
+        """How far its code has come, for `NewValue.order`. Signals that have waited in a backlog,
+        and the cancel, do not move its position."""
+        events = self.mailbox.received_count + self.cancel.is_raised
+        return [self.history.generation, self.steps.position, events]
+
+    def send_values(self, *, unless_repeated: bool = False) -> None:
+        """Sends the latest values that its code has set. That happens only once a replay is over:
+        before a new step, and when the run waits or ends."""
+        output = self.state.output
+        if output and output.unsent and not (unless_repeated and self.is_repeating):
+            output.send_values()
 
     # --- errors -----------------------------------------------------------------------------------
 
@@ -218,11 +241,14 @@ class Run:
         exchange.wants_flush |= exchange.has_urgent
         exchange.wants_read |= exchange.is_outdated
         exchange.announce()
+        self.send_values()
 
     def halt(self, report: Report) -> Suspended:
         """Halts the run, which will end with this command unless it has failed."""
         if self.phase is _GOING:
             self.phase = RunPhase.HALTED
+            if not isinstance(report, Nack):
+                self.send_values()
         if self.failure is None:
             self.report = report
         return Suspended()
@@ -252,7 +278,9 @@ class Run:
             error.add_note(f"(the first is {first_line(describe(errors[0]))})")
         if not all(isinstance(one, Exception) for one in errors):
             self.exchange.close()  # the run was stopped, and must end soon
-        elif self.cancel.ends_task(errors, self.failed_steps(error)):
+            return
+        self.send_values()
+        if self.cancel.ends_task(errors, self.failed_steps(error)):
             self.report = self.exchange.wait(cancelled=True)
         else:
             held = self._holders_of(error)

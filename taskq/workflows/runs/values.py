@@ -39,7 +39,7 @@ from taskq.typed.misfits import unmarked
 from taskq.typed.shape import Mismatch, Shape, is_secret, kind_of, whole
 from taskq.typed.signature import Types
 from taskq.typed.untyped import UNTYPED
-from taskq.workflows.runs.history import CHILD, SIGNAL
+from taskq.workflows.runs.history import CHILD, SIGNAL, TIMER
 
 
 class _Unset(Enum):
@@ -63,7 +63,7 @@ class Schema(NamedTuple):
 
     codec: Codec | None
     shape: Shape = UNTYPED
-    # For the result of a child, the keys of its app. `read` takes it decrypted.
+    # For a child's result or an answer, the keys of its app. `read` takes it decrypted.
     encryption: Encrypted | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
@@ -129,13 +129,15 @@ class StepCodec(NamedTuple):
             return None if value is None else opened(schema.encryption, value, *place)
         if stored.kind == SIGNAL:
             return opened_signal(self.encryption, value or b"", self.task_id, name)
+        if stored.kind == TIMER:  # that of an ask, under the name of the receiver's step
+            return opened_answer(schema.encryption, value, stored.child_id or b"", name)
         if self.key is None:
             return value
         return opened_step(self.encryption, value or b"", self.task_id, name)
 
     def lack_of_key(self, stored: Step, schema: Schema) -> str:
         """If the app lacks the key of a value, the words that say so after its name; else ""."""
-        encryption = schema.encryption if stored.kind == CHILD else self.encryption
+        encryption = schema.encryption if stored.kind in (CHILD, TIMER) else self.encryption
         key_id = lacked_key(encryption, stored.value)
         return key_id and lacks(encryption, key_id)
 
@@ -167,6 +169,13 @@ class StepCodec(NamedTuple):
 def opened_step(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
     """The clear value of the encrypted step `name`. Raises DecryptionError."""
     return decrypted(encryption, data, sealed.STEP, task_id, name.encode())
+
+
+def opened_answer(
+    encryption: Encrypted | None, data: bytes | None, task_id: bytes, step: str
+) -> bytes:
+    """The clear answer in a step of another task. Raises DecryptionError."""
+    return opened(encryption, data or b"", sealed.STEP, task_id, step.encode())
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:

@@ -9,19 +9,18 @@ from __future__ import annotations
 
 import heapq
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.functions.failure import describe
-from taskq.functions.rules import NoRetry
 from taskq.limits import DURATION_MS_MAX, NOTE_SIZE_MAX
 from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
 from taskq.workflows.runs.cancel import Shield
-from taskq.workflows.runs.history import BACKOFF, CHILD, MARK_ERROR, OK, SIGNAL, TIMER, mark_of
+from taskq.workflows.runs.history import BACKOFF, CHILD, OK, SIGNAL, TIMER
+from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.results import signal_value
-from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -46,8 +45,6 @@ class Waitable:
     place: str
     # Whether no cancel ends it, except where an earlier run has raised one.
     is_shielded: bool
-    # Whether an earlier run has stored how it ends, with the same effect.
-    is_decided = False
     # The least shield that covers it.
     shield = Shield.WORK
     # The name of the timer that ends it at the latest.
@@ -59,7 +56,13 @@ class Waitable:
         """The workflow's code begins to wait."""
         self.is_shielded = run.cancel.shield() >= self.shield
         if run.steps.awaited:
-            run.steps.reach_wait(self.note(run))
+            stored, page = self.decision(run), run.exchange.page
+            if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
+                run.steps.reach_wait(self.note(run))  # it had not ended before that suspension
+
+    def decision(self, run: Run) -> Step | None:
+        """The step in which an earlier run has stored how it ends. No cancel changes that."""
+        return None
 
     def number(self, run: Run) -> int:
         """The number of the result that ends it; 0 if there is none yet."""
@@ -69,7 +72,7 @@ class Waitable:
         """Whether the cancel ends it."""
         cancel = run.cancel
         return bool(cancel.number) and cancel.ends(
-            self.place, self.number(run), is_shielded=self.is_shielded or self.is_decided
+            self.place, self.number(run), is_shielded=self.is_shielded or bool(self.decision(run))
         )
 
     def end(self, run: Run, number: int) -> Any:
@@ -175,9 +178,9 @@ class Children(Waitable):
 
 class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
-    Returns the kind of the winner, and the name of the child or the value of the signal."""
+    Returns the kind of the winner, and the name of the child or the signal with its value."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored", "is_decided", "shield")
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "shield")
 
     def __init__(
         self,
@@ -186,15 +189,15 @@ class Choice(_Timed):
         kind: str,
         children: Sequence[str],
         timeout: Duration | datetime | None,
-        signal: tuple[str, Schema] | None = None,
+        signal: SignalKind | None = None,
         is_checked: bool = False,
     ) -> None:
         self.name = self.place = name
         self._kind, self._children, self._signal = kind, children, signal
-        if signal is not None:
-            run.steps.signal_schemas[signal[0]] = signal[1]
         self._stored = run.steps.use(name, kind, is_checked)
-        self.is_decided = self._stored is not None
+        if signal is not None:
+            run.mailbox.check_open([signal])
+            run.mailbox.listen(signal)
         self.shield = Shield.WORK if signal is None else Shield.ALL
         self.timer, self._unstarted = "", None
         if timeout is not None:
@@ -202,11 +205,8 @@ class Choice(_Timed):
             if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
-    def begin(self, run: Run) -> None:
-        awaited, stored, page = run.steps.awaited, self._stored, run.exchange.page
-        super().begin(run)
-        if stored is not None and page is not None and stored.ended_wall_ms <= page.waited_wall_ms:
-            run.steps.awaited = awaited  # it has ended before that suspension
+    def decision(self, run: Run) -> Step | None:
+        return self._stored
 
     def number(self, run: Run) -> int:
         if self._stored is None:
@@ -219,7 +219,7 @@ class Choice(_Timed):
     def _winner(self, run: Run) -> Step | None:
         found = [_ended(run, name) for name in (*self._children, self.timer)]
         if self._signal is not None:
-            found.append(next(_takeable(run, *self._signal), None))
+            found.append(run.mailbox.oldest(self._signal))
         return min(filter(None, found), key=lambda one: one.number, default=None)
 
     def take(self, run: Run) -> tuple[str, Any]:
@@ -230,65 +230,35 @@ class Choice(_Timed):
         if kind == CHILD and name in self._children:
             return kind, name
         signal = self._signal
-        if kind == CHILD or signal is None or name.partition(SEPARATOR)[0] != signal[0]:
+        if kind == CHILD or signal is None or name.partition(SEPARATOR)[0] != signal.name:
             raise run.steps.changed(
                 self.name, f"was ended by the {kind} {name!r}, but waits for others"
             )
-        return kind, signal_value(run, self.name, run.history.signals[name], signal[1])
+        stored = run.history.signals[name]
+        return kind, (stored, signal_value(run, self.name, stored, signal.schema))
 
     def _decide(self, run: Run) -> tuple[str, str]:
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
-        if winner.kind == SIGNAL:
-            self._check_signal(run, winner)
-            run.steps.taken.add(winner.name)
         loser = self.timer if self._unstarted is None and winner.kind != TIMER else ""
-        value = json.dumps({winner.kind: winner.name}).encode()
-        # Not urgent: until it is stored, every run finds the same winner.
-        run.exchange.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
+        if winner.kind == SIGNAL and self._signal is not None:
+            run.mailbox.check(winner, self._signal, self.name)
+            run.mailbox.take(winner, self.name, loser)
+        else:  # not urgent: until it is stored, every run finds the same winner
+            value = json.dumps({winner.kind: winner.name}).encode()
+            run.exchange.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
         return winner.kind, winner.name
-
-    def _check_signal(self, run: Run, signal: Step) -> None:
-        """Halts the run if the signal cannot be read."""
-        assert self._signal is not None
-        name, schema = self._signal
-        run.steps.require_key(signal, schema)
-        problem = run.steps.problem_with(signal, schema)
-        if not problem:
-            return
-        if lack := run.codec.lack_of_key(signal, schema):
-            # All at once: each would take all releases, and a redrive of its own.
-            others = _takeable(run, name, schema)
-            invalid = [one for one in others if run.codec.lack_of_key(one, schema) == lack]
-            text = (
-                f"The signal {name!r} {lack}. Add the key to all workers, "
-                f"or a redrive passes over the signals that need it ({len(invalid):,})."
-            )
-        else:
-            invalid = [signal]
-            text = (
-                f"The signal {signal.name!r} cannot be decoded: {problem}. "
-                f"After a redrive, {self.name!r} passes it over."
-            )
-        for one in invalid:
-            run.exchange.store(StepResult(mark_of(one), error_type=MARK_ERROR, error=problem))
-        raise run.fail(NoRetry(text))
 
     def open_children(self, run: Run) -> int:
         return 1 if self._children else 0
 
     def note(self, run: Run) -> str:
-        parts = [] if self._signal is None else [f"the signal {_quoted(self._signal[0])}"]
+        parts = [] if self._signal is None else [f"the signal {_quoted(self._signal.name)}"]
         if len(self._children) > 1:
             parts.append(f"the first of {len(self._children)} children")
         elif self._children:
             parts.append(f"the child {_quoted(self._children[0])}")
         return " or ".join(parts)
-
-
-def _takeable(run: Run, name: str, schema: Schema) -> Iterator[Step]:
-    """The signals that a wait may take, the oldest first."""
-    return (one for one in run.steps.unread(name) if not run.steps.passes_over(one, schema))
 
 
 def _ended(run: Run, name: str) -> Step | None:

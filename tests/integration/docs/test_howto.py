@@ -19,6 +19,7 @@ from tests.nodes import serving_node
 APART = {"testing", "services"}
 PAGES = {path.stem: path for path in (DOCS / "howto").glob("*.md") if path.stem not in APART}
 PAGES["workflows"] = DOCS / "workflows.md"
+PAGES["talking"] = DOCS / "talking.md"
 PAGES["agents"] = DOCS / "agents.md"
 # Web servers take free ports. `taskq dev` has its page, which other tests switch off.
 SERVERS = {"FLASK_RUN_PORT": "0", "UVICORN_PORT": "0", "TASKQ_API__ENABLE_REST": "true"}

@@ -1,0 +1,143 @@
+"""A mailbox that closes when it is idle, and senders that start a workflow if there is none.
+
+The rule: a run closes its signal only in an entry that finds no signal newer than the run's last
+read. A send goes to the holder of the unique key unless that has closed, and otherwise to a
+successor, which the same entry makes. It leaves a receipt under the unique key, and an answer
+leaves one, too. A restart opens the signal again, and takes the successor's signals back.
+
+State: the holder (its unread and read signals, those that its run has seen, whether it has closed),
+the successor's signals, the receipts, and how often each signal was booked. A run may be lost at
+any moment, and a sender repeats its send until it has fetched its answer.
+
+Bound: three senders, and a workflow that either always ends after its loop or always restarts.
+
+Each accepted signal is booked once, and its sender gets the answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import NamedTuple
+
+from chaos.models.explore import Broken, Step
+
+SENDER_COUNT = 3
+NONE: frozenset[int] = frozenset()
+
+
+class Wording(StrEnum):
+    """The rule, and what each unsafe wording gets wrong."""
+
+    RULE = "as worded"
+    BLIND_CLOSE = "the signal is closed if the run has seen none, whatever has come since"
+    NO_SUCCESSOR = "a holder that has closed its signal still gets the sends"
+    KEYS_OF_TASK = "only the task that has got a signal knows its key"
+    ANSWER_ONLY_STEP = "an answer is kept only as a step, which a restart drops"
+    SUCCESSOR_KEEPS = "a restart leaves the successor its signals"
+
+
+class Holder(NamedTuple):
+    """`seen` is what its run has loaded of `unread`; None without a run. `known` are its keys."""
+
+    unread: tuple[int, ...] = ()
+    seen: tuple[int, ...] | None = None
+    known: frozenset[int] = NONE
+    is_closed: bool = False
+
+
+class State(NamedTuple):
+    """`kept` are the answers that can be read, and `fetched` those that their senders have."""
+
+    restarts: bool
+    holder: Holder | None = None
+    successor: tuple[int, ...] = ()
+    receipts: frozenset[int] = NONE
+    booked: frozenset[int] = NONE
+    kept: frozenset[int] = NONE
+    fetched: frozenset[int] = NONE
+
+
+class Model:
+    """Senders beside the runs of one unique key."""
+
+    milestones = frozenset({"send", "load", "book", "close", "end", "restart", "fetch", "lose"})
+
+    def __init__(self, wording: Wording, wider: int = 0) -> None:
+        self.wording = wording
+        self.senders = frozenset(range(SENDER_COUNT + wider))
+
+    def initial(self) -> Iterator[State]:
+        """No task has the key."""
+        yield from (State(restarts=False), State(restarts=True))
+
+    def broken(self, state: State) -> str | None:
+        """All is said by the steps."""
+        return None
+
+    def settled(self, state: object) -> bool:
+        """Each sender has its answer."""
+        return isinstance(state, State) and state.fetched == self.senders
+
+    def steps(self, state: State) -> Iterator[Step[State]]:
+        """The senders, and then the holder."""
+        for one in sorted(self.senders - state.fetched):
+            yield Step("send", f"signal {one}", self._sent(state, one))
+            if one in state.kept:
+                yield Step("fetch", f"answer {one}", state._replace(fetched=state.fetched | {one}))
+        if state.holder is not None:
+            yield from self._run(state, state.holder)
+
+    def _sent(self, state: State, one: int) -> State:
+        holder = state.holder or Holder()
+        if one in state.receipts or one in holder.known or one in state.successor:
+            return state
+        if self.wording is not Wording.KEYS_OF_TASK:
+            state = state._replace(receipts=state.receipts | {one})
+        if holder.is_closed and self.wording is not Wording.NO_SUCCESSOR:
+            return state._replace(successor=(*state.successor, one))
+        return state._replace(holder=_given(holder, (one,)))
+
+    def _run(self, state: State, holder: Holder) -> Iterator[Step[State]]:
+        if holder.seen is None:
+            loaded = holder._replace(seen=holder.unread)
+            yield Step("load", "the steps", state._replace(holder=loaded))
+            return
+        waiting = holder._replace(seen=None)
+        yield Step("lose", "the run", state._replace(holder=waiting), fault=True)
+        if holder.is_closed:
+            yield self._restart(state, waiting) if state.restarts else _end(state, holder)
+        elif holder.seen:
+            yield _book(state, holder, holder.seen)
+        else:
+            closes = not holder.unread or self.wording is Wording.BLIND_CLOSE
+            after = state._replace(holder=waiting._replace(is_closed=closes))
+            yield Step("close", "the signal" if closes else "in vain", after)
+
+    def _restart(self, state: State, holder: Holder) -> Step[State]:
+        holder = holder._replace(is_closed=False)
+        if self.wording is not Wording.SUCCESSOR_KEEPS:
+            holder, state = _given(holder, state.successor), state._replace(successor=())
+        if self.wording is Wording.ANSWER_ONLY_STEP:
+            state = state._replace(kept=NONE)
+        return Step("restart", "the holder", state._replace(holder=holder))
+
+
+def _given(holder: Holder, signals: tuple[int, ...]) -> Holder:
+    return holder._replace(unread=holder.unread + signals, known=holder.known.union(signals))
+
+
+def _book(state: State, holder: Holder, seen: tuple[int, ...]) -> Step[State]:
+    one = seen[0]
+    if one in state.booked:
+        return Step("book", f"signal {one}", Broken(f"signal {one} is booked twice"))
+    holder = holder._replace(unread=holder.unread[1:], seen=seen[1:])
+    after = state._replace(holder=holder, booked=state.booked | {one}, kept=state.kept | {one})
+    return Step("book", f"signal {one}", after)
+
+
+def _end(state: State, holder: Holder) -> Step[State]:
+    if holder.unread:
+        return Step("end", "the holder", Broken(f"signal {holder.unread[0]} is never read"))
+    heir = _given(Holder(), state.successor) if state.successor else None
+    return Step("end", "the holder", state._replace(holder=heir, successor=()))

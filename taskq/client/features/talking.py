@@ -1,0 +1,72 @@
+"""Waits for the answer to a signal, and for the values of a task. Both stay encoded here."""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any
+from uuid import UUID
+
+from taskq.client.calls.moment import Duration, seconds_of
+from taskq.client.core import Core
+from taskq.client.output import WAIT_SECONDS
+from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, Unavailable
+from taskq.messages.mailbox import Answer, ReadAnswer
+from taskq.messages.output import ReadValues
+from taskq.messages.steps import StepOutcome
+
+# A request whose time is over still gets so long for its reply.
+_REPLY_SECONDS = 1.0
+
+
+class TimeLimit:
+    """The `timeout` of a wait that takes several requests. Raises TypeError or ValueError."""
+
+    def __init__(self, timeout: Duration | None) -> None:
+        self.seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
+        self._end = time.monotonic() + self.seconds
+
+    @property
+    def left(self) -> float:
+        """Its remaining seconds."""
+        return max(self._end - time.monotonic(), 0.0)
+
+    def for_request(self, core: Core, wait: float = 0.0) -> float:
+        """The time-out of a request that waits so long at the node."""
+        usual = wait + core.channel.timeout
+        return min(usual, self.left + _REPLY_SECONDS) if self.seconds else usual
+
+    async def wait(self, core: Core, question: ReadAnswer | ReadValues) -> Any:
+        """The reply to a question that waits for the remaining time, or a part of it."""
+        wait = min(self.left, core.channel.wait_seconds(WAIT_SECONDS, question.task_id))
+        waiting = question._replace(wait_ms=math.ceil(wait * 1000))
+        return await core.call(waiting, self.for_request(core, wait))
+
+
+async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) -> Answer:
+    """Raises NotAnswered, TimeoutError and NotFound. The signal has been sent, so it raises
+    OutcomeUnknown if the cluster is lost before the time is over."""
+    while True:
+        try:
+            answer: Answer = await limit.wait(core, question)
+        except (ConnectionFailed, Unavailable) as error:
+            if limit.left:
+                text = f"the signal {question.name!r} was sent, but its answer cannot be read"
+                raise OutcomeUnknown(f"{text}: {error}") from error
+            answer = Answer(question.task_id)
+        if answer.outcome == StepOutcome.OK:
+            return answer
+        if answer.outcome:
+            raise not_answered(answer.task_id, question.name, answer.error)
+        if not limit.left:
+            raise TimeoutError(
+                f"task {UUID(bytes=answer.task_id)} has the signal {question.name!r}, but has not "
+                f"answered within {limit.seconds:g} s; ask again with the key {question.key!r}"
+            )
+        question = question._replace(task_id=answer.task_id)
+
+
+def not_answered(task_id: bytes, signal: str, why: str) -> NotAnswered:
+    """The exception for an answer that has failed."""
+    shown = str(UUID(bytes=task_id))
+    return NotAnswered(shown, f"task {shown} does not answer the signal {signal!r}: {why}")

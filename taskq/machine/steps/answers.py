@@ -1,0 +1,180 @@
+"""Answers to signals: where they are kept, and how they reach their askers.
+
+An answer is a step of the receiver, `signal/(answer N)`, where N is the number of the signal. A
+restart may drop it in the next entry, so it also leaves a *receipt* for the repeat window.
+
+A program waits with `ReadAnswer`. A workflow waits with a timer, which is noted in the signal
+(`StoredStep.askers`). That timer gets the answer as its result, or the reason why there is none.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.keyed_ids import keyed_id
+from taskq.machine.live.scope import KeyScope, covers
+from taskq.machine.live.state import State
+from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.records.record import pack, unpack
+from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.records import SIGNAL, StepsHead, StoredStep, name_key, timer_rest
+from taskq.machine.steps.signals import is_unread, was_dropped
+from taskq.machine.steps.waking import wake_if_reached
+from taskq.machine.store.task import COMPLETED, Task, no_task, shown
+from taskq.messages import steps
+from taskq.messages.mailbox import Answer, ReadAnswer
+from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
+from taskq.results import TaskState
+
+FAILED: Final[str] = StepOutcome.FAILED.value
+
+_NUMBER: Final = re.compile(r"([0-9]{1,18})\)\Z")
+
+
+# --- receipts -------------------------------------------------------------------------------------
+
+
+def keep_receipt(state: State, owner: bytes, name: str, *fields: Any) -> None:
+    """Notes something about the signal `name/key` of a task or a unique key, for the repeat window.
+    A receipt is an id without a task, whose note begins with that id."""
+    digest, ids = _digest(owner, name), state.tasks.forgotten_ids
+    if ids.note_of(digest).startswith(digest):
+        ids.change_note(digest, digest + pack(*fields))
+    elif not state.tasks.knows(digest):
+        ids.add(digest, state.window_end(state.elapsed), digest + pack(*fields))
+
+
+def find_receipt(state: State, owner: bytes, name: str) -> list[Any]:
+    """The fields that `keep_receipt` has noted; empty without a receipt."""
+    digest = _digest(owner, name)
+    note = state.tasks.forgotten_ids.note_of(digest)
+    return unpack(note[ID_SIZE:]) if note.startswith(digest) else []
+
+
+def _digest(owner: bytes, name: str) -> bytes:
+    return keyed_id(name, pack("signal", owner))
+
+
+# --- reading --------------------------------------------------------------------------------------
+
+
+def read_answer(state: State, question: ReadAnswer, scope: KeyScope | None) -> Answer | Refusal:
+    """Refused: NOT_FOUND."""
+    return find_answer(state, question.task_id, question.name + SEPARATOR + question.key, scope)
+
+
+def awaited(state: State, question: ReadAnswer) -> list[bytes]:
+    """What must be written or end before a signal has an outcome; empty if it has one now."""
+    answer = read_answer(state, question, None)
+    if isinstance(answer, Refusal) or answer.outcome:
+        return []
+    name = question.name + SEPARATOR + question.key
+    return [answer.task_id, name_key(answer.task_id, name, SIGNAL)]
+
+
+def find_answer(
+    state: State, task_id: bytes, name: str, scope: KeyScope | None = None
+) -> Answer | Refusal:
+    """What has become of the signal `name/key` that a task has got."""
+    answer = _own_answer(state, task_id, name, scope)
+    if isinstance(answer, Answer) and answer.task_id != task_id:  # see `mailbox.take_back`
+        return _own_answer(state, answer.task_id, name, scope)
+    return answer
+
+
+def _own_answer(
+    state: State, task_id: bytes, name: str, scope: KeyScope | None
+) -> Answer | Refusal:
+    memory, task = state.memory(Workflows), state.tasks.load(task_id)
+    if task is not None and not covers(scope, task.queue):
+        return no_task(task_id)
+    head = None if task is None else memory.read_head(task_id)
+    if task and head and (number := memory.position_at(name_key(task_id, name, SIGNAL))):
+        if found := memory.find(task_id, name_key(task_id, answer_name(name, number))):
+            return _answer_in(task_id, found[1])
+        return _without_answer(state, task, head, name)
+    if (receipt := find_receipt(state, task_id, name)) and covers(scope, receipt[0]):
+        return Answer(*receipt[1:])
+    if head is not None and was_dropped(state, head, name):
+        text = "it has restarted without answering, or its answer is no longer kept"
+        return Answer(task_id, FAILED, error=text)
+    if task is None:
+        return no_task(task_id)
+    return refuse(ErrorCode.NOT_FOUND, f'task {shown(task_id)} has no signal "{name}"')
+
+
+def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
+    return Answer(task_id, step.outcome, step.value, step.error, step.name)
+
+
+def _without_answer(state: State, task: Task, head: StepsHead, name: str) -> Answer:
+    if task.state < COMPLETED:
+        return Answer(task.id)
+    missed = "reading the signal" if is_unread(state, head, name) else "answering"
+    text = f"it has ended as {TaskState(task.state).name.lower()} without {missed}"
+    return Answer(task.id, FAILED, error=text)
+
+
+# --- telling --------------------------------------------------------------------------------------
+
+
+def answered(state: State, task: Task, name: str) -> None:
+    """A run has stored the result `name`, of the kind `answer`."""
+    memory, number = state.memory(Workflows), _NUMBER.search(name)
+    signal = memory.step_at(task.id, int(number[1])) if number else None
+    if signal and signal.kind == SIGNAL and name == answer_name(signal.name, signal.made):
+        keep_receipt(state, task.id, signal.name, task.queue, *_stored(memory, task.id, name))
+        note_outcome(state, task.id, signal)
+
+
+def _stored(memory: Workflows, task_id: bytes, name: str) -> Answer:
+    found = memory.find(task_id, name_key(task_id, name))
+    assert found is not None, "an answer without its step"
+    return _answer_in(task_id, found[1])
+
+
+def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:
+    """A signal may have got an outcome. Workflows are told at the end of the entry, because a rule
+    that is under way may hold a copy of their tasks."""
+    state.written.add(name_key(task_id, signal.name, SIGNAL))
+    state.memory(Workflows).asks += [(task_id, signal.name, asker) for asker in signal.askers]
+
+
+def open_ask(state: State, asker: Any) -> StoredStep | None:
+    """The timer of one of `StoredStep.askers`, if it still waits."""
+    (task_id, origin, position), memory = asker, state.memory(Workflows)
+    head = memory.read_head(task_id)
+    return memory.step_at(task_id, position) if head and head.origin == origin else None
+
+
+def tell_askers(state: State) -> None:
+    """Gives the timers of asking workflows their answers, and wakes those workflows."""
+    memory = state.memory(Workflows)
+    asks, memory.asks = memory.asks, []
+    for task_id, name, asker in asks:
+        if (timer := open_ask(state, asker)) is None:
+            continue
+        answer = find_answer(state, task_id, name)
+        if isinstance(answer, Refusal):
+            answer = Answer(task_id, FAILED, error="it was deleted")
+        if answer.outcome and (head := memory.find_head(state, asker[0])):
+            memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
+            memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
+            head.told += 1
+            wake_if_reached(state, head)
+
+
+def _with_answer(state: State, head: StepsHead, timer: StoredStep, answer: Answer) -> StoredStep:
+    if answer.value and head.size + len(answer.value) > steps.STEPS_SIZE_MAX:
+        text = f"its answer does not fit: the steps of a task may have {steps.STEPS_SIZE_MAX} bytes"
+        answer = Answer(answer.task_id, FAILED, error=text)
+    return timer._replace(
+        outcome=answer.outcome,
+        ended_wall=state.wall,
+        value=answer.value,
+        error=answer.error,
+        child_id=answer.task_id,
+        child_name=answer.step.partition(SEPARATOR)[2],
+    )

@@ -1,0 +1,374 @@
+"""Loops over signals, signals that start their workflow, and answers."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+
+import pytest
+
+import taskq
+from taskq.messages.mailbox import Deliver
+from tests.integration.workflows.conftest import deploy, error_of, state_of
+from tests.waiting import until
+
+added = taskq.Signal("added", int, answer=Decimal)
+paid = taskq.Signal("paid")
+HOUR = 3600
+
+
+@pytest.fixture(params=["plain", "async"])
+def cart(request, app):
+    """Answers with its sum, except to 0. After its loop it takes a minute to end."""
+
+    def plain(user: str) -> list[int]:
+        items = []
+        for item in added.each(idle=HOUR):
+            if item:
+                items.append(item)
+                added.answer(Decimal(sum(items)))
+        taskq.sleep("checkout", 60)
+        return items
+
+    async def coroutine(user: str) -> list[int]:
+        items = []
+        async for item in added.each(idle=HOUR):
+            if item:
+                items.append(item)
+                added.answer(Decimal(sum(items)))
+        await taskq.sleep_async("checkout", 60)
+        return items
+
+    function = plain if request.param == "plain" else coroutine
+    return app.workflow(name="cart", unique=["user"])(function)
+
+
+@pytest.fixture
+def after(broker, work):
+    def let_pass(*durations):
+        for seconds in durations:
+            work()
+            broker.advance(seconds)
+        work()
+
+    return let_pass
+
+
+def holder(app, spec):
+    return app.handle(app.client.steps.holder(spec.queue, spec.unique))
+
+
+def ask(to, item, key, **more):
+    return added.ask(to, item, key=key, timeout=0, start=isinstance(to, taskq.TaskSpec), **more)
+
+
+# --- each -----------------------------------------------------------------------------------------
+
+
+def test_each_signal_starts_the_idle_time_anew(cart, after):
+    handle = cart.submit("ann")
+    for item in (1, 2, 3):
+        added.send(handle, item)
+        after(HOUR - 1)
+    assert 'the signal "added"' in handle.status().waits.text
+    after(1)
+    with pytest.raises(taskq.RequestRefused, match='has closed the signal "added"'):
+        added.send(handle, 4)
+    after(60)
+    assert handle.result(0) == [1, 2, 3]
+    assert handle.status().unread_signals == 0
+
+
+def test_a_signal_after_the_timer_keeps_the_loop_open(cart, broker, after):
+    handle = cart.submit("ann")
+    after()
+    broker.advance(HOUR)
+    added.send(handle, 1)
+    after(HOUR - 1)
+    added.send(handle, 2)
+    after(HOUR, 60)
+    assert handle.result(0) == [1, 2]
+
+
+def test_several_signals_come_in_the_order_of_the_log(app, after):
+    @app.workflow
+    def flow():
+        return [[one.name, value] for one, value in taskq.each(added, paid, idle=1)]
+
+    handle = flow.submit()
+    for signal, value in ((paid, 1), (added, 2), (paid, 3)):
+        signal.send(handle, value)
+    after(1)
+    assert handle.result(0) == [["paid", 1], ["added", 2], ["paid", 3]]
+
+
+def test_a_loop_without_idle_time_reads_what_a_break_has_left(app, work):
+    @app.workflow
+    def flow():
+        first = added.wait()
+        for signal, _ in taskq.each(added, paid):
+            if signal is paid:
+                break
+        return [first, *added.each(idle=0), *added.each(idle=0)]
+
+    handle = flow.submit()
+    added.send(handle, 1)
+    paid.send(handle)
+    for item in range(2, 100):
+        added.send(handle, item)
+    work()
+    assert handle.result(0) == list(range(1, 100))
+
+
+def test_a_deploy_may_add_a_signal_to_a_loop(app, after):
+    app.workflow(name="flow")(lambda: list(added.each(idle=HOUR)))
+    handle = app.tasks["flow"].submit()
+    added.send(handle, 1)
+    after(1)
+    deploy(app, "flow")(lambda: [value for _, value in taskq.each(paid, added, idle=HOUR)])
+    paid.send(handle, 2)
+    after(HOUR)
+    assert handle.result(0) == [1, 2]
+
+
+def test_branches_share_the_signals_and_answer_their_own(app, after):
+    async def serve():
+        async for item in added.each(idle=HOUR):
+            await taskq.sleep_async(f"think {item}", item)
+            added.answer(Decimal(-item))
+
+    @app.workflow
+    async def flow():
+        await asyncio.gather(serve(), serve())
+
+    handle = flow.submit()
+    for item in (5, 1, 2):
+        added.send(handle, item, key=str(item))
+    after(1, 2, 2, HOUR)
+    assert [ask(handle, one, str(one)) for one in (5, 1, 2)] == [-5, -1, -2]
+    assert state_of(handle) == "COMPLETED"
+
+
+def test_a_cancel_ends_the_loop(cart, after):
+    handle = cart.submit("ann")
+    added.send(handle, 1)
+    after()
+    handle.cancel()
+    after()
+    assert state_of(handle) == "CANCELLED"
+
+
+def test_a_direct_call_has_no_signals(cart):
+    result = cart("ann")
+    assert (result if isinstance(result, list) else asyncio.run(result)) == []
+
+
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [
+        (lambda: [*added.each(idle=0), *added.each(idle=1)], "has closed it"),
+        (lambda: [*added.each(idle=0), added.wait()], "has closed it"),
+        (lambda: added.each(idle=-1), "idle: "),
+        (lambda: taskq.each([added]), "must be a taskq.Signal"),
+        (lambda: taskq.each(added, added), "different names"),
+        (lambda: added.answer(Decimal(1)), "nobody has asked"),
+        (lambda: [added.wait(), added.answer(Decimal(1)), added.answer(Decimal(2))], "nobody has"),
+        (lambda: [added.wait(), added.answer([])], "signal added: the answer"),
+        (paid.answer, "it has no answer"),
+    ],
+)
+def test_a_mistake_in_the_code_is_named_at_once(app, broker, code, text):
+    handle = app.workflow(name="flow")(lambda: code()).submit()  # noqa: PLW0108
+    added.send(handle, 1)
+    broker.run(app)
+    assert text in error_of(handle)
+
+
+# --- start ----------------------------------------------------------------------------------------
+
+
+def test_a_closed_cart_gets_a_successor_and_keys_count_once(app, cart, after):
+    ann = cart.spec("ann")
+    assert added.send(ann, 1, start=True, key="a")
+    first = holder(app, ann)
+    after(HOUR)
+    assert not added.send(ann, 1, start=True, key="a")
+    assert added.send(ann, 2, start=True, key="b")
+    assert added.send(ann, 3, start=True, key="c")
+    after(60)
+    second = holder(app, ann)
+    assert [ask(ann, 0, key) for key in "bc"] == [2, 5]
+    after(HOUR, 60)
+    assert (first.result(0), second.result(0)) == ([1], [2, 3])
+
+
+def test_an_answer_outlasts_its_task_for_the_repeat_window(app, broker, work):
+    @app.workflow(unique=True)
+    def flow():
+        added.answer(Decimal(added.wait()))
+
+    added.send(flow.spec(), 1, start=True, key="a")
+    handle = holder(app, flow.spec())
+    work()
+    app.client.actions.delete([handle.id])
+    broker.advance(599)
+    assert ask(flow.spec(), 2, "a") == 1
+    broker.advance(60)
+    assert added.send(flow.spec(), 2, start=True, key="a")
+
+
+def test_a_restart_takes_the_signals_of_its_successor(app, after):
+    @app.workflow(unique=lambda total: "account")
+    def account(total: int):
+        for item in added.each(idle=1):
+            added.answer(Decimal(total := total + item))
+        taskq.sleep("report", 5)
+        taskq.restart(total)
+
+    added.send(account.spec(0), 1, start=True, key="a")
+    after(1)
+    added.send(account.spec(0), 2, start=True, key="b")
+    after(5)
+    assert [ask(account.spec(0), 0, key) for key in "ab"] == [1, 3]
+    assert sorted(one.state.name for one in app.client.tasks()) == ["CANCELLED", "SCHEDULED"]
+
+
+def test_start_needs_the_spec_of_a_unique_workflow(app):
+    plain = app.task(name="plain", unique=True)(lambda: None)
+    flow = app.workflow(name="flow")(lambda: None)
+    for to, text in ((plain.spec(), "not a workflow"), (flow.spec(), "unique"), ("key", "spec")):
+        with pytest.raises((TypeError, ValueError), match=text):
+            added.send(to, 1, start=True)
+    assert not list(app.client.tasks())
+
+
+# --- ask ------------------------------------------------------------------------------------------
+
+
+def test_an_ask_waits_for_its_answer(cart, work):
+    ann = cart.spec("ann")
+    with ThreadPoolExecutor() as pool:
+        plain = pool.submit(added.ask, ann, 2, start=True, timeout=30)
+        until(work)
+        assert plain.result() == Decimal(2)
+        awaited = pool.submit(asyncio.run, added.ask_async(ann, 3, timeout=30))
+        until(work)
+        assert awaited.result() == Decimal(5)
+
+
+def test_the_asker_hears_why_there_is_no_answer(app, cart, work):
+    handle = cart.submit("ann")
+    with pytest.raises(TimeoutError, match="ask again with the key 'skipped'"):
+        ask(handle, 0, "skipped")
+    app.client.call(Deliver("added", "invalid", b'"two"', handle.id.bytes, ask=True))
+    added.send(handle, 3, key="good")
+    work()
+    added.send(handle, 4, key="late")
+    handle.cancel(force=True)
+    for key, text in (
+        ("skipped", "gone on without answering"),
+        ("invalid", "cannot decode the signal"),
+        ("late", "ended as cancelled without reading"),
+    ):
+        with pytest.raises(taskq.NotAnswered, match=text):
+            ask(handle, 0, key)
+    assert ask(handle, 0, "good") == 3
+
+
+def test_the_maker_of_a_reading_task_may_answer(app, work):
+    @app.workflow
+    async def flow():
+        for number in range(3):
+            if item := await asyncio.create_task(added.wait_async(name=str(number))):
+                added.answer(Decimal(item))
+
+    handle = flow.submit()
+    for item in (1, 0, 2):
+        added.send(handle, item, key=str(item))
+    work()
+    assert [ask(handle, 0, key) for key in "12"] == [1, 2]
+
+
+def test_a_late_handler_cannot_answer_the_next_signal(app, work):
+    async def handle_one(item):
+        added.answer(Decimal(item))
+
+    @app.workflow
+    async def flow():
+        late = asyncio.create_task(handle_one(await added.wait_async()))
+        await added.wait_async(name="next")
+        await late
+
+    handle = flow.submit()
+    added.send(handle, 1)
+    added.send(handle, 2, key="next")
+    work()
+    with pytest.raises(taskq.NotAnswered):
+        ask(handle, 0, "next")
+
+
+def test_a_workflow_that_asks_holds_no_worker(app, cart, work):
+    @app.workflow
+    def plain() -> Decimal:
+        return added.ask(cart.spec("ann"), 2, start=True)
+
+    @app.workflow
+    async def coroutine() -> list[Decimal]:
+        asks = [added.ask_async(cart.spec(user), 3, start=True) for user in ("ann", "bob")]
+        return await asyncio.gather(*asks)
+
+    first = plain.submit()
+    work()
+    second = coroutine.submit()
+    work()
+    assert (first.result(0), second.result(0)) == (2, [5, 3])
+
+
+@pytest.mark.parametrize("end", [lambda: None, taskq.restart], ids=["ended", "restarted"])
+def test_a_workflow_hears_that_there_is_no_answer(app, work, end):
+    mute = app.workflow(name="mute", unique=True)(lambda: [added.wait(), end()])
+    handle = app.workflow(name="flow")(lambda: added.ask(mute.spec(), 1, start=True)).submit()
+    work()
+    assert "without answering" in error_of(handle)
+
+
+def test_a_redrive_after_a_time_out_asks_with_the_same_key(app, after):
+    @app.workflow(unique=True)
+    def slow():
+        for count, _ in enumerate(added.each(), 1):
+            taskq.sleep(f"think {count}", 10)
+            added.answer(Decimal(count))
+
+    @app.workflow
+    def flow() -> Decimal:
+        return added.ask(slow.spec(), 1, start=True, timeout=8)
+
+    handle = flow.submit()
+    after(8)
+    assert "TimeoutError" in error_of(handle)
+    app.client.actions.redrive([handle.id])
+    after(2)
+    assert handle.result(0) == 1
+
+
+def test_all_of_it_is_encrypted(broker):
+    secret = taskq.Signal("secret", str, answer=str)
+    last = taskq.Value("last", str)
+    with taskq.App(broker.url, codec=taskq.Encrypted([taskq.Encrypted.create_key()])) as app:
+
+        @app.workflow(unique=True)
+        def echo():
+            for text in secret.each():
+                last.set(text)
+                secret.answer(text)
+
+        @app.workflow
+        def flow() -> str:
+            return secret.ask(echo.spec(), "swordfish", start=True, key="a")
+
+        handle = flow.submit()
+        broker.run(app, replay=True)
+        again = secret.ask(echo.spec(), "", key="a", timeout=0)
+        assert handle.result(0) == again == last.get(echo.spec()) == "swordfish"
+    stored = broker._engine.machine.state.view.scan(b"", None, 1_000)
+    assert stored
+    assert b"swordfish" not in repr(stored).encode()
