@@ -28,7 +28,7 @@ from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
 from taskq.errors import NotFound
 from taskq.levels import LEVEL_MAX
-from taskq.messages import actions, flow, maps, output, schedules, search, steps
+from taskq.messages import actions, flow, mailbox, maps, output, schedules, search, steps
 from taskq.results import TaskState
 from taskq.workflows.runs.exchange import Pending
 
@@ -208,6 +208,7 @@ def questions(task_id: bytes) -> list[Any]:
         *(search.CountTasks(error="OSError"), actions.ListTaskNames(limit=most)),
         *(steps.ReadSteps(task_id), steps.FindKey("later", "absent")),
         *(output.ReadOutput(task_id), output.ReadLog(task_id)),
+        *(output.ReadValues(task_id), mailbox.ReadAnswer(task_id, "absent", "absent")),
     ]
     return found
 
