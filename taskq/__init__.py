@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 from taskq import compiled as compiled  # first: it decides which build later imports find
 from taskq import messages as messages  # next: others make tables from the whole registry
 from taskq.app.application import App
+from taskq.app.events import server_sent_events
 from taskq.app.graph import Graph, Part, chain, group
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.signals import Signal, each
@@ -242,6 +243,7 @@ __all__ = [
     "patched",
     "raw",
     "restart",
+    "server_sent_events",
     "shield",
     "sleep",
     "sleep_async",

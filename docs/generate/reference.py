@@ -64,7 +64,10 @@ OUTBOX = [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)]
 CHAPTERS = {
     "Apps": ["App", "Task", "Submission", "PendingSubmit", "Handle"],
     "Inside a task": ["current_task", "TaskContext", "RunStopped", "SoftTimeout", "raw"],
-    "Output": ["OutputStream", "Piece", "Again", "Gap", "Progress", "TaskLog", "LogLine"],
+    "Output": [
+        *("OutputStream", "Piece", "Again", "Gap", "Progress", "TaskLog", "LogLine"),
+        "server_sent_events",
+    ],
     "Workflows": [
         *(
             "step",
