@@ -319,22 +319,9 @@ def compile_kind(kind: Kind) -> Callable[[Any], bool]:
 
 @cache
 def compile_each(kind: Kind) -> Callable[[Iterable[Any]], bool]:
-    """A function that is true if all values are legal. It is one loop, without a call for each
-    value, also for the usual lengths of a record."""
-    names: Names = {}
-    lines = ["def each(values):", "  for v in values:"]
-    if isinstance(kind, Record):
-        kinds = list(kinds_of(kind.shape).values())
-        lines.append("    count = len(v) if type(v) is list else -1")
-        least, most = counts_of(kind.shape)
-        for count in sorted({most, min(max(least, SHORT_COUNT), most)} - {0}):
-            legal = " and ".join(f"({kinds[n].expression(f'f{n}', names)})" for n in range(count))
-            lines.append(f"    if count == {count}:")
-            lines.append(f"      {''.join(f'f{n}, ' for n in range(count))}= v")
-            lines.append(f"      if {legal}: continue")
-    lines += [f"    if not ({kind.expression('v', names)}): return False", "  return True"]
-    exec("\n".join(lines), names)  # noqa: S102
-    return names["each"]  # type: ignore[no-any-return]
+    """A function that is true if all values are legal."""
+    check = compile_check(kind.shape) if isinstance(kind, Record) else compile_kind(kind)
+    return lambda values: all(map(check, values))
 
 
 def counts_of(shape: type) -> tuple[int, int]:
