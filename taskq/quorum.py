@@ -85,7 +85,7 @@ def headcount(nodes: Sequence[MemberView]) -> Headcount:
 
 def is_member(status: ClusterStatus) -> bool:
     """Whether the node that answered is a member of a cluster."""
-    members = voters([MemberView(*one) for one in status.members])
+    members = voters(status.members)
     return any(one.node_id == status.node_id and one.role != MemberRole.FOUNDING for one in members)
 
 

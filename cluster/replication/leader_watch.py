@@ -58,7 +58,7 @@ class LeaderWatch:
 
     def _say(self, now: float) -> None:
         status = self._status()
-        members = [MemberView(*one) for one in status.members]
+        members = status.members
         if any(one.node_id == status.node_id and one.role in OUTSIDE for one in members):
             # A node that is not a member hears no leader. Its own warning explains that.
             self._since, self._said_at = now, None

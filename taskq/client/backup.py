@@ -26,7 +26,7 @@ from taskq.client.network.channel import Channel
 from taskq.commands import BeginBackup, EndBackup, GetCluster, Ping, ReadBackup
 from taskq.errors import ConnectionFailed, PermissionDenied, ProtocolError, TaskqError
 from taskq.quorum import OUTSIDE
-from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole, MemberView
+from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole
 
 # Time-out in seconds for the beginning and for each chunk. The node answers when its disk has all
 # that was acknowledged before, which takes about a second, and longer under load.
@@ -142,7 +142,7 @@ async def open_backup(
 
 def _places(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Address]:
     """The addresses to ask, in order: followers, the leader, the nodes of the url."""
-    members = [MemberView(*member) for member in status.members]
+    members = status.members
     known = {one.node_id: one.address for one in members if one.address}
     if node:
         if node not in known and ":" not in node:

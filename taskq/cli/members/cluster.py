@@ -13,7 +13,7 @@ from taskq.cli.members.members import add_member, remove_member, replace_member
 from taskq.cli.members.recover import examine_command, recover_command
 from taskq.cli.members.resize import resize_cluster
 from taskq.cli.members.status import document_of, drawn
-from taskq.cli.members.survey import ask, ask_leader, nodes_of, survey
+from taskq.cli.members.survey import ask, ask_leader, survey
 from taskq.cli.terminal.output import ask as ask_person
 from taskq.cli.terminal.output import (
     note,
@@ -90,7 +90,7 @@ def transfer_lead(client: Client, node: str, as_json: bool) -> None:
 
 def _check_target(node: str, status: ClusterStatus) -> None:
     """Raises Failure for a node that cannot lead."""
-    members = nodes_of(status)
+    members = status.members
     found = [member.role for member in members if member.node_id == node]
     if not found:
         names = list_text(member.node_id for member in members)

@@ -26,7 +26,7 @@ from taskq.cli.members.members import (
     insist,
     timeout_option,
 )
-from taskq.cli.members.survey import ask_each, nodes_of, survey
+from taskq.cli.members.survey import ask_each, survey
 from taskq.cli.terminal.output import note, print_json, print_text
 from taskq.cli.terminal.quantity import list_text
 from taskq.client import Client
@@ -97,7 +97,7 @@ def resize_cluster(
     except KeyboardInterrupt:
         note(f"\n{run.so_far()} The same command continues from there.")
         raise
-    members = [] if status is None else voters(nodes_of(status))
+    members = [] if status is None else voters(status.members)
     if as_json:
         ids = [one.node_id for one in members]
         print_json({"members": ids, "added": run.added, "removed": run.removed})
@@ -187,7 +187,7 @@ class _Resizing:
             except _NO_ANSWER as error:
                 self._wait(str(error))
         else:
-            knows_grace = all(one.level_max not in (1, 2) for one in nodes_of(status))
+            knows_grace = all(one.level_max not in (1, 2) for one in status.members)
             self._change(RemoveMember(todo.remove[0], GRACE_MS if knows_grace else 0))
             self.removed.append(todo.remove[0])
 
@@ -246,7 +246,7 @@ def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
     """Which of the new nodes do not run yet, in words. They are asked at addresses like that of the
     leader. If no node can be asked, as from outside Kubernetes, none counts as absent. Raises
     Failure if one has the data of another cluster."""
-    addresses = {one.node_id: one.address for one in voters(nodes_of(status)) if one.address}
+    addresses = {one.node_id: one.address for one in voters(status.members) if one.address}
     like = addresses.get(status.leader, "")
     if not like.startswith(f"{status.leader}."):
         return ""
@@ -270,11 +270,11 @@ def _absent(client: Client, status: ClusterStatus, new: Sequence[str]) -> str:
 
 def _address_in(answer: ClusterStatus) -> str:
     """The address for clients of the node that answered."""
-    return next((one.address for one in nodes_of(answer) if one.node_id == answer.node_id), "")
+    return next((one.address for one in answer.members if one.node_id == answer.node_id), "")
 
 
 def _why_leaderless(known: ClusterStatus) -> str:
-    gone = missing(nodes_of(known))
+    gone = missing(known.members)
     if known.cluster_id:
         return f"no leader is known ({gone or 'an election is under way'})"
     return (
@@ -300,7 +300,7 @@ class _Plan(NamedTuple):
 
 def _name_of(status: ClusterStatus, given: str | None) -> str:
     """The common prefix of the members' names. Raises Failure if it is missing or unexpected."""
-    members = [one.node_id for one in voters(nodes_of(status))]
+    members = [one.node_id for one in voters(status.members)]
     names = {found["name"] if (found := _NUMBERED.fullmatch(one)) else "" for one in members}
     name = given or min(names, default="")
     if not name or names != {name}:
@@ -315,7 +315,7 @@ def _name_of(status: ClusterStatus, given: str | None) -> str:
 
 def _next_steps(status: ClusterStatus, name: str, count: int, *, adds: bool) -> _Plan:
     """The steps to `count` members. Without `adds`, missing members stay missing."""
-    nodes = nodes_of(status)
+    nodes = status.members
     members = {one.node_id: one for one in voters(nodes)}
     learners = [one.node_id for one in nodes if one.role == MemberRole.LEARNER]
     wanted = [f"{name}-{number}" for number in range(count)]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from taskq.cli.members.survey import nodes_of
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client.calls.moment import datetime_of
 from taskq.compiled.choice import COMMAND, PURE
@@ -41,7 +40,7 @@ def drawn(
     `silent`: see `verdict`."""
     from taskq.cli.terminal.table import pairs, table
 
-    members = nodes_of(status)
+    members = status.members
     facts = [
         ("cluster", status.cluster_id or "being founded"),
         (
@@ -133,7 +132,7 @@ def document_of(status: ClusterStatus, silent: Sequence[str] | None = None) -> d
     document["clock_ahead_secs"] = document.pop("clock_ahead_ms") / 1000
     document["wall_set_at"] = datetime_of(document.pop("wall_set_wall_ms"))
     document["wall_set_by_secs"] = document.pop("wall_set_by_ms") / 1000
-    members = [MemberView(*member)._asdict() for member in status.members]
+    members = [member._asdict() for member in status.members]
     for member in members:
         heard = member.pop("heard_ms_ago")
         member["heard_secs_ago"] = None if heard is None else heard / 1000
@@ -234,7 +233,7 @@ def leader_text(status: ClusterStatus, silent: Sequence[str] | None = None) -> s
 def hiding_a_leader(status: ClusterStatus, silent: Sequence[str] | None = None) -> list[str]:
     """If the status has no leader: the members that did not answer, if they are enough to have one
     among themselves. `silent`: see `verdict`."""
-    members = voters(nodes_of(status))
+    members = voters(status.members)
     if silent is None:
         others = [one for one in members if one.node_id != status.node_id]
         silent = [one.node_id for one in others if one.role == MemberRole.UNREACHABLE]

@@ -58,16 +58,11 @@ class Survey(NamedTuple):
 Answers = dict[Address, ClusterStatus | None]
 
 
-def nodes_of(status: ClusterStatus) -> list[MemberView]:
-    """The members, and nodes that are being added or were removed."""
-    return [MemberView(*one) for one in status.members]
-
-
 def ask(client: Client) -> ClusterStatus:
     """The leader's answer. If it does not answer, or cannot reach a member, the answers of all
     nodes are merged. Raises TaskqError."""
     status = ask_leader(client)
-    members = voters(nodes_of(status))
+    members = voters(status.members)
     if status.leader == status.node_id and all(map(relied_on, members)):
         return status
     return survey(client, status).status
@@ -108,7 +103,7 @@ def _of_another(client: Client, near: ClusterStatus) -> ClusterStatus:
 
 def _up_to_date(status: ClusterStatus) -> ClusterStatus:
     """The status without old states of members that were added meanwhile."""
-    members = nodes_of(status)
+    members = status.members
     return status._replace(
         members=[
             one._replace(state="")
@@ -126,7 +121,7 @@ def survey(client: Client, first: ClusterStatus) -> Survey:
     answers = [one for one in asked.values() if one is not None]
     status = merged([first, *answers])
     heard = {first.node_id, *(one.node_id for one in answers)}
-    members = nodes_of(status)
+    members = status.members
     nowhere = [one.node_id for one in members if not one.address and one.node_id not in heard]
     # Members without an address may be among the url's silent nodes, if there are enough of these.
     silent = {address for address, one in asked.items() if one is None}
@@ -176,7 +171,7 @@ def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
     return [
         f"{one.node_id} answers at {found_at[one.node_id]}, but not at {advertised}, which it"
         " advertises. If clients run on this network, correct its broker.advertise."
-        for one in nodes_of(status)
+        for one in status.members
         for advertised in _addresses([one.address])
         if one.node_id in found_at and answering.get(advertised) != one.node_id
     ]
@@ -185,7 +180,7 @@ def _wrong_addresses(status: ClusterStatus, asked: Answers) -> list[str]:
 def _shared_addresses(status: ClusterStatus) -> list[str]:
     """Running members that advertise one address. Clients can find at most one of them there."""
     names: dict[str, list[str]] = {}
-    for one in nodes_of(status):
+    for one in status.members:
         if one.address and one.role in COUNTED:
             names.setdefault(one.address, []).append(one.node_id)
     return [
@@ -214,7 +209,7 @@ def ask_each(client: Client, addresses: Iterable[str]) -> list[ClusterStatus | N
 
 async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
     asked: Answers = {}
-    wanted = {*channel.addresses, *_addresses(one.address for one in nodes_of(first))}
+    wanted = {*channel.addresses, *_addresses(one.address for one in first.members)}
     healthy = _healthy_names(first) - {*channel.addresses}
 
     async def ask_one(address: Address) -> ClusterStatus | None:
@@ -229,13 +224,13 @@ async def _ask_all(channel: Channel, first: ClusterStatus) -> Answers:
         asked.update(zip(new, found, strict=True))
         for status in found:
             if status is not None:
-                wanted |= {*_addresses(one.address for one in nodes_of(status))}
+                wanted |= {*_addresses(one.address for one in status.members)}
     return asked
 
 
 def _healthy_names(status: ClusterStatus) -> set[Address]:
     """If this is the leader's answer: the addresses of healthy members that have a host name."""
-    members = [MemberView(*one) for one in status.members if status.leader == status.node_id]
+    members = status.members if status.leader == status.node_id else []
     found = _addresses(one.address for one in members if relied_on(one) and not one.condition)
     return {one for one in found if may_move(one.host)}
 
@@ -277,7 +272,7 @@ def merged(answers: list[ClusterStatus]) -> ClusterStatus:
     ordered = sorted(answers, key=weight)
     best = ordered[-1]
     same = {one.node_id: one for one in ordered if one.cluster_id == best.cluster_id}
-    members = nodes_of(best)
+    members = best.members
     if best.leader:
         members = [_beside_leader(one, best, same) for one in members]
     else:
@@ -294,7 +289,7 @@ def _removed(answers: Mapping[str, ClusterStatus], listed: set[str]) -> list[Mem
 def _own_view(status: ClusterStatus | None, node_id: str) -> MemberView | None:
     """What the answering node says of a member."""
     rows = () if status is None else status.members
-    return next((MemberView(*one) for one in rows if one[0] == node_id), None)
+    return next((one for one in rows if one.node_id == node_id), None)
 
 
 def _filled(member: MemberView, own: MemberView) -> MemberView:

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from rich.text import Text
 
 from taskq.cli.members.status import known_text, leader_text, verdict
-from taskq.cli.members.survey import nodes_of
 from taskq.cli.queues.stats import by_state
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.cli.top.sample import RATES, Rates, Sample
@@ -118,7 +117,7 @@ def _head(content: FrameContent, width: int) -> list[Text]:
     title.append(" " * max(2, width - title.cell_len - len(right))).append(right, style="dim")
     if sample.trouble or status is None:
         return [title, *_wrapped(sample.trouble, "bold red", width)]
-    members = nodes_of(status)
+    members = status.members
     whole = all(
         member.role in (MemberRole.LEADER.value, MemberRole.FOLLOWER.value)
         for member in voters(members)
@@ -176,7 +175,7 @@ def _members(status: ClusterStatus, width: int) -> list[Text]:
             known_text(member.free_bytes, size_text),
             known_text(member.log_bytes, size_text),
         )
-        for member in nodes_of(status)
+        for member in status.members
     ]
     return _rows_of(columns, rows, min(width, MEMBERS_WIDTH_MAX), len(rows))
 
