@@ -136,7 +136,7 @@ class Driver:
     Raft knows of an election at once, but a leader takes commands only when the first entry of its
     term is applied (A6). So the driver keeps what it has told the rest of the node:
 
-    - `_leading_term`: the term in which this node is such a leader; 0 if it is none.
+    - `_leading_term`: the term in which this node takes commands; 0 while it takes none.
     - `leader`: the node that takes commands; empty if none is known.
     - `_confirmed_term`: the newest term in which this node, as a follower, has seen an entry of
       that term committed. It saves reading the log again in each round.
