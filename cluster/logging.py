@@ -5,6 +5,9 @@ Logging never waits for the reader of the log (`line_writer.py`).
 Nothing happens at import. `cluster/node.py` and the command line call `set_up_logging` once. Every
 other module calls `structlog.get_logger(__name__)` at its top, which does nothing until the first
 line. Records of the standard library's loggers (asyncio, pysyncobj) get the same format.
+
+A logger's name is in each line, and alerts may match it. So code that moves to another module keeps
+the name that it was released with.
 """
 
 from __future__ import annotations

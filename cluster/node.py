@@ -68,6 +68,7 @@ from taskq.compiled import BUILD
 from taskq.compiled.choice import COMMAND, PURE, wanted_build
 
 log = structlog.get_logger(__name__)
+host_log = structlog.get_logger("cluster.machine_notes")
 
 # After a disk write, a thread must soon get the interpreter lock back from a busy loop. Seconds.
 SWITCH_INTERVAL_SECS = 0.0005
@@ -392,9 +393,9 @@ def note_build() -> None:
     if BUILD.is_compiled:
         return
     if wanted_build() == PURE:
-        log.info("this node runs pure Python", why=BUILD.reason)
+        host_log.info("this node runs pure Python", why=BUILD.reason)
     else:
-        log.warning(
+        host_log.warning(
             f"this node runs pure Python, at about half the rate: run `{COMMAND}`, and restart it",
             why=BUILD.reason,
             environment=sys.prefix,
@@ -406,7 +407,7 @@ def note_open_files(config: Config) -> None:
     needed = files_needed(config.broker.max_connections)
     allowed = allow_open_files(needed)
     if allowed < needed:
-        log.warning(
+        host_log.warning(
             f"the open file limit is too low for broker.max_connections: raise it to {needed}"
             " (LimitNOFILE in systemd, ulimit -n) or lower the setting",
             limit=allowed,
@@ -418,7 +419,7 @@ def note_open_files(config: Config) -> None:
 def note_new_folder(directory: DataDirectory) -> None:
     """Warns if the node begins without data: perhaps its disk is not mounted."""
     if directory.is_new:
-        log.warning(
+        host_log.warning(
             "the data folder is empty: this node starts without any tasks",
             folder=str(directory.path),
             if_it_had_tasks="stop it, and check that its disk is mounted (persistence.data_dir)",
@@ -429,7 +430,7 @@ def note_gone_folder(directory: DataDirectory) -> None:
     """The folder of a node without peers is gone. Leaves a mark beside it, so that the next start
     does not begin with an empty folder by itself."""
     mark = directory.put_gone_mark()
-    log.critical(
+    host_log.critical(
         "the data folder is missing: restore it or mount its disk, and restart the node",
         folder=str(directory.path),
         to_begin_with_nothing="" if mark is None else f"delete {mark}",

@@ -32,7 +32,7 @@ from taskq.errors import Refusal
 from taskq.machine.machine import Machine
 from taskq.machine.reads.activity import Activity
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("cluster.history.saver")
 
 TICK_SECS = 10
 # While the state cannot be read, as when a node starts.

@@ -20,7 +20,7 @@ from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import LOOK_MS, Planner
 from taskq.messages.schedules import Fire
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("cluster.monitors.schedules")
 
 # The longest time between two checks, even if the next deadline is further away.
 ADVANCE_LOOK_MS = 10_000

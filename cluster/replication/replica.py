@@ -37,6 +37,7 @@ from taskq.machine.settings import Settings
 from taskq.results import ClusterStatus, MemberChange
 
 log = structlog.get_logger(__name__)
+limits_log = structlog.get_logger("cluster.replication.sinks")
 
 RETRY_MS = 1_000
 # The client of a removed node tries another one, which needs no pause.
@@ -261,7 +262,7 @@ class Replica:
 
         def configured(value: Any) -> None:
             if isinstance(value, Refusal):
-                log.warning(
+                limits_log.warning(
                     "the limits in this node's configuration were refused; the cluster keeps the"
                     " previous ones",
                     error=value.message,

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from cluster.server.connections.sessions import Sessions
     from cluster.server.waiting.wait_clock import Waiter
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("cluster.server.connections.remotes")
 
 ANSWER_WINDOW_SIZE = 16 * MIB
 # How soon answers that the connection did not take are tried again. Seconds.

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from cluster.server.connections.remote_session import Remotes
 
 log = structlog.get_logger(__name__)
+turned_away_log = structlog.get_logger("cluster.server.connections.turned_away")
 
 SWEEP_SECS = 1.0
 # When a session is ended at once, the peer has this time to read the reason. Seconds.
@@ -372,5 +373,5 @@ class _RefusalLog:
             return
         self._quiet_until = now + QUIET_SECS
         more = {"others_since": self._unsaid} if self._unsaid else {}
-        log.warning(self._text, address=address, why=why, **more)
+        turned_away_log.warning(self._text, address=address, why=why, **more)
         self._unsaid = 0

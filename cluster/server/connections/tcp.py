@@ -10,8 +10,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from ssl import SSLContext
 
-import structlog
-
 from cluster.config.groups import ApiKey
 from cluster.history.series import Series
 from cluster.listening import ListeningPort, open_port
@@ -31,8 +29,6 @@ from cluster.server.waiting.waiters import Waiting
 from taskq.errors import ErrorCode, refuse
 from taskq.protocol.connection import ServerConnection
 from taskq.protocol.foreign import BEGINNING_SIZE, foreign_answer, recognise
-
-log = structlog.get_logger(__name__)
 
 # When all requests are answered, clients have this time to read the answers. Seconds.
 CLOSE_SECS = 1.0

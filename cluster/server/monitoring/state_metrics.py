@@ -30,7 +30,7 @@ from taskq.machine.store.task import OPEN
 from taskq.messages.flow import LimitView, ListBlocks, ListLimits
 from taskq.results import QueueView, Stats, TaskState, WaitCode
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("cluster.server.monitoring.webhook_backlog")
 
 # The totals that are outcomes of tasks. The others are metrics of their own.
 _OUTCOMES = (

@@ -1,4 +1,4 @@
-"""The public names, signatures, commands, flags, settings and metrics of each release remain."""
+"""The public names, signatures, commands, flags, settings, metrics and loggers of releases stay."""
 
 from __future__ import annotations
 
@@ -43,6 +43,15 @@ def interface_of(root: Path) -> Interface:
     return found
 
 
+def loggers_of(root: Path) -> set[str]:
+    names = set()
+    for path in (*root.glob("taskq/**/*.py"), *root.glob("cluster/**/*.py")):
+        module = ".".join(path.relative_to(root).with_suffix("").parts)
+        given = re.findall(r'get_?[lL]ogger\((?:__name__|"(.+?)")\)', path.read_text("utf-8"))
+        names |= {name or module for name in given}
+    return names
+
+
 def differences(old: Interface, new: Interface) -> Iterator[str]:
     for name, was in sorted(old.items()):
         if name not in new:
@@ -79,3 +88,14 @@ def test_nothing_is_taken_away(version: str, present: Interface, tmp_path: Path)
             "setting raft.previous_secret is gone",
             "metric tq_tasks_pending_limit is gone",
         } <= set(differences(present, old))
+
+
+def test_loggers_keep_their_names(tmp_path: Path) -> None:
+    try:
+        old = loggers_of(RELEASES["0.3.0"].extract(tmp_path, "taskq", "cluster"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+    assert {"audit", "taskq.worker", "cluster.node"} <= old
+    unused = {"cluster.gateway.http.port", "cluster.server.connections.tcp"}
+    renamed = {"cluster.gateway.ports", "cluster.gateway.grpc.certificates"}
+    assert old - loggers_of(ROOT) <= unused | renamed
