@@ -11,7 +11,7 @@ from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Core, finish, thread_core
+from taskq.client.core import Core, finish, thread_core, through_call
 from taskq.client.handle import BaseHandle, Source
 from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
@@ -167,7 +167,7 @@ class Handle(_AppHandle[Result]):
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """The lines that are kept of the task's log: of one attempt, or of all. Raises NotFound."""
-        return finish(self._logs(thread_core(self._client), attempt))
+        return finish(self._logs(through_call(self._client), attempt))
 
 
 class AsyncHandle(_AppHandle[Result]):

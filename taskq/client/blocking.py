@@ -25,8 +25,8 @@ from taskq.client.core import (
     for_caller,
     iterating,
     on_loop,
-    request,
     thread_core,
+    through_call,
 )
 from taskq.client.current_run import refuse_in_workflow
 from taskq.client.features.actions import Actions
@@ -124,7 +124,7 @@ class Client:
 
     def close(self) -> None:
         """Ends open calls and the connection. A second close does nothing."""
-        finish(after_pipeline(for_caller(self.core, Caller.THREAD)))
+        finish(after_pipeline(thread_core(self)))
         link = self.core.channel.end()
         if link is None:
             return
@@ -160,8 +160,7 @@ class Client:
 
     def _submit(self, command: Submit, timeout: Duration | None, retry_full: bool) -> TaskHandle:
         if (pipeline := current_pipeline(self.core.channel)) is None:
-            core = for_caller(self.core, Caller.THREAD)
-            return _handle(self, finish(core._submit(command, timeout, retry_full)))
+            return _handle(self, finish(thread_core(self)._submit(command, timeout, retry_full)))
         refuse_in_workflow("Client.submit")
         seconds = None if timeout is None else seconds_of(timeout, "timeout")
         submit = pipeline.put(command, seconds, bool(retry_full))
@@ -182,14 +181,14 @@ class Client:
     submit_atomic = converting(AsyncClient.submit_atomic, _all_handles)
     tasks = iterating(AsyncClient.tasks)
     dead = iterating(AsyncClient.dead)
-    search = iterating(AsyncClient.search)
-    count = blocking(AsyncClient.count)
-    task_names = blocking(AsyncClient.task_names)
-    stop_worker = blocking(AsyncClient.stop_worker)
+    search = iterating(AsyncClient.search, through_call)
+    count = blocking(AsyncClient.count, through_call)
+    task_names = blocking(AsyncClient.task_names, through_call)
+    stop_worker = blocking(AsyncClient.stop_worker, through_call)
 
     def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the registry and returns its reply. The other methods use it."""
-        return finish(request(for_caller(self.core, Caller.THREAD), command, timeout))
+        return finish(thread_core(self).call(command, timeout))
 
     status = blocking(AsyncClient.status)
     statuses = blocking(AsyncClient.statuses)
@@ -204,7 +203,7 @@ class Client:
     create_queue = blocking(AsyncClient.create_queue)
     pause_queue = blocking(AsyncClient.pause_queue)
     resume_queue = blocking(AsyncClient.resume_queue)
-    purge_queue = blocking(AsyncClient.purge_queue)
+    purge_queue = blocking(AsyncClient.purge_queue, through_call)
     delete_queue = blocking(AsyncClient.delete_queue)
     redrive = blocking(AsyncClient.redrive)
     delete_dead = blocking(AsyncClient.delete_dead)

@@ -35,18 +35,10 @@ from taskq.client.network.channel import Channel
 from taskq.client.pipeline import current_pipeline
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.commands import PurgeQueue
 from taskq.errors import ProtocolError
-from taskq.messages.actions import ActOnTasks, ListTaskNames, StopWorker
-from taskq.messages.output import ReadLog
-from taskq.messages.search import CountTasks, SearchTasks
 
 # Records that a listing asks for at once.
 PAGE_COUNT = 500
-# Since 0.3.0 these go through `Client.call`, where a subclass can watch them, and no others do.
-_THROUGH_FACE = frozenset(
-    (ActOnTasks, CountTasks, ListTaskNames, PurgeQueue, ReadLog, SearchTasks, StopWorker)
-)
 
 P = ParamSpec("P")
 Value = TypeVar("Value")
@@ -68,12 +60,10 @@ class Core:
 
     channel: Channel
     _caller = Caller.OWN_LOOP
-    _face: Any = None  # the blocking client whose method is running
+    _original: Any = None  # set in the copies that `for_caller` makes
 
     async def call(self, command: Any, timeout: Duration | None = None) -> Any:
         """Sends any command of the registry and returns its reply. The other methods use it."""
-        if self._face is not None and blocks(self) and type(command) in _THROUGH_FACE:
-            return self._face.call(command, timeout)
         return await request(self, command, timeout)
 
     def send(
@@ -132,14 +122,30 @@ def next_page(command: Value, after: Any) -> Value:
 
 
 def for_caller(core: Owner, caller: Caller) -> Owner:
-    """A copy of a `Core` or a `ClientPart` for another caller. It shares the channel."""
-    twin: Any = object.__new__(type(core))  # `copy` fails while Python shuts down
-    vars(twin).update(vars(core))
-    if isinstance(twin, ClientPart):
-        twin._client = for_caller(twin._client, caller)
-    else:
-        twin._caller = caller
-    return twin  # type: ignore[no-any-return]
+    """A `Core` or a `ClientPart` for this caller: the original on its own loop, and elsewhere a
+    copy that shares the channel."""
+    if isinstance(core, ClientPart):
+        return _copy(core, _client=for_caller(core._client, caller))
+    given: Any = core
+    if given._caller is caller:
+        return core
+    original: Owner = given._original or core
+    if caller is Caller.OWN_LOOP:
+        return original
+
+    async def call(command: Any, timeout: Duration | None = None) -> Any:
+        """A program may have wrapped `call` in code that needs asyncio, so it runs on the loop."""
+        outside = for_caller(given, caller)
+        seconds = deadline_of(outside, timeout)
+        return await on_loop(outside, lambda own: own.call(command, timeout), seconds)
+
+    return _copy(original, _caller=caller, _original=original, call=call)
+
+
+def _copy(value: Value, **changes: Any) -> Value:
+    made = object.__new__(type(value))  # `copy` fails while Python shuts down
+    vars(made).update(vars(value), **changes)
+    return made
 
 
 def blocks(core: Core) -> bool:
@@ -160,9 +166,7 @@ async def request(core: Core, command: Any, timeout: Duration | None = None, **h
     return await on_loop(core, lambda own: own.send(command, timeout, **how), seconds)
 
 
-async def on_loop(
-    core: C, work: Callable[[C], Awaitable[Value]], deadline: float | StallTimeout
-) -> Value:
+async def on_loop(core: C, work: Callable[[C], Awaitable[Value]], deadline: float) -> Value:
     """Awaits `work(core)` on the loop that owns the connection, after the submits of the caller's
     pipeline. `deadline` is that of the work's requests. The loop keeps it; the caller needs it only
     to give up if that loop has stalled."""
@@ -173,20 +177,21 @@ async def on_loop(
         return await work(for_caller(core, Caller.OWN_LOOP))
 
     await after_pipeline(core)
-    stall = deadline if isinstance(deadline, StallTimeout) else StallTimeout(deadline)
-    return await switch(core, run(), stall)
+    return await switch(core, run(), StallTimeout(deadline))
 
 
 async def after_pipeline(core: Core, deadline: float | None = None) -> None:
     """Waits for the submits of the caller's pipeline, which no other request may overtake. Raises
     TimeoutError at the `deadline`, a time of `time.monotonic`."""
-    pipeline = current_pipeline(core.channel)
+    pipeline = None if core._caller is Caller.OWN_LOOP else current_pipeline(core.channel)
     if pipeline is not None and (wait := pipeline.wait_for(pipeline.is_done, deadline)):
         await switch(core, *wait)
 
 
 async def switch(core: Core, coroutine: Coroutine[Any, Any, Value], stall: StallTimeout) -> Value:
-    """Runs a coroutine on the loop that all clients of the process share."""
+    """Runs a coroutine on the loop that owns the connection, without waiting for a pipeline."""
+    if core._caller is Caller.OWN_LOOP:
+        return await coroutine
     if blocks(core):
         return loop_thread().run(coroutine, stall)
     return await loop_thread().run_async(coroutine, stall)
@@ -206,19 +211,27 @@ def finish(awaitable: Awaitable[Value]) -> Value:
 
 def thread_core(face: Any) -> Any:
     """The `core` of a blocking object, for a call in this thread."""
-    core = for_caller(face.core, Caller.THREAD)
-    if isinstance(core, Core):
-        core._face = face
-    return core
+    return for_caller(face.core, Caller.THREAD)
+
+
+def through_call(client: Any) -> Any:
+    """Like `thread_core`, but requests pass `Client.call`, where a subclass can watch them. It is
+    for the methods that were released that way: a subclass may use the others inside `call`."""
+
+    async def call(command: Any, timeout: Duration | None = None) -> Any:
+        return client.call(command, timeout)
+
+    return _copy(thread_core(client), call=call)
 
 
 def blocking(
     method: Callable[Concatenate[Owner, P], Coroutine[Any, Any, Value]],
+    core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Value]:
     """The blocking form of a coroutine function, as a method of an object with a `core`."""
 
     def waits(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Value:
-        return finish(method(thread_core(self), *args, **kwargs))
+        return finish(method(core_of(self), *args, **kwargs))
 
     return described_as(method, waits)
 
@@ -237,11 +250,12 @@ def converting(
 
 def iterating(
     method: Callable[Concatenate[Owner, P], AsyncIterator[Value]],
+    core_of: Callable[[Any], Any] = thread_core,
 ) -> Callable[Concatenate[Any, P], Iterator[Value]]:
     """Like `blocking`, for a method that yields values."""
 
     def iterates(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[Value]:
-        values = method(thread_core(self), *args, **kwargs)
+        values = method(core_of(self), *args, **kwargs)
         # An event loop that runs in this thread adopts an async generator at its first `anext`, and
         # closes it when the loop ends. A blocking iterator may outlive that loop.
         hooks = sys.get_asyncgen_hooks()
@@ -259,12 +273,16 @@ def iterating(
 
 
 def described_as(method: Any, function: Value, returns: str = "") -> Value:
-    """Gives a blocking function the name, docstring and signature of its coroutine function."""
+    """Gives a blocking function the name, docstring, signature and source of `method`."""
     made: Any = functools.update_wrapper(function, method)  # type: ignore[arg-type]
     returns = returns or method.__annotations__["return"]
     made.__annotations__ = {**method.__annotations__, "return": returns}
     made.__signature__ = inspect.signature(method).replace(return_annotation=returns)
-    # `get_type_hints` looks names up in the module of what is wrapped, and `mock` would take a
-    # wrapped coroutine function for a sign that the method is async.
-    made.__wrapped__ = FunctionType(made.__code__, method.__globals__, closure=made.__closure__)
+    # `get_type_hints` and `getsource` look at what is wrapped, but `mock` would take a wrapped
+    # coroutine function for a sign that the method is async. So a plain function stands in for it.
+    source = inspect.unwrap(method).__code__
+    code = made.__code__.replace(
+        co_filename=source.co_filename, co_firstlineno=source.co_firstlineno
+    )
+    made.__wrapped__ = FunctionType(code, method.__globals__, closure=made.__closure__)
     return function

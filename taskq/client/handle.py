@@ -12,7 +12,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.client.core import Core, finish, thread_core
+from taskq.client.core import Core, finish, thread_core, through_call
 from taskq.client.output import (
     After,
     AsyncOutputStream,
@@ -185,4 +185,4 @@ class TaskHandle(BaseHandle[BlockingClient]):
 
     def logs(self, attempt: int | None = None) -> TaskLog:
         """See `Handle.logs`."""
-        return finish(read_log(thread_core(self._client), self._source.task_id, attempt))
+        return finish(read_log(through_call(self._client), self._source.task_id, attempt))

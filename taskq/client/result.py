@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from contextlib import nullcontext
 from typing import Any
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.core import Core, after_pipeline, blocks, on_loop
+from taskq.client.core import Caller, Core, after_pipeline, blocks, for_caller, switch
 from taskq.client.current_run import WaitingRun, current_run, runs_of
 from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.runtime.watch import StallTimeout
@@ -39,10 +40,7 @@ async def wait_for_result(
     `time.monotonic`; by default from now."""
     seconds = math.inf if timeout is None else seconds_of(timeout, "timeout")
     deadline = (began or time.monotonic()) + seconds
-    if timeout is None:
-        stall = StallTimeout(core.channel.timeout, is_deadline=False)
-    else:
-        stall = StallTimeout(seconds or core.channel.timeout, times_out=True)
+    stall = stall_of_wait(core, seconds)
     await after_pipeline(core, deadline if 0 < seconds < math.inf else None)
     if seconds and blocks(core):
         view = core.channel.ask_directly(QueryStatus(task, _DIRECT_WAIT_MS), stall.seconds)
@@ -50,21 +48,26 @@ async def wait_for_result(
             return outcome_of(view)
 
     async def wait(own: Core) -> bytes | None:
-        left, run = deadline - time.monotonic(), current_run.get(None)
-        if run is None or not seconds:
-            return await _ask_until_end(own, task, seconds, left, None)
-        with _RunWait(own, run, task) as run_wait:
-            return await _ask_until_end(own, task, seconds, left, run_wait)
+        run = current_run.get(None) if seconds else None
+        with nullcontext() if run is None else _RunWait(own, run, task) as run_wait:
+            return await _ask_until_end(own, task, seconds, deadline, run_wait)
 
-    return await on_loop(core, wait, stall)
+    return await switch(core, wait(for_caller(core, Caller.OWN_LOOP)), stall)
+
+
+def stall_of_wait(core: Core, seconds: float) -> StallTimeout:
+    """When a caller that waits this long for a task gives up on a stalled event loop."""
+    if seconds == math.inf:
+        return StallTimeout(core.channel.timeout, is_deadline=False)
+    return StallTimeout(seconds or core.channel.timeout, times_out=True)
 
 
 async def _ask_until_end(
-    core: Core, task: bytes, timeout: float, left: float, run: _RunWait | None
+    core: Core, task: bytes, timeout: float, deadline: float, run: _RunWait | None
 ) -> bytes | None:
-    """`left` of the `timeout` are not over yet."""
+    """The caller's `timeout` ends at the `deadline`, a time of `time.monotonic`."""
     loop, channel = asyncio.get_running_loop(), core.channel
-    deadline = loop.time() + left
+    deadline += loop.time() - time.monotonic()  # a loop may have a clock of its own
     may_wait = not channel.is_full  # a result that is stored needs no place to wait
     while True:
         rest = max(0.0, deadline - loop.time())

@@ -39,7 +39,7 @@ from taskq.cli.terminal.output import (
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_text, size_text
 from taskq.client import Client
-from taskq.client.core import finish, thread_core
+from taskq.client.core import finish, through_call
 from taskq.client.output import TaskLog, read_log
 from taskq.client.views import TaskStatus, outcome_of
 from taskq.commands import QueryStatus
@@ -134,7 +134,7 @@ def report_task(
     if status.has_log and values:
         log = finish(
             read_log(
-                thread_core(client),
+                through_call(client),
                 status.id.bytes,
                 None,
                 lambda data, _: keys.text(data, sealed.LOG, status.id),

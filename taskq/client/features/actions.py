@@ -18,13 +18,7 @@ from uuid import UUID
 
 from taskq.client.calls.batch import batch_answers
 from taskq.client.calls.moment import Duration, wall_ms
-from taskq.client.core import (
-    ClientPart,
-    Core,
-    blocking,
-    next_page,
-    thread_core,
-)
+from taskq.client.core import ClientPart, Core, blocking, next_page, through_call
 from taskq.client.features.search import TaskFilter, filter_fields
 from taskq.client.handle import BlockingClient
 from taskq.client.identifier import TaskIdLike, task_id_bytes
@@ -39,7 +33,7 @@ from taskq.results import ONLY_SUSPENDED, TaskState
 P = ParamSpec("P")
 
 # Skipped tasks of a filter whose errors are kept. There may be millions.
-_ERROR_COUNT_MAX = 1_000
+ERROR_COUNT_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +125,7 @@ async def _act(
             total.add(await _page(self._client, piece, timeout))
         return total.result
     command = command._replace(all_tasks=bool(all_tasks), **fields)
-    total = _Sum(_ERROR_COUNT_MAX, progress)
+    total = _Sum(ERROR_COUNT_MAX, progress)
     while True:
         page = await _page(self._client, command, timeout)
         total.add(page)
@@ -184,7 +178,7 @@ class Actions:
     """
 
     def __init__(self, client: BlockingClient) -> None:
-        self.core = AsyncActions(thread_core(client))
+        self.core = AsyncActions(through_call(client))
 
     cancel = blocking(AsyncActions.cancel)
     redrive = blocking(AsyncActions.redrive)

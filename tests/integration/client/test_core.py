@@ -153,8 +153,9 @@ def test_a_pickle_finds_classes_where_the_last_release_had_them():
     places |= {"features.limits": "LimitStatus", "pipeline.sender": "FailedSubmit"}
     program = "import pickle, sys\nfor x in sys.argv[1:]: print(pickle.loads(x.encode()).__name__)"
     pickles = [f"ctaskq.client.{module}\n{name}\n." for module, name in places.items()]
+    pickles += [f"ctaskq.workflows.graphs.building\n{name}\n." for name in ("chain", "group")]
     said = subprocess.check_output([sys.executable, "-c", program, *pickles], text=True)
-    assert said.split() == list(places.values())
+    assert said.split() == [*places.values(), "chain", "group"]
 
 
 def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):
@@ -171,5 +172,28 @@ def test_a_task_that_dies_of_a_refusal_names_its_own_line(broker):
 
 def test_work_on_the_loop_does_not_come_back_to_the_blocking_client(client):
     task_id = client.submit("q").id.bytes
-    read = core.on_loop(core.thread_core(client), lambda own: read_log(own, task_id, None), 30)
+    read = core.on_loop(core.through_call(client), lambda own: read_log(own, task_id, None), 30)
     assert core.finish(read).lines == ()
+
+
+@pytest.mark.parametrize("wrapped", ["class", "instance"])
+def test_a_wrapper_of_the_async_call_may_use_asyncio(client, monkeypatch, wrapped):
+    target = taskq.AsyncClient if wrapped == "class" else client.core
+    plain, seen = target.call, []
+
+    async def call(*args):
+        seen.append(type(args[-2]).__name__)
+        assert args[:-2] in ((), (client.core,))
+        return await asyncio.wait_for(plain(*args), 30)
+
+    monkeypatch.setattr(target, "call", call)
+    handle = client.submit("q")
+    assert handle.status().queue == "q"
+    assert [one.id for one in client.tasks()] == [handle.id]
+    assert client.limits.list() == []
+    assert seen == ["DescribeTask", "ListTasks", "ListLimits"]
+
+
+@pytest.mark.parametrize("name", ["status", "tasks", "submit_many", "cancel"])
+def test_the_source_of_a_blocking_method_is_its_operation(name):
+    assert inspect.getsource(getattr(taskq.Client, name)).split("(")[0].endswith(f"def {name}")
