@@ -10,11 +10,10 @@ from functools import lru_cache
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.core import Caller, Core, finish, for_caller, switch
+from taskq.client.core import Core, finish, switch, thread_core
 from taskq.client.handle import BlockingClient, Source
 from taskq.client.network.channel import Channel
-from taskq.client.result import time_left
-from taskq.client.runtime.watch import StallTimeout
+from taskq.client.result import stall_of_wait, time_left, wait_for_result
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, NotFound
 from taskq.messages.flow import NewTask, Submit
@@ -48,16 +47,21 @@ class InOutbox(Source):
     async def prepare(self, core: Core, method: str) -> None:
         """Asks once which task the submit has joined."""
         if self.may_join and not self._has_arrived:
-            self._has_arrived = await switch(core, self._is_there(core.channel), _stall(core))
+            stall = stall_of_wait(core, math.inf)
+            self._has_arrived = await switch(core, self._is_there(core.channel), stall)
 
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:  # noqa: ASYNC109
         if self._has_arrived:
             return timeout
-        return await switch(core, self._poll(core.channel, timeout), _stall(core))
+        secs = math.inf if timeout is None else seconds_of(timeout, "timeout")
+        deadline = time.monotonic() + secs
+        await switch(core, self._wait(core.channel, secs), stall_of_wait(core, secs))
+        return time_left(deadline) if 0 < secs < math.inf else timeout
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
-        left = finish(self.arrive(for_caller(client.core, Caller.THREAD), timeout))
-        return super().result(client, left)
+        began, core = time.monotonic(), thread_core(client)
+        finish(self.arrive(core, timeout))
+        return finish(wait_for_result(core, self.task_id, timeout, began))
 
     async def _is_there(self, channel: Channel) -> bool:
         if self.may_join:
@@ -70,30 +74,36 @@ class InOutbox(Source):
             return False
         return True
 
-    async def _poll(self, channel: Channel, timeout: Duration | None) -> float | None:  # noqa: ASYNC109
-        """Waits for the task, and returns what is left of `timeout`. Without one it waits for the
-        client's time-out, because a task that was rolled back never arrives."""
-        given = math.inf if timeout is None else seconds_of(timeout, "timeout")
-        secs = channel.timeout if timeout is None else given
+    async def _wait(self, channel: Channel, secs: float) -> None:
+        """Waits for the task for `secs`; 0 asks once. Without a limit it waits for the client's
+        time-out, because a task that was rolled back never arrives."""
+        text = (
+            f"task {UUID(bytes=self.submit_id)} has not arrived from the outbox: its"
+            " transaction is open or was rolled back, or its row is stuck"
+        )
+        if secs == math.inf:
+            if await self._poll(channel, channel.timeout):
+                return
+            raise NotFound(ErrorCode.NOT_FOUND.value, text)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(secs or None):  # also ends a question that gets no answer
+                if await self._poll(channel, secs):
+                    return
+        raise TimeoutError(f"{text}, or the cluster does not answer" if secs else text)
+
+    async def _poll(self, channel: Channel, secs: float) -> bool:
+        """Asks for `secs`, and returns whether the task has arrived."""
         began, pause = time.monotonic(), _PAUSE_SECS[0]
         while not (self._has_arrived or await self._is_there(channel)):
             if (left := began + secs - time.monotonic()) <= 0:
-                text = (
-                    f"task {UUID(bytes=self.submit_id)} has not arrived from the outbox: its"
-                    " transaction is open or was rolled back, or its row is stuck"
-                )
-                raise (
-                    NotFound(ErrorCode.NOT_FOUND.value, text)
-                    if timeout is None
-                    else TimeoutError(text)
-                )
+                return False
             if pause < _PAUSE_SECS[1]:
                 await asyncio.sleep(min(pause, left))
             else:
                 await self._poll_in_turns(channel, left)
             pause = min(2 * pause, _PAUSE_SECS[1])
         self._has_arrived = True
-        return None if timeout is None else given and time_left(began + given)
+        return True
 
     async def _poll_in_turns(self, channel: Channel, secs: float) -> None:
         """Asks until the task is there, for at most `secs`. Only a miss keeps its turn for a pause,
@@ -105,7 +115,3 @@ class InOutbox(Source):
                         self._has_arrived = await self._is_there(channel)
                         if not self._has_arrived:
                             await asyncio.sleep(_PAUSE_SECS[1])
-
-
-def _stall(core: Core) -> StallTimeout:
-    return StallTimeout(core.channel.timeout, is_deadline=False)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
+import socket
+import time
 import urllib.request
 from contextlib import closing
 from datetime import timedelta
@@ -57,6 +59,19 @@ def test_only_what_is_committed_arrives(shop, db, url):
     db.commit()
     assert (shop.drain(url), shop.run(), states(url)) == (1, ["kept"], [])
     assert (kept.result(), kept.status().id, kept.joined) == ("kept", kept.id, False)
+
+
+@pytest.mark.parametrize("options", [{}, {"unique": "key"}])
+def test_a_handle_keeps_its_time_out_if_the_cluster_is_silent(db, options):
+    with (
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        taskq.App(f"taskq://127.0.0.1:{silent.getsockname()[1]}", timeout=20) as app,
+    ):
+        handle = outbox.add(db, app.by_name("ship").options(**options).spec(1))
+        began = time.monotonic()
+        with pytest.raises(TimeoutError, match="the cluster does not answer"):
+            handle.result(0.05)
+        assert time.monotonic() - began < 10
 
 
 def test_the_handle_of_a_rollback_does_not_wait_for_ever(shop, db):
