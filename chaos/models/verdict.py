@@ -25,6 +25,7 @@ from chaos.models import (
     snapshot,
     transfer,
     uncertain,
+    until_end,
     wall_time,
 )
 from chaos.models.explore import Model, Outcome, Progress, explore
@@ -67,6 +68,7 @@ TOPICS = (
     Topic("snapshot", "A11, A12", snapshot.Wording, snapshot.Model),
     Topic("cluster_time", "DESIGN.md, Time", cluster_time.Wording, cluster_time.Model),
     Topic("wall_time", "P5, P8", wall_time.Wording, wall_time.Model),
+    Topic("until_end", "Flow control", until_end.Wording, until_end.Model),
     Topic("steps", "Workflows", steps_rule.Wording, steps.Model),
 )
 CASES = [(topic, wording) for topic in TOPICS for wording in topic.wordings]
