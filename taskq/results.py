@@ -310,6 +310,7 @@ class WaitCode(StrEnum):
     BLOCKED = "blocked"  # its name or lane is blocked
     LANE_FULL = "lane_full"  # as many tasks of its lane run as may
     LANE_RATE_USED = "lane_rate_used"  # as many have started in its lane's period as may
+    LANE_ORDER = "lane_order"  # an earlier task of its lane has to start first
     LIMIT_FULL = "limit_full"  # as many tasks of one of its limits run as may
     RATE_USED = "rate_used"  # as many have started in that limit's period as may
     LIMIT_CLOSED = "limit_closed"  # that limit was closed for a time
@@ -319,6 +320,10 @@ class WaitCode(StrEnum):
     RESERVED = (
         "reserved"  # the last room in its lane or limit is kept for a task that was overtaken
     )
+
+
+# Of the tasks that another one waits for, its cause names so many.
+TASKS_AHEAD_MAX = 3
 
 
 class Cause(NamedTuple):
@@ -345,6 +350,11 @@ class Cause(NamedTuple):
     period_ms: Annotated[DurationMs, "the period of that lane's or limit's rate"] = 0
     note: Annotated[Words, "the reason for a block or closed limit; what a workflow waits for"] = ""
     deadlock: Annotated[Flag, "true: a run that waits for this task also holds it back"] = False
+    tasks_ahead: Annotated[
+        list[str],
+        ListOf(Text(36), TASKS_AHEAD_MAX),
+        "ids of some tasks with `until_end` that it waits for",
+    ] = []
 
 
 class Explained(NamedTuple):

@@ -50,6 +50,7 @@ class Terms(NamedTuple):
     tags: str = ""
     keep_args: bool = False
     lane_rate: str = ""
+    until_end: bool = False
 
 
 class TermRule(NamedTuple):
@@ -83,6 +84,7 @@ RULES = {
     "tags": TermRule(TAGS, since=3),
     "keep_args": TermRule(Bool(), since=3),
     "lane_rate": TermRule(_RATE, since=3, needs="lane"),
+    "until_end": TermRule(Bool(), since=4),
 }
 assert tuple(RULES) == Terms._fields, "taskq/terms.py: Terms and RULES must list the same terms"
 _LEVELS = [rule.since for rule in RULES.values()]
@@ -134,6 +136,8 @@ def _terms_of(written: tuple[tuple[str, str], ...], level: int) -> Terms:
     terms = Terms(**values)
     if terms.debounce_ms and (terms.unique_for_ms or terms.on_conflict not in ("", JOIN)):
         raise ValueError("debounce_ms: cannot be combined with unique_for_ms or on_conflict")
+    if terms.until_end and not (terms.lane or terms.limits):
+        raise ValueError("until_end: requires lane or limits")
     if 0 < terms.debounce_max_ms < terms.debounce_ms:
         raise ValueError("debounce_max_ms: must be at least debounce_ms")
     return terms

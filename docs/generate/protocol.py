@@ -69,6 +69,7 @@ _WAIT_MEANINGS = {
     "workers stay busy",
     WaitCode.NO_LEADER: "there is no leader, so no task is handed out (only with `stale`)",
     WaitCode.BLOCKED: "`held_by` is blocked, with `note`, until `until_wall_ms` (0: until lifted)",
+    WaitCode.LANE_ORDER: "the task in `tasks_ahead` has to start first in its lane `held_by`",
     WaitCode.LANE_FULL: "`used` tasks of its lane `held_by` run, and `allowed` may",
     WaitCode.LANE_RATE_USED: "`used` runs of that lane started within `period_ms`, and `allowed` "
     "may; the next can at `until_wall_ms`",

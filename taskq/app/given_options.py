@@ -48,7 +48,7 @@ _DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
 # These go into a spec only if its call has a unique key, or a lane.
 _OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
 # These may depend on the arguments of a call.
-KEY_OPTIONS = (*_OF_UNIQUE, *_OF_LANE, "tags")
+KEY_OPTIONS = (*_OF_UNIQUE, *_OF_LANE, "until_end", "tags")
 # These go into a spec as they are.
 _DIRECT = {"queue", *OPTIONS} - {"headers", *KEY_OPTIONS}
 
@@ -61,6 +61,7 @@ class GivenOptions:
         self._direct = {name: given[name] for name in given if name in _DIRECT}
         self._is_unique = any(given.get(name) is not None for name in _OF_UNIQUE)
         self.has_keys = self._is_unique or any(given.get(name) is not None for name in _OF_LANE)
+        self.has_keys |= "until_end" in given
         self.queue: str = given["queue"]
         self.headers: Mapping[str, str] = given.get("headers") or {}
         self.unique, self.lane = given.get("unique"), given.get("lane")
@@ -101,7 +102,11 @@ class GivenOptions:
             changes["tags"] = self.tags + as_list(changes["tags"])
         cleared = [name for name, value in changes.items() if value is None]
         dropped = {other: None for name in cleared for other in _DEPENDENTS.get(name, ())}
-        return GivenOptions({**self._given, **dropped, **changes})
+        given = {**self._given, **dropped, **changes}
+        has_no_slot = given.get("lane") is None and not given.get("limits")
+        if has_no_slot and self._given.get("until_end") and changes.keys() & {"lane", "limits"}:
+            given["until_end"] = changes.get("until_end", False)
+        return GivenOptions(given)
 
     def reads(self, arguments: Arguments) -> bool:
         """Whether the unique key, the lane or a tag is made of the arguments."""
@@ -117,6 +122,7 @@ class GivenOptions:
         TypeError if another process could not make them."""
         own, given = ({}, {}) if defined is None else (defined._given, self._given)
         names = [name for name in (*KEY_OPTIONS, "hide_args") if name in given]
+        names += ["limits"] if given.get("until_end") and "limits" in given else []
         changes = {name: given[name] for name in names if given[name] is not own.get(name)}
         if defined is not None and changes.get("tags") is not None:
             changes["tags"] = [tag for tag in self.tags if tag not in defined.tags]
@@ -168,6 +174,9 @@ class GivenOptions:
         self._set_keys(spec, keys.unique(unique, hidden=bool(self._given.get("hide_args"))), lane)
 
     def _set_keys(self, spec: TaskSpec, unique: str | None, lane: str | None) -> None:
+        # A call whose lane turns out to be None has no slot to keep, unless it has limits.
+        if lane is not None or self.lane is None or spec.limits:
+            spec.until_end = self._given.get("until_end", False)
         for key, names in ((unique, _OF_UNIQUE), (lane, _OF_LANE)):
             if key is not None:
                 setattr(spec, names[0], key)

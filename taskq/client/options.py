@@ -103,6 +103,9 @@ class TaskOptions:
     limits: Sequence[str] | None = option(
         "The rate and concurrency limits that the task counts against.",
         default=None, wire="limits", convert=as_names, flag="--limit NAME")
+    until_end: bool = option(
+        "Whether the task keeps its slot in its lane and limits through retries and waits.",
+        default=False, wire="until_end", convert=as_flag)
     notify: str | None = option(
         "The URL of a webhook that is called when the task ends.",
         default=None, wire="notify", convert=as_text, flag="--notify URL")

@@ -271,16 +271,17 @@ class WaitReason:
 
     `code` is for programs: scheduled, retrying, released, unknown_name, paused, no_worker, queued,
     running, disk_full, no_leader, blocked, lane_full, lane_rate_used, limit_full, rate_used,
-    limit_closed, key_held, reserved, steps_full, suspended; a later version may add some. `held_by`
-    names the block, lane, limit or task that holds it back. `text` says the same as a sentence,
-    `words` in a few words. What does not belong to the code is None, 0 or empty.
+    limit_closed, key_held, reserved, steps_full, suspended, lane_order; a later version may add
+    some. `held_by` names the block, lane, limit or task that holds it back. `text` says the same as
+    a sentence, `words` in a few words. What does not belong to the code is None, 0 or empty.
 
     `ahead` tasks are claimed before this one, at least so many if `more_ahead`. `workers` serve the
     queue, `busy` of them have no room. `unheard`: there are workers that have not said yet which
     queues they serve. A lane or limit has `used` of its `allowed` runs, or starts in `period_ms`.
     `note` is that of a block, or of a closed limit. A suspended workflow waits for its `note`, and
     has `used` open children. `deadlock`: a run waits for this task, which cannot end as long as the
-    runs that hold it up go on waiting.
+    runs that hold it up go on waiting. `tasks_ahead` has the ids of up to three tasks with
+    `until_end` that it waits for.
     """
 
     code: str
@@ -305,6 +306,7 @@ class WaitReason:
     period_ms: int = 0
     note: str = ""
     deadlock: bool = False
+    tasks_ahead: tuple[str, ...] = ()
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
@@ -316,6 +318,7 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
         cause,
         text=waiting_text(cause, wall_ms),
         words=waiting_words(cause),
+        tasks_ahead=tuple(cause.tasks_ahead),
         since=datetime_of(cause.since_wall_ms),
         until=datetime_of(cause.until_wall_ms),
     )

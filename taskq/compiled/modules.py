@@ -12,7 +12,7 @@ _PACKAGES = {
     "taskq.machine": "machine settings",
     "taskq.machine.flow": "enqueue feature repeats unique",
     "taskq.machine.flow.lines": (
-        "blocks gates line memory rates records reservations shares traffic waits"
+        "blocks gates line memory rates records reservations shares slots traffic waits"
     ),
     "taskq.machine.live": "moves names queue ready state worker",
     "taskq.machine.maps": "changes memory",

@@ -100,6 +100,13 @@ def terms_in(task: Sequence[Any]) -> dict[str, str]:
 Submit = SubmitTask | NewTask
 
 
+def ordered_lane(task: object) -> str:
+    """The lane of a submit if its tasks run strictly in order, and so must arrive in order."""
+    if isinstance(task, NewTask) and task.terms.get("until_end") == "1":
+        return task.terms.get("lane", "") if task.terms.get("lane_concurrency") == "1" else ""
+    return ""
+
+
 class Enqueued(NamedTuple):
     """The task exists."""
 
@@ -204,7 +211,7 @@ class LimitView(NamedTuple):
     rate: Annotated[Count, "runs that may start in any period; 0: any number"]
     period_ms: Annotated[DurationMs, "length of that period"]
     concurrency: Annotated[Count, "tasks that may run at once; 0: any number"]
-    running: Annotated[Count, "its running tasks"]
+    running: Annotated[Count, "its tasks that run, or keep a slot (`until_end`)"]
     started: Annotated[Count, "runs that started in the last period"]
     waiting: Annotated[Count, "its tasks that are ready"]
     holding: Holding
@@ -270,7 +277,7 @@ class LaneView(NamedTuple):
     queue: Annotated[Short, "the queue; empty: the lane has no tasks"]
     weight: Annotated[Count, "its share of the workers' time; the default is 1"]
     concurrency: Annotated[Count, "the lowest `lane_concurrency` of its tasks; 0: none"]
-    running: Annotated[Count, "its running tasks"]
+    running: Annotated[Count, "its tasks that run, or keep a slot (`until_end`)"]
     waiting: Annotated[Count, "its tasks that are ready"]
     holding: Holding
     rate: Annotated[Count, "starts per period of its tasks' slowest `lane_rate`; 0: none"] = 0

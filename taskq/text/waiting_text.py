@@ -70,10 +70,12 @@ def _held_text(cause: Cause, until: str) -> str:
         case WaitCode.BLOCKED:
             end = f"; that ends {until}" if cause.until_wall_ms else ""
             return f"Tasks of {by} are blocked{note}{end}."
-        case WaitCode.LANE_FULL:
-            return f"It is waiting for its lane {by} ({used} running)."
-        case WaitCode.LIMIT_FULL:
-            return f"It is waiting for its limit {by} ({used} running)."
+        case WaitCode.LANE_FULL | WaitCode.LIMIT_FULL:
+            its = f"limit {by}" if cause.code == WaitCode.LIMIT_FULL else f"lane {by}"
+            doing = "begun" if cause.tasks_ahead else "running"
+            return f"It is waiting for its {its} ({used} {doing}){_behind(cause)}."
+        case WaitCode.LANE_ORDER:
+            return f"It is waiting for its turn in lane {by}{_behind(cause)}."
         case WaitCode.RATE_USED | WaitCode.LANE_RATE_USED:
             its = f"limit {by}" if cause.code == WaitCode.RATE_USED else f"lane {by}"
             started = f"{used} started within {duration_text(cause.period_ms / 1000)}"
@@ -90,6 +92,14 @@ def _held_text(cause: Cause, until: str) -> str:
                 f" reservation ends {until} at the latest."
             )
     return f"It is waiting: {cause.code}."
+
+
+def _behind(cause: Cause) -> str:
+    ids = cause.tasks_ahead
+    if not ids:
+        return ""
+    more = f" and {cause.used - len(ids):,} more" if cause.used > len(ids) else ""
+    return f", behind task{'s' * (len(ids) > 1)} {', '.join(ids)}{more}"
 
 
 def block_words(name: str, lane: str) -> str:

@@ -82,6 +82,11 @@ SENTENCES = [
         "lane full: acme",
     ),
     (
+        HELD._replace(code="lane_order", used=0, tasks_ahead=["17"]),
+        "It is waiting for its turn in lane acme, behind task 17.",
+        "lane order: acme",
+    ),
+    (
         HELD._replace(code="lane_rate_used"),
         "It is waiting for its lane acme (2 of 2 started within 1 min); the next task can start"
         " in 3 s.",

@@ -113,6 +113,9 @@ class FlowActors(Crowd):
                 terms["lane_rate"] = chance.choice(("", "", "1/2s", "1/2s", "3/4s"))
         if chance.random() < 0.6:
             terms["limits"] = chance.choice((*LIMITS, ",".join(LIMITS)))
+        may_keep = terms.keys() & {"lane", "limits"} and terms.get("unique") != "latest"
+        if may_keep and chance.random() < 0.3:
+            terms["until_end"] = "1"
         task = flow.NewTask(*new_task(chance, WALL_START_SECS + self._world.now), terms)
         if "debounce_ms" in terms:
             task = task._replace(delay_ms=0, run_at_wall_ms=None)

@@ -14,7 +14,7 @@ from taskq.commands import CancelTask, ClaimTask, GetStats, ListTasks, QueryStat
 from taskq.errors import ErrorCode, Refusal
 from taskq.machine.machine import Machine
 from taskq.messages.actions import Acted, Action, ActOnIds
-from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.messages.flow import Enqueue, Enqueued, NewTask, ReturnTasks
 from taskq.messages.schedules import Fire, PutSchedule
 from taskq.results import TaskState
 
@@ -34,6 +34,7 @@ class Ledger:
         self._tasks: dict[bytes, Known] = {}
         self._leases: dict[int, Known] = {}  # by token
         self._last_token = 0
+        self._lost: set[int] = set()  # slot tokens of tasks that have lost a lease
         self.unfinished: dict[bytes, Known] = {}
         self.answers: dict[bytes, Enqueued] = {}  # by the id of the submit
         self.dead: list[bytes] = []  # some have been redriven since
@@ -43,6 +44,7 @@ class Ledger:
         machine = self._machine
         self._starts.end_blocks(wall)
         self._due_times.begin(elapsed, wall)
+        self._lost |= {self._tasks[one.task_id].slot_token for one in machine.state.lost}
         fired = any(isinstance(command, Fire) for command in commands)
         if fired:
             self._find_runs(elapsed, wall)
@@ -89,6 +91,8 @@ class Ledger:
             self._due_times.put(command.name, wall)
         else:
             self._starts.accepted(command, now)
+            if isinstance(command, ReturnTasks):
+                self._returned(command.tokens)
 
     def _acted(self, command: ActOnIds, result: Acted, now: int) -> None:
         skipped = {one.task_id for one in result.skipped}
@@ -99,6 +103,7 @@ class Ledger:
                 self._tasks[task_id].is_cancelled = True
 
     def _redriven(self, task_id: bytes, now: int) -> None:
+        self._tasks[task_id].slot_token = 0
         if task_id not in self.unfinished:
             self._tasks[task_id].since_ms = now
             self._open(self._tasks[task_id])
@@ -131,8 +136,21 @@ class Ledger:
         # An older lease that is valid after this entry was valid at this start.
         is_valid = self._machine.is_valid
         self._leases = {older: one for older, one in self._leases.items() if is_valid(older)}
-        self._starts.start(task, token, list(self._leases.values()), now)
+        keepers = [one for one in self.unfinished.values() if self._has_kept(one)]
+        self._starts.start(task, token, list({*self._leases.values(), *keepers}), now)
+        if "until_end" in task.terms:
+            task.slot_token = task.slot_token or token
         self._leases[token], self._last_token, task.has_run = task, token, True
+
+    def _has_kept(self, task: Known) -> bool:
+        """Whether a task took a slot before, and has not ended in this entry."""
+        return task.slot_token > 0 and task.id not in self._machine.state.ended
+
+    def _returned(self, tokens: list[int]) -> None:
+        """A first run that is returned while its lease lasts gives its slot back."""
+        for task in self.unfinished.values():
+            if task.slot_token in tokens and task.slot_token not in self._lost:
+                task.slot_token = 0
 
     def _find_runs(self, now: int, wall: int) -> None:
         """A `Fire` does not say which tasks it made."""

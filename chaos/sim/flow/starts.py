@@ -66,11 +66,17 @@ class Starts:
                 self._blocks.pop((name, lane), None)
 
     def start(self, task: Known, token: int, running: Sequence[Known], now: int) -> None:
-        """A run starts while those of `running` have valid leases."""
+        """A run starts while those of `running` have valid leases, or keep slots."""
         self._world.counts["starts checked"] += 1
         for name, lane in self._blocks:
             if name in ("", task.name) and lane in ("", task.lane):
                 self._world.violate(f"block: {task.id.hex()} starts under that of {name, lane}")
+        for name in task.limits:
+            if now < self._closed_until[name]:
+                self._world.violate(f"pause: {task.id.hex()} starts while {name} is closed")
+        if task.slot_token:
+            self._world.counts["starts in a kept slot"] += 1
+            return
         in_lane = sum((one.queue, one.lane) == (task.queue, task.lane) for one in running)
         self._at_most("lane", task.lane, in_lane + 1, int(task.terms.get("lane_concurrency", 0)))
         if rate := task.terms.get("lane_rate"):
@@ -79,8 +85,6 @@ class Starts:
             self._check_rate("lane rate", task.lane, started, now, parse_rate(rate))
         for name in filter(self._limits.__contains__, task.limits):
             limit = self._limits[name]
-            if now < self._closed_until[name]:
-                self._world.violate(f"pause: {task.id.hex()} starts while {name} is closed")
             others = sum(name in one.limits for one in running)
             self._at_most("concurrency", name, others + 1, limit.concurrency)
             self._started[name][token] = now

@@ -45,6 +45,7 @@ _REASONS = {
     WaitCode.UNKNOWN_NAME.value: "not known",
     WaitCode.BLOCKED.value: "blocked",
     WaitCode.LANE_FULL.value: "lane full",
+    WaitCode.LANE_ORDER.value: "lane order",
     WaitCode.LANE_RATE_USED.value: "lane rate",
     WaitCode.LIMIT_FULL.value: "limit full",
     WaitCode.RATE_USED.value: "rate used",

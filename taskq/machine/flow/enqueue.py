@@ -15,6 +15,7 @@ from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WE
 from taskq.machine.flow import debounce, legacy, repeats
 from taskq.machine.flow.lines.line import LineName
 from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.lines.slots import why_no_slot
 from taskq.machine.flow.lines.traffic import line_name
 from taskq.machine.flow.room import may_pass_caps, why_no_room, why_no_room_for_all
 from taskq.machine.flow.unique import (
@@ -165,6 +166,8 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
             return refuse(ErrorCode.NOT_FOUND, text)
     task = draft.task
+    if task.parent and (refusal := why_no_slot(state, task, terms)) is not None:
+        return refusal
     if task.terms is None and terms != NO_TERMS:
         task.terms = terms
         task.head_size += terms_size(terms)

@@ -9,6 +9,7 @@ from taskq.machine.flow import questions, rules, unique
 from taskq.machine.flow.enqueue import enqueue
 from taskq.machine.flow.lines import records, reservations, traffic
 from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.lines.slots import keeps_slot
 from taskq.machine.flow.repeats import keep_longer
 from taskq.machine.flow.webhooks import note_end, submit_notices
 from taskq.machine.live.feature import Feature, FlowHooks
@@ -29,7 +30,7 @@ def _watches_all(state: State) -> bool:
 def _admitted(state: State, task: Task) -> None:
     """A task with a lane or limits joins its line."""
     terms = task.terms
-    if terms is not None and (terms.lane or terms.limits):
+    if terms is not None and (terms.lane or terms.limits) and not keeps_slot(state, task):
         traffic.join_line(state, task)
 
 
@@ -39,16 +40,18 @@ def _started(state: State, task: Task) -> None:
 
 
 def _stopped(state: State, task: Task) -> None:
-    """The run gives its room back, and waits for no task any more."""
+    """The run gives its room back, unless its task keeps it, and waits for no task any more."""
     traffic.count_run(state, task, -1)
     waits = state.memory(Flow).waits
     if waits.count:
         waits.run_ended(task.token)
+    if task.terms is not None and task.terms.until_end:
+        traffic.keep_slot(state, task)
 
 
 def _suspended(state: State, task: Task) -> None:
-    """The task gives up its line until it is resumed, and keeps its key."""
-    if task.line:
+    """The task gives up its line until it is resumed, unless it keeps a slot. It keeps its key."""
+    if task.line and not keeps_slot(state, task):
         traffic.quit_line(state, task)
 
 
@@ -101,6 +104,7 @@ def _settle(state: State) -> None:
     if memory.opened or memory.readied:
         state.readied |= memory.readied
         state.opened, memory.opened, memory.readied = memory.opened, {}, set()
+    memory.keepers_from.clear()
     memory.records.save()
 
 

@@ -14,10 +14,12 @@ from taskq.limits import WALL_MS_MAX
 from taskq.machine.flow.lines.line import Lane, Line
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.rates import PLENTY, Rate, RunLimit
+from taskq.machine.flow.lines.slots import keeps_slot, slot_owners
 from taskq.machine.flow.lines.traffic import is_held
 from taskq.machine.flow.unique import holder_before
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
+from taskq.machine.records.keys import PLACE_SIZE
 from taskq.machine.store.task import COMPLETED, LEASED, READY, Task, shown
 from taskq.messages.flow import (
     BlockPage,
@@ -30,7 +32,7 @@ from taskq.messages.flow import (
     ListLanes,
     ListLimits,
 )
-from taskq.results import Cause, WaitCode
+from taskq.results import TASKS_AHEAD_MAX, Cause, WaitCode
 from taskq.text.rate import rate_order
 from taskq.text.waiting_text import block_words
 
@@ -48,12 +50,32 @@ def what_holds(state: State, task: Task) -> Cause | None:
         holder = holder_before(state, task)
         return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder)) if holder else None
     if task.line:
-        cause = _of_line(state, state.memory(Flow).lines[task.line])
+        line = state.memory(Flow).lines[task.line]
+        cause = _of_line(state, line)
+        if cause is not None and (ahead := _tasks_ahead(state, line, cause)):
+            cause = cause._replace(tasks_ahead=[shown(one) for one in ahead])
     else:
         cause = _of_block(state, task.name, "")
     if cause is None and is_held(state, task):
         cause = _STEPS_FULL
     return cause and cause._replace(queue=task.queue)
+
+
+def _tasks_ahead(state: State, line: Line, cause: Cause) -> list[bytes]:
+    """Some of the tasks with `until_end` for whose end a line waits."""
+    flow = state.memory(Flow)
+    if cause.code == WaitCode.LANE_FULL:
+        return slot_owners(state, line.lane.lines, TASKS_AHEAD_MAX)
+    if cause.code == WaitCode.LIMIT_FULL:
+        lines = map(flow.lines.__getitem__, flow.limits[cause.held_by].slot_lines)
+        return slot_owners(state, lines, TASKS_AHEAD_MAX)
+    return _first_in_order(line) if cause.code == WaitCode.LANE_ORDER else []
+
+
+def _first_in_order(line: Line) -> list[bytes]:
+    """The task of another line that must start before those of this one, if there is one."""
+    first = line.lane.first
+    return [first.front[0][PLACE_SIZE:]] if first is not None and line.is_out_of_turn else []
 
 
 def room_of(state: State, name: str) -> int:
@@ -74,12 +96,17 @@ def _of_line(state: State, line: Line) -> Cause | None:
     if line.name.is_held and state.memory(Flow).holds(line.name.queue, line.name.name):
         return cause or _STEPS_FULL
     for limit in line.kind.limits:
-        cause = cause or _of_limit(state, limit)
+        if line.kind.room_of(limit) <= 0:
+            cause = cause or _of_limit(state, limit)
+    if line.keeps_slots:
+        return cause
     if cause is None and 0 < line.concurrency <= line.lane.running:
         used, allowed = line.lane.running, line.concurrency
         return Cause(WaitCode.LANE_FULL.value, held_by=line.name.lane, used=used, allowed=allowed)
     if cause is None and line.rate is not None and line.is_throttled:
         return _used_up(state, line.rate, WaitCode.LANE_RATE_USED, line.name.lane)
+    if cause is None and line.is_out_of_turn:
+        return Cause(WaitCode.LANE_ORDER.value, held_by=line.name.lane)
     return cause or _of_reservation(state, line)
 
 
@@ -204,7 +231,9 @@ def _lane_views(state: State, question: ListLanes, scope: KeyScope | None) -> It
 
 
 def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
-    causes = [_of_line(state, line) for line in lane.lines if line.ready]
+    causes = [
+        _of_line(state, line) for line in lane.lines if line.ready and not line.is_out_of_turn
+    ]
     rates = [line.rate for line in lane.lines if line.rate is not None]
     slowest = min(rates, key=lambda one: rate_order(one.rate, one.period_ms), default=None)
     return LaneView(
@@ -254,7 +283,7 @@ def deadlocked(state: State, tasks: list[Task]) -> set[bytes]:
     """The ids of those tasks that a run waits for, and that can only end after it has given up.
 
         a run is stuck             if a task that it waits for is
-        a waiting task is stuck    if the run before it with its unique key is, or one of its rooms
+        a waiting task is stuck    if the task before it in its key or lane is, or one of its rooms
         a room (lane or limit)     if stuck runs alone fill it
 
     Everything counts as stuck at first. What is left after all that can go on was taken away waits
@@ -280,6 +309,8 @@ def _follow(state: State, found: dict[Hashable, _Dependency], first: bytes) -> N
             tasks, rooms = list(state.memory(Flow).waits.of_run.get(task.token, ())), {}
         else:
             tasks = list(filter(None, [holder_before(state, task)]))
+            if task.line:
+                tasks += _first_in_order(state.memory(Flow).lines[task.line])
             rooms = dict(_full_rooms(state, task))
         found[task_id] = _Dependency(1, [*tasks, *rooms])
         ids += tasks
@@ -292,7 +323,7 @@ def _follow(state: State, found: dict[Hashable, _Dependency], first: bytes) -> N
 
 def _full_rooms(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
     """Those of its lane and limits that waiting runs fill: each with its size, and these runs."""
-    if task.line:
+    if task.line and not keeps_slot(state, task):
         line = state.memory(Flow).lines[task.line]
         sizes: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
         sizes += [(limit, limit.concurrency) for limit in line.kind.limits]

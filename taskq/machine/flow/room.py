@@ -77,7 +77,7 @@ def _lane_of(task: Task) -> str:
 
 
 def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal | None:
-    """As `why_capped`. A suspended workflow is in no line."""
+    """As `why_capped`. A suspended workflow is in no line, or keeps a slot."""
     found = state.queues.find(queue)
     cap = found.lane_max_waiting if found is not None and name else 0
     if not cap:
@@ -85,6 +85,8 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
     flow = state.memory(Flow)
     lane = flow.find_lane(queue, name)
     for line in [] if lane is None else lane.lines:
+        if line.keeps_slots:
+            continue
         count += line.tasks - line.running - line.woken
         count -= line.ready if line.name.is_held and flow.name_share else 0
     if count <= cap:

@@ -108,6 +108,7 @@ def return_tasks(state: State, command: ReturnTasks) -> Done:
         task = state.leases.task_of(lease)
         if task.line:
             _take_back(state, state.memory(Flow).lines[task.line], token, lease.claim.started_ms)
+        state.memory(Flow).returned_token = token
         release_run(state, task, lease, 0)  # saves and reranks the lane
     return Done()
 

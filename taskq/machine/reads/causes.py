@@ -137,11 +137,17 @@ class _Look:
         return position, position == len(places)
 
     def held_back(self, task: Task) -> Cause | None:
-        """What a feature says of a ready task. The note of a limit may name another's task."""
+        """What a feature says of a ready task. The cause of a limit may name another's task."""
         cause: Cause | None = self.state.ask("cause", task)
+        if cause is not None and cause.tasks_ahead and self.scope is not None:
+            return cause._replace(tasks_ahead=list(filter(self._may_see, cause.tasks_ahead)))
         if cause is None or cause.code != WaitCode.LIMIT_CLOSED:
             return cause
         return cause if covers(self.scope, cause.held_by) else cause._replace(note="")
+
+    def _may_see(self, shown_id: str) -> bool:
+        task = self.state.tasks.load(bytes.fromhex(shown_id.replace("-", "")))
+        return task is not None and covers(self.scope, task.queue)
 
     def of_queue(self, queue: Queue) -> Cause:
         """Why a ready task of this queue is not running, whichever it is."""

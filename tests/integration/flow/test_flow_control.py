@@ -135,3 +135,14 @@ def test_the_commands_print_what_their_page_says(cluster, capsys):
     taskq("limits delete", "db")
     assert taskq("status", task["id"])["waits"]["code"] == "no_worker"
     assert run(["submit", "cli", "--debounce", "5", "--url", cluster.url]) == 2
+
+
+def test_the_status_names_the_task_ahead(cluster, capsys):
+    def taskq(words):
+        assert run([*words.split(), "--url", cluster.url]) == 0
+        return capsys.readouterr().out
+
+    flags = "--lane ann --lane-concurrency 1 --until-end --json"
+    first, second = [json.loads(taskq(f"submit ordered {name} {flags}"))["id"] for name in "ab"]
+    assert f"behind task {first}" in taskq(f"status {second}")
+    assert json.loads(taskq(f"status {second} --json"))["waits"]["tasks_ahead"] == [first]

@@ -59,6 +59,7 @@ def test_a_unique_key_makes_one_task(ask: Door) -> None:
         ({"limits": "openai"}, "limits: must be an array"),
         ({"lane_rate": "1/s"}, "lane_rate: requires lane"),
         ({"lane": "a", "lane_rate": "soon"}, "lane_rate: 'soon' is not a rate"),
+        ({"until_end": True}, "until_end: requires lane or limits"),
         ({"unique": ""}, "unique: must be a string"),
         ({"lanes": "a"}, "lane, lane_concurrency, limits"),
         ({"delay": 10**400}, "delay: must be a number of seconds"),
@@ -92,6 +93,17 @@ def test_a_lane_has_a_rate(ask: Door) -> None:
     assert ask(f"GET tasks/{first['task_id']}/details")["terms"]["lane_rate"] == "2/h"
     (lane,) = ask("GET lanes?queue=rated")["lanes"]
     assert (lane["rate"], lane["period"], lane["holding"]) == (2, 3600, "lane_rate_used")
+
+
+def test_a_task_keeps_its_slot_until_it_ends(ask: Door) -> None:
+    ordered = {"lane": "ann", "lane_concurrency": 1, "until_end": True}
+    first, second = [ask("POST queues/kept/tasks", 201, **ordered)["task_id"] for _ in range(2)]
+    (task,) = ask("POST queues/kept/claims", max_tasks=2)["tasks"]
+    ask(f"POST claims/{task['claim']}/retry", error="busy", delay=60)
+    assert not ask("POST queues/kept/claims")["tasks"]
+    details = ask(f"GET tasks/{second}/details")
+    assert details["terms"]["until_end"] is True
+    assert details["causes"][0]["tasks_ahead"] == [first]
 
 
 def test_a_lane_is_weighed_and_blocked(ask: Door) -> None:

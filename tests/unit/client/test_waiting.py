@@ -34,4 +34,4 @@ def test_a_reason_has_all_that_its_cause_says():
     )
     for name, value in cause._asdict().items():
         if not name.endswith("_wall_ms"):
-            assert getattr(reason, name) == value, name
+            assert getattr(reason, name) == (tuple(value) if type(value) is list else value), name

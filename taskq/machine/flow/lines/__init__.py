@@ -41,6 +41,7 @@ Read the modules in this order:
     rates.py          limits, and how starts are counted
     shares.py         fairness between lanes
     traffic.py        what changes when a task comes, starts and ends; whose turn it is
+    slots.py          tasks that keep their room between their runs
     reservations.py   why a task that needs several limits is not overtaken for ever
     memory.py         `Flow`, which owns all of these, and `blocks.py`, `waits.py` and `records.py`
 """

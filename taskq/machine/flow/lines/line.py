@@ -16,7 +16,7 @@ from bisect import bisect_left, insort
 from typing import Any, Final, NamedTuple
 
 from taskq.machine.flow.lines.gates import OUT, Barrier, Gate, Ranking
-from taskq.machine.flow.lines.rates import LaneRate, Rate, RunLimit
+from taskq.machine.flow.lines.rates import PLENTY, LaneRate, Rate, RunLimit
 from taskq.machine.flow.lines.records import LINE, key_of
 from taskq.machine.flow.lines.shares import Clock, Share
 from taskq.machine.records import keys
@@ -24,6 +24,10 @@ from taskq.machine.records.record import pack
 from taskq.machine.records.view import View
 
 _PLACE_BITS: Final = 8 * keys.PLACE_SIZE
+
+# `LineName.until_end` of tasks with that term: until their first run has stopped, and afterwards.
+WILL_KEEP: Final = 1
+KEEPS: Final = 2
 
 
 class LineName(NamedTuple):
@@ -37,6 +41,7 @@ class LineName(NamedTuple):
     limits: str  # their names, with commas between them
     rate: str = ""  # stored only if there is one
     is_held: bool = False  # of new workflows that have met `steps_max_bytes`; stored only if true
+    until_end: int = 0  # `WILL_KEEP` or `KEEPS` (`slots.py`); stored only if it is not 0
 
 
 class KindName(NamedTuple):
@@ -47,6 +52,7 @@ class KindName(NamedTuple):
     has_lane: bool
     is_privileged: bool  # it may use what a reservation withholds
     is_held: bool
+    keeps_slots: bool
 
 
 class Lane:
@@ -54,7 +60,9 @@ class Lane:
 
     def __init__(self, weight: int) -> None:
         self.weight = weight  # the time that it works is divided by this
-        self.running = 0  # runs of all its lines
+        self.running = 0  # runs of all its lines, and slots that are kept between runs
+        self.kept = 0  # the part of that which lines of keepers have
+        self.first: Line | None = None  # the ordered line whose first task became ready first
         self.lines: list[Line] = []  # of all priorities
         self.reserved_by: Line | None = None  # the line that has a reservation on its concurrency
         self.is_withheld = False  # room for a task of that line is kept free
@@ -64,6 +72,11 @@ class Lane:
         """Updates the ranks of all its lines."""
         for line in self.lines:
             line.rerank()
+
+    def find_first(self) -> None:
+        """Updates `first`. The caller reranks."""
+        waiting = [line for line in self.lines if line.is_ordered and line.ready]
+        self.first = min(waiting, key=ready_since, default=None)
 
 
 class Band:
@@ -128,6 +141,8 @@ class Kind:
         barriers = [
             one.for_privileged if name.is_privileged else one.for_all for one in shared_first
         ]
+        if name.keeps_slots:
+            barriers = [one.for_keepers for one in shared_first]
         self.gate = (band.with_lane if name.has_lane else band.without_lane).enter(barriers)
         self.barrier.add(self)
 
@@ -148,6 +163,8 @@ class Kind:
 
     def room_of(self, limit: RunLimit) -> int:
         """How many of its runs one of its limits lets start."""
+        if self.name.keeps_slots:
+            return 0 if limit.closed_until else PLENTY
         return limit.room() if self.name.is_privileged else limit.room_for_all()
 
 
@@ -171,6 +188,9 @@ class Line:
         # Its tasks start only while the whole lane has fewer runs than this; 0: any number. Tasks
         # bring this bound with them, so the lines of one lane may differ in it.
         self.concurrency = name.concurrency
+        self.keeps_slots = name.until_end == KEEPS
+        # The ordered lines of a lane start their tasks in the order in which these became ready.
+        self.is_ordered = name.until_end == WILL_KEEP and name.concurrency == 1
         self.rate: LaneRate | None = None  # shared with the lane's other lines of the same rate
         self.is_blocked = False  # by a block that names its lane
         self.tasks = 0  # that have not ended, also scheduled and running ones
@@ -197,8 +217,8 @@ class Line:
         """Its record."""
         first = self.front[:1]
         name: Any = self.name
-        if not self.kind.name.is_held:
-            name = name[: -2 if self.rate is None else -1]
+        if not self.name.until_end:
+            name = name[: -1 if self.kind.name.is_held else -3 if self.rate is None else -2]
         if self.is_marked or self.woken or self.held_size:
             more = [self.overtaken, self.missed, self.lapses, self.reserved_until]
             more += [self.woken, self.held_size] if self.woken or self.held_size else []
@@ -252,11 +272,35 @@ class Line:
 
     def _lists(self) -> list[list[int]]:
         """The lists of its limits in which it stands while it has ready tasks."""
-        limits = self.kind.limits
+        limits = [] if self.keeps_slots else self.kind.limits
         lists = [limit.waiting for limit in limits]
         if len(limits) > (0 if self.concurrency else 1):
             lists += [limit.contenders for limit in limits]
         return lists
+
+    @property
+    def slots(self) -> int:
+        """How much room its tasks take in its lane and in each of its limits."""
+        return self.tasks if self.keeps_slots else self.running
+
+    def count_slots(self, count: int) -> None:
+        """Tells lane and limits that `slots` has grown by `count`."""
+        kept = count if self.keeps_slots else 0
+        self.lane.running += count
+        self.lane.kept += kept
+        for limit in self.kind.limits:
+            limit.running += count
+            if self.name.until_end:
+                limit.kept += kept
+                if self.slots:
+                    limit.slot_lines.add(self.number)
+                else:
+                    limit.slot_lines.discard(self.number)
+
+    @property
+    def is_out_of_turn(self) -> bool:
+        """Whether its tasks wait for an earlier one in another line of its lane."""
+        return self.is_ordered and self.lane.first is not self
 
     @property
     def is_marked(self) -> bool:
@@ -269,8 +313,8 @@ class Line:
         return self.rate is not None and self.rate.room() <= 0
 
     def rates(self) -> list[Rate]:
-        """Its limits, and the rate of its lane."""
-        rates: list[Rate] = [*self.kind.limits]
+        """What counts its starts: its limits, and the rate of its lane."""
+        rates: list[Rate] = [] if self.keeps_slots else [*self.kind.limits]
         if self.rate is not None:
             rates.append(self.rate)
         return rates
@@ -289,6 +333,10 @@ class Line:
     def lane_room(self) -> int:
         """For how many of its ready tasks its lane has room."""
         room, lane = self.ready, self.lane
+        if self.keeps_slots:
+            return room
+        if self.is_out_of_turn:
+            return 0
         if self.concurrency:
             room = min(room, self.concurrency - lane.running)
         rate = self.rate
@@ -318,6 +366,12 @@ class Line:
             kind.lines.move(self, self.rank, rank)
             self.rank = rank
             kind.rerank()
+
+
+def ready_since(line: Line) -> int:
+    """The sequence number with which the first task of a line became ready."""
+    sequence: int = keys.from_place(line.front[0][: keys.PLACE_SIZE])[1]
+    return sequence
 
 
 def first_line(root: Gate) -> Line | None:

@@ -11,7 +11,16 @@ from typing import Any, Final
 from taskq.machine.flow.lines import records
 from taskq.machine.flow.lines.blocks import Block, BlockOrder
 from taskq.machine.flow.lines.gates import OUT, Barrier, Ranking
-from taskq.machine.flow.lines.line import Band, Kind, KindName, KindsOfName, Lane, Line, LineName
+from taskq.machine.flow.lines.line import (
+    KEEPS,
+    Band,
+    Kind,
+    KindName,
+    KindsOfName,
+    Lane,
+    Line,
+    LineName,
+)
 from taskq.machine.flow.lines.rates import LaneRate, LaneRates, Rate, RunLimit
 from taskq.machine.flow.lines.shares import Share
 from taskq.machine.flow.lines.waits import Waits
@@ -19,6 +28,7 @@ from taskq.machine.records.due import NEVER, DueIndex
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.counters import name_size
+from taskq.machine.store.task import Task
 from taskq.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
@@ -55,7 +65,7 @@ class Flow:
         self.lane_rates = LaneRates(self.records, self.kept_keys)
         self.rates_due: Ranking[Rate] = Ranking()  # limits and rates of lanes that wait for a time
         # Limits that opened in this entry -> queues in which a search had met them closed. The
-        # empty name stands for blocks.
+        # empty name stands for blocks, and for tasks that need no room.
         self.opened: dict[str, list[str]] = {}
         self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
         self.task_names: dict[str, KindsOfName] = {}  # the kinds of each task name
@@ -79,6 +89,8 @@ class Flow:
         self.waits = Waits(self.records, self.lines, self.follow_privilege)
         self.readied: set[str] = set()  # queues in which more may start since this entry
         self.notices: list[tuple[str, bytes]] = []  # URL and notice of tasks that this entry ended
+        self.keepers_from: dict[bytes, list[Task]] = {}  # of this entry; see `slots.py`
+        self.returned_token = 0  # of the run that is being returned unstarted
         # Deliveries beyond their bound that the node has yet to report, and the last one's
         # receiver. Not part of the state: `apply` never depends on them.
         self.overflow_count = 0
@@ -105,6 +117,8 @@ class Flow:
             self._load_line(number, fields)
         self.waits.load()
         for line in self.lines.values():
+            if line.is_ordered and line.ready and line.lane.first is None:
+                line.lane.find_first()
             if line.reserved_until:
                 self.set_reservation(line, line.reserved_until)
         for limit in self.limits.values():
@@ -122,9 +136,7 @@ class Flow:
             line.count_ready(line.ready)
             if line.name.is_held:
                 self._count_held(line.name.queue, line.ready, line.held_size)
-        line.lane.running += line.running
-        for limit in line.kind.limits:
-            limit.running += line.running
+        line.count_slots(line.slots)
         if asks(line):
             self.asking.setdefault(line.name.queue, []).append(number)
 
@@ -154,6 +166,7 @@ class Flow:
         if isinstance(rate, RunLimit):
             self._set(rate.name, rate.for_privileged, rate.room() > 0)
             self._set(rate.name, rate.for_all, is_open)
+            self._set("", rate.for_keepers, not rate.closed_until)
         elif isinstance(rate, LaneRate):
             self.lane_of(rate).rerank()
             self.readied.add(rate.name[0])
@@ -327,7 +340,8 @@ class Flow:
         return None if queues is None else queues.get(queue)
 
     def _enter_kind(self, band: Band, line: LineName, is_privileged: bool) -> Kind:
-        name = KindName(line.name, line.limits, bool(line.lane), is_privileged, line.is_held)
+        keeps = line.until_end == KEEPS
+        name = KindName(line.name, line.limits, bool(line.lane), is_privileged, line.is_held, keeps)
         kind = band.kinds.get(name)
         if kind is None:
             limits = [self.limit(one) for one in limit_names(name.limits)]

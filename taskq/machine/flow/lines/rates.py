@@ -127,11 +127,14 @@ class RunLimit(Rate):
         # Runs with this token or a lower one may not be among the starts that it has counted.
         self.since_token = 0
         # The rest is not stored.
-        self.running = 0  # runs that need it, in all queues
+        self.running = 0  # runs that need it, in all queues, and slots that are kept between runs
+        self.kept = 0  # the part of that which lines of keepers have; see `slots.py`
+        self.slot_lines: set[int] = set()  # the numbers of its lines with `until_end` and slots
         self.ready = 0  # ready tasks that need it
         self.kind_count = 0  # kinds that name it
         self.for_all = Barrier()  # open while `room_for_all` is positive
         self.for_privileged = Barrier()  # for lines that may use what a reservation withholds
+        self.for_keepers = Barrier()  # closed only by a pause
         # The numbers of its lines with ready tasks, sorted; and of those that need more than it.
         self.waiting: list[int] = []
         self.contenders: list[int] = []

@@ -7,6 +7,7 @@ F l <number>                   line; its ready tasks are `r <queue>/<number> 00 
 F h                            `steps_max_bytes` is passed: the share of each name of workflows
 F a <token, task id>           a run waits for a task
 F r <queue, lane, rate>        the recent starts of a lane's tasks with that `lane_rate`
+F e <line> <task id>           a task with `until_end` has a slot; not read at a start
 K <queue> 00 <key>             who has a unique key
 K 00 <queue, lane, rate>       as `F r`, while the lane has no such task
 J <due 8> <rest of a K>        when a completed task gives its key up, or those starts are forgotten
@@ -23,7 +24,7 @@ from taskq.machine.store.task import Task
 
 HEAD = b"F"
 BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
-WAIT, RATE, HOLDS = b"Fa", b"Fr", b"Fh"
+WAIT, RATE, HOLDS, SLOT = b"Fa", b"Fr", b"Fh", b"Fe"
 KEY, KEY_DUE = b"K", b"J"
 
 _SCAN_COUNT = 2_000

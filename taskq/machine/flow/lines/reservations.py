@@ -33,7 +33,7 @@ from zlib import crc32
 
 from taskq.limits import LIMITS_PER_TASK_MAX
 from taskq.machine.flow.lines.gates import OUT
-from taskq.machine.flow.lines.line import Line, first_line
+from taskq.machine.flow.lines.line import Line, first_line, ready_since
 from taskq.machine.flow.lines.memory import NUMBER_BITS, Flow, asks
 from taskq.machine.flow.lines.rates import PLENTY, LaneRate, RunLimit
 from taskq.machine.live.state import State
@@ -120,10 +120,10 @@ def _note_in_lane(state: State, line: Line, task: Task) -> None:
     lane = line.lane
     # A task that waits for a run with its own `lane_concurrency` is not delayed by others yet.
     narrowest = min(
-        [PLENTY, *[one.concurrency for one in lane.lines if one.running * one.concurrency]]
+        [PLENTY, *[one.concurrency for one in lane.lines if one.slots * one.concurrency]]
     )
     for other in lane.lines:
-        if other.concurrency and other.ready and _is_before(other, line, task):
+        if other.concurrency > lane.kept and other.ready and _is_before(other, line, task):
             if other.concurrency <= lane.running and other.concurrency < narrowest:
                 _mark(state, other, _EVERYWHERE)
             elif _waits_elsewhere(other, line):
@@ -140,7 +140,9 @@ def sample(items: list[Item], count: int, token: int) -> list[Item]:
 
 def _is_before(other: Line, line: Line, task: Task) -> bool:
     """Whether the first task of `other` has at least the right of `task`, which is of `line`."""
-    if other is line or _is_blocked(other) or other.is_throttled:
+    if other is line or _is_blocked(other) or other.is_throttled or other.keeps_slots:
+        return False
+    if other.lane is line.lane and other.is_ordered and line.is_ordered:
         return False
     if other.band is not line.band:
         return other.name.priority >= line.name.priority
@@ -150,7 +152,7 @@ def _is_before(other: Line, line: Line, task: Task) -> bool:
 
 
 def _is_blocked(line: Line) -> bool:
-    return line.is_blocked or not line.kind.barrier.is_open
+    return line.is_blocked or line.is_out_of_turn or not line.kind.barrier.is_open
 
 
 def _waits_elsewhere(other: Line, line: Line) -> bool:
@@ -179,15 +181,26 @@ def reserve_for(state: State, queue: str, plain: Task | None) -> None:
     flow = state.memory(Flow)
     for number in flow.asking[queue][:_ASKING_COUNT]:
         line = flow.lines[number]
+        is_futile = _is_blocked(line) or line.is_throttled or _waits_for_keepers(line)
         _unmark(flow, line)
         rivals = _rivals(flow, line)
-        if _is_blocked(line) or line.is_throttled or _is_behind(flow, line, plain):
+        if is_futile or _is_behind(flow, line, plain):
             continue
         if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
                 flow.end_reservation(rival)
             opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
             flow.set_reservation(line, opens + (FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)))
+
+
+def _waits_for_keepers(line: Line) -> bool:
+    """Whether kept slots fill its lane or some limits, and it was overtaken in none of these. The
+    keepers may sleep for weeks, or wait for children that need what it would reserve."""
+    filled = _IN_LANE if 0 < line.concurrency <= line.lane.kept else 0
+    for at, limit in enumerate(line.kind.limits):
+        if 0 < limit.concurrency <= limit.kept:
+            filled |= 1 << at
+    return filled > 0 and not line.overtaken & filled and line.missed < MISSED_COUNT
 
 
 def _is_behind(flow: Flow, line: Line, plain: Task | None) -> bool:
@@ -221,7 +234,7 @@ def _rivals(flow: Flow, line: Line) -> list[Line]:
 
 def _order(line: Line) -> tuple[int, int]:
     """Higher priority first, then the line whose first task became ready first."""
-    return -line.name.priority, keys.from_place(line.front[0][: keys.PLACE_SIZE])[1]
+    return -line.name.priority, ready_since(line)
 
 
 def _unmark(flow: Flow, line: Line) -> None:

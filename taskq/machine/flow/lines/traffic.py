@@ -6,6 +6,7 @@
     claimed                  `step_out`     loses its place
                              `count_run`    counts the run against its lane and limits
     no longer running        `count_run`    gives that room back
+                             `keep_slot`    with `until_end`, is replaced by one that keeps it
     ended or suspended       `quit_line`    is removed if this was its last task
 
 Inside a priority the lane that has worked least goes next (`next_in_turn`). A run is charged while
@@ -19,14 +20,15 @@ from __future__ import annotations
 from typing import Any, Final
 
 from taskq import levels
-from taskq.machine.flow.lines.line import Band, Kind, Line, LineName, first_line
+from taskq.machine.flow.lines.line import KEEPS, WILL_KEEP, Band, Kind, Line, LineName, first_line
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.reservations import note_overtakes, reserve_for, sample, start_anew
 from taskq.machine.flow.lines.shares import START_UNITS, Share
+from taskq.machine.flow.lines.slots import keeps_slot, note_slot
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
-from taskq.machine.store.task import BEGUN, READY, Task
+from taskq.machine.store.task import BEGUN, DID_COMPLETE, READY, Task
 from taskq.terms import NO_TERMS
 
 # Kinds of a ranking that `startable_count` looks at.
@@ -41,13 +43,26 @@ def line_name(task: Task, is_held: bool = False) -> Any:
     and is made in a fraction of the time."""
     terms = task.terms or NO_TERMS
     lane, concurrency, rate = terms.lane, terms.lane_concurrency, terms.lane_rate
-    return task.queue, task.priority, lane, concurrency, task.name, terms.limits, rate, is_held
+    limits, until_end = terms.limits, WILL_KEEP if terms.until_end else 0
+    return task.queue, task.priority, lane, concurrency, task.name, limits, rate, is_held, until_end
 
 
 def join_line(state: State, task: Task, is_held: bool = False) -> None:
     """The task belongs to a line from now on, in place of any other. The caller saves it."""
+    _join(state, task, line_name(task, is_held))
+
+
+def keep_slot(state: State, task: Task) -> None:
+    """A run of a task with `until_end` has stopped. The caller saves the task."""
     flow = state.memory(Flow)
-    name = line_name(task, is_held)
+    line = flow.lines[task.line]
+    if not (line.keeps_slots or task.outcome == DID_COMPLETE or task.token == flow.returned_token):
+        _join(state, task, line.name._replace(rate="", is_held=False, until_end=KEEPS))
+        _count_slot(state, flow.lines[task.line], task, 1)
+
+
+def _join(state: State, task: Task, name: Any) -> None:
+    flow = state.memory(Flow)
     line = flow.line_by_name.get(name)
     if line is None:
         keeps_sums = state.runs(levels.FAIR_SHORT_LANES)
@@ -64,6 +79,8 @@ def quit_line(state: State, task: Task) -> None:
     line = state.memory(Flow).lines[task.line]
     task.line = 0
     line.tasks -= 1
+    if line.keeps_slots:
+        _count_slot(state, line, task, -1)
     if line.tasks:
         state.memory(Flow).records.changed[line.key] = line.encode
     else:
@@ -86,6 +103,9 @@ def is_held(state: State, task: Task) -> bool:
     flow = state.memory(Flow)
     if not flow.holds(task.queue, task.name) or task.id in flow.waits.for_task:
         return False
+    terms = task.terms or NO_TERMS
+    if terms.until_end and (terms.lane_concurrency == 1 or keeps_slot(state, task)):
+        return False  # work that has begun may need a task that waits behind it
     return state.steps.can_wait(state, task)
 
 
@@ -134,6 +154,8 @@ def _line_up(state: State, task: Task, held: bool) -> None:
     line.push(task.place, task.id, flow.front_max)
     if held:
         flow.count_held(line, 1, task.size)
+    if line.is_ordered:
+        _follow_order(state, line)
     line.rerank()
     flow.records.changed[line.key] = line.encode
 
@@ -148,6 +170,8 @@ def step_out(state: State, task: Task) -> Line:
     line.remove(state.view, task.place, flow.front_max)
     if line.name.is_held:
         flow.count_held(line, -1, task.size)
+    if line.is_ordered:
+        _follow_order(state, line)
     flow.records.changed[line.key] = line.encode
     if not line.ready:
         start_anew(flow, line)
@@ -155,6 +179,17 @@ def step_out(state: State, task: Task) -> Line:
             line.band.drop_rival(line.name.lane)
             flow.records.changed[line.share.key] = line.share.encode
     return line
+
+
+def _follow_order(state: State, line: Line) -> None:
+    """The first task of an ordered line may have changed."""
+    lane, before = line.lane, line.lane.first
+    lane.find_first()
+    if lane.first is not before:
+        lane.rerank()
+        state.readied.add(line.name.queue)
+        if before is not None:
+            start_anew(state.memory(Flow), before)  # its reservation would hold up the first
 
 
 def leave_line(state: State, task: Task) -> None:
@@ -173,7 +208,7 @@ def count_run(state: State, task: Task, step: int) -> None:
             _charge(state, band, band.shares[""], 1, step)
         return
     line = flow.lines[task.line]
-    if step > 0 and state.runs(levels.RESERVATIONS):
+    if step > 0 and not line.keeps_slots and state.runs(levels.RESERVATIONS):
         start_anew(flow, line)
         note_overtakes(state, line, task)
         if line.share.rival_at or (line.has_lane and line.kind.limits):
@@ -181,8 +216,20 @@ def count_run(state: State, task: Task, step: int) -> None:
             _note_start(state, line)
     _charge(state, line.band, line.share, line.lane.weight, step)
     line.running += step
-    line.lane.running += step
     changed[line.key] = line.encode
+    if line.keeps_slots:
+        line.lane.rerank()
+    else:
+        _count_slot(state, line, task, step)
+
+
+def _count_slot(state: State, line: Line, task: Task, step: int) -> None:
+    """A task has taken (`step` 1) or freed (-1) room in the lane and limits of its line."""
+    flow, now = state.memory(Flow), state.elapsed
+    changed = flow.records.changed
+    line.count_slots(step)
+    if line.name.until_end:
+        note_slot(state, line, task, step)
     rate = line.rate
     if step > 0 and rate is not None:
         rate.count_start(now)
@@ -191,8 +238,7 @@ def count_run(state: State, task: Task, step: int) -> None:
     else:
         line.lane.rerank()
     for limit in line.kind.limits:
-        limit.running += step
-        if step > 0 and limit.rate:
+        if step > 0 and limit.rate and not line.keeps_slots:
             limit.count_start(now)
             changed[limit.key] = limit.encode
         flow.review(limit)
@@ -283,7 +329,7 @@ def _by_weight(state: State, first: Line) -> Line:
     all of its tasks have these limits, and it is held back at each start.
     """
     band, own = first.band, first.share
-    if first.kind.name.is_privileged or own.worked > band.clock.served:
+    if first.keeps_slots or first.kind.name.is_privileged or own.worked > band.clock.served:
         return first
     best, unable = first, []
     for lane in _some_rivals(state, band, own.rival_at):

@@ -230,6 +230,14 @@ def test_a_node_that_stops_says_so_and_keeps_nothing(
         assert client.status(task_id).state.name == "READY"
 
 
+def test_a_task_names_the_one_ahead_in_its_lane(pb: ModuleType, stub: Any) -> None:
+    terms = {"lane": "ann", "lane_concurrency": "1", "until_end": "1"}
+    tasks = [pb.NewTask(queue="ordered", name=name, terms=terms) for name in "ab"]
+    first, second = stub.Enqueue(pb.EnqueueRequest(tasks=tasks)).answers
+    (cause,) = stub.ExplainTasks(pb.ExplainTasksRequest(task_ids=[second.reply.task_id])).causes
+    assert (cause.code, cause.tasks_ahead) == ("lane_order", [first.reply.task_id])
+
+
 def test_flow_control_schedules_and_maps(pb: ModuleType, stub: Any) -> None:
     stub.PutLimit(pb.PutLimitRequest(name="openai", rate=500))
     task = pb.NewTask(queue="flow", terms={"unique": "7", "limits": "openai"})

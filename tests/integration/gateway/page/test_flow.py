@@ -76,3 +76,11 @@ def test_work_is_held_back_and_let_go(browser: Browser, ask: Door) -> None:
         act("Unblock", "sum")
     assert ask("GET lanes?queue=texts")["lanes"][0]["weight"] == 3
     assert ask("POST queues/texts/claims")["tasks"]
+
+
+def test_a_task_names_the_one_ahead_in_its_lane(browser: Browser, ask: Door) -> None:
+    terms = {"lane": "ann", "lane_concurrency": 1, "until_end": True}
+    first, second = [ask("POST queues/kept/tasks", 201, name=name, **terms) for name in "ab"]
+    with looking(browser, f"{ask.client.base_url}/#/tasks/{second['task_id']}") as page:
+        page.get_by_text(f"behind task {first['task_id']}").wait_for()
+        page.get_by_text("Until end").wait_for()

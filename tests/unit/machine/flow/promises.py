@@ -56,6 +56,7 @@ class Work:
     failures: int = 0  # since it has these arguments
     is_cancelled: bool = False
     is_fatal: bool = False
+    keeps_slot: bool = False  # see `slot_promises.py`
     replaced_by: list = field(default_factory=list)
 
 
@@ -199,7 +200,11 @@ class Life:
             blocks = {(owner.task.name, ""), ("", owner.term("lane"))}
             assert not self.blocks & blocks, "it passed a block"
             assert owner.term("lane") in ("", run.headers.get("taskq-lane"))
-            if run.headers.get("taskq-lane") == "b" and self.twins.level >= 3:
+            if (
+                run.headers.get("taskq-lane") == "b"
+                and self.twins.level >= 3
+                and not work.keeps_slot
+            ):
                 assert self.rate_used_until < now, "it passed a rate"
                 self.rate_used_until = now + RATE_MS
             for submit in (owner, *work.absorbed):
@@ -207,9 +212,13 @@ class Life:
                 assert not submit.limits & self.closed, "it passed a closed limit"
                 assert submit.limits <= set(run.headers.get("taskq-limits", "").split(","))
             work.absorbed, work.joiners = [], []
+            self.starts(work)
             self.runs[run.task_id] = run
         for name, most in LIMITS.items():
             assert sum(name in self.works[one].owner.limits for one in self.runs) <= most
+
+    def starts(self, work):
+        """A run begins, which is not in `runs` yet."""
 
     def end(self):
         if not self.runs:

@@ -5,6 +5,7 @@ import pytest
 
 from tests.unit.machine.flow import tenants
 from tests.unit.machine.flow.promises import Life
+from tests.unit.machine.flow.slot_promises import SlotLife
 from tests.unit.machine.flow.workflow_promises import WorkflowLife
 
 MANY = pytest.mark.slow
@@ -35,10 +36,21 @@ def test_workflows_keep_their_promises_beside_all_that(seed):
     WorkflowLife(seed).live(200)
 
 
-def live_with_workflows(numbers):
+@pytest.mark.parametrize("seed", seeds(1, 6))
+def test_slots_are_kept_beside_all_that(seed):
+    SlotLife(seed).live(200)
+
+
+@MANY
+def test_the_lives_with_slots_meet_every_case():
+    seen = live_with_workflows(range(100, 103), SlotLife)
+    assert seen >= {"went on in its slot", "child needs a kept slot"}
+
+
+def live_with_workflows(numbers, kind=WorkflowLife):
     seen = set()
     for seed in numbers:
-        life = WorkflowLife(seed)
+        life = kind(seed)
         life.twins.restart_every = 1_000
         life.live(400)
         seen |= life.seen

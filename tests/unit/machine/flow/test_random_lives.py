@@ -11,7 +11,7 @@ from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.messages.actions import Action, ActOnIds
 from taskq.terms import NO_TERMS, limit_names
-from tests.unit.machine.flow.twins import Twins
+from tests.unit.machine.flow.twins import WORKER, Twins
 from tests.unit.machine.test_never_raises import check_legal
 from tests.unit.machine.whole import tasks_of
 
@@ -20,12 +20,18 @@ KEYS = [{}, {"unique_for_ms": 900}, {"on_conflict": "replace"}, {"debounce_ms": 
 RATES, PERIOD_MS = {"1/400ms": 1, "2/400ms": 2}, 400
 
 
+def ordered_in(task):
+    terms = task.terms or NO_TERMS
+    return terms.lane if terms.until_end and terms.lane_concurrency == 1 else ""
+
+
 class Life:
     def __init__(self, seed, level):
         self.random = random.Random(seed)
         self.twins = Twins(restart_every=1 + seed % 7, level=level)
         self.limits, self.blocks, self.runs, self.ids = {}, set(), [], [bytes(16)]
         self.starts = []  # of tasks with a rate: time, queue, lane and rate
+        self.first_runs = {}  # of open tasks with `until_end`, by id: token and entry of `starts`
 
     def pick(self, *values):
         return self.random.choice(values)
@@ -40,12 +46,21 @@ class Life:
         if self.twins.level > 2:
             fields |= pick({}, {"keep_args": 1})
             fields |= {"lane_rate": pick("", *RATES)} if "lane" in fields else {}
+        if self.twins.level > 3 and fields.keys() & {"lane", "limits"} and pick(0, 1, 1):
+            fields["until_end"] = 1
+            if "unique" in fields:  # a debounce with other terms would take the slot away
+                fields["unique"] = str(sorted(fields.items())) if "debounce_ms" in fields else "u"
         tasks = [self.twins.new(b"x" * pick(1, 2_000), **fields) for _ in range(pick(1, 1, 4))]
         self.twins.do(flow.Enqueue(tasks, pick(True, False)))
         self.ids += [task.id for task in tasks]
 
-    def may_start(self, task, running):
+    def may_start(self, task, running, ready):
         terms = task.terms or NO_TERMS
+        if self.blocks & {(task.name, ""), ("", terms.lane), (task.name, terms.lane)}:
+            return False
+        if task.id in self.first_runs:
+            return True
+        earlier = [one for one in ready.values() if one.place[8:] < task.place[8:]]
         others = [(one.queue, one.terms or NO_TERMS) for one in running]
         in_lane = sum((queue, of.lane) == (task.queue, terms.lane) for queue, of in others)
         own = (task.queue, terms.lane, terms.lane_rate)
@@ -53,7 +68,7 @@ class Life:
             one[1:] == own and one[0] + PERIOD_MS >= self.twins.now for one in self.starts
         )
         return not (
-            self.blocks & {(task.name, ""), ("", terms.lane), (task.name, terms.lane)}
+            (ordered_in(task) and terms.lane in map(ordered_in, earlier))
             or 0 < terms.lane_concurrency <= in_lane
             or 0 < RATES.get(terms.lane_rate, 0) <= started
             or any(
@@ -74,7 +89,7 @@ class Life:
     def claim(self):
         twins, queue, count = self.twins, self.pick("q", "r"), self.pick(1, 3)
         tasks = tasks_of(twins.view)
-        running = [one for one in tasks if one.state == LEASED]
+        running = [one for one in tasks if one.state == LEASED or one.id in self.first_runs]
         ready = {one.id: one for one in tasks if one.state == READY and one.queue == queue}
         promised = twins.machine.ready_count(queue)
         was_reserved = self.is_reserved()
@@ -82,18 +97,23 @@ class Life:
         is_plain = not (was_reserved or self.is_reserved())  # else any free task may be next
         assert promised or not runs
         for run in runs:
-            free = [one for one in ready.values() if self.may_start(one, running)]
+            free = [one for one in ready.values() if self.may_start(one, running, ready)]
             task = ready.pop(run.task_id)
             assert task in free
             lane = (task.terms or NO_TERMS).lane
             first = min(o.place for o in free if (o.terms or NO_TERMS).lane == lane)
             best = max(one.priority for one in free)
             assert not is_plain or (task.priority, task.place) == (best, first)
+            if task.id in self.first_runs:
+                continue
             running.append(task)
+            if task.terms and task.terms.until_end:
+                start = (twins.now, queue, lane, task.terms.lane_rate)
+                self.first_runs[task.id] = run.token, start
             if task.terms and task.terms.lane_rate:
                 self.starts.append((twins.now, queue, lane, task.terms.lane_rate))
         if len(runs) < count:
-            free = [one.id for one in ready.values() if self.may_start(one, running)]
+            free = [one.id for one in ready.values() if self.may_start(one, running, ready)]
             assert all("is reserved" in twins.why(task_id, queue) for task_id in free)
             assert twins.machine.ready_count(queue) == 0
         keys = [(one.queue, one.terms.unique) for one in running if one.terms and one.terms.unique]
@@ -106,6 +126,20 @@ class Life:
             fail = commands.TaskResult(*run, False, None, "no", self.pick(True, False))
             release = commands.Nack(*run, self.pick(0, 100))
             self.twins.do(self.pick(commands.Ack(*run), fail, release))
+
+    def give_back(self):
+        runs = [run for run in self.runs if self.twins.machine.is_valid(run.token)]
+        for run in [run for run in runs if run.task_id in self.first_runs][-1:]:
+            token, start = self.first_runs[run.task_id]
+            self.twins.do(flow.ReturnTasks(WORKER, [run.token]))
+            if token == run.token:
+                del self.first_runs[run.task_id]
+                if start in self.starts:
+                    self.starts.remove(start)
+
+    def forget_ended(self):
+        for task_id in self.twins.machine.state.ended:
+            self.first_runs.pop(task_id, None)
 
     def operate(self):
         pick = self.pick
@@ -133,15 +167,24 @@ class Life:
             check_legal(question, self.twins.machine.ask(question))
 
 
-@pytest.mark.parametrize(("seed", "level"), [(seed, 3 if seed > 1 else 2) for seed in range(7)])
+@pytest.mark.parametrize(
+    ("seed", "level"),
+    [
+        *enumerate([2, 2, 3, 3, 3, 3, 3]),
+        *[pytest.param(seed, 4, marks=pytest.mark.slow) for seed in range(7, 12)],
+    ],
+)
 def test_a_life(seed, level, monkeypatch):
     monkeypatch.setattr(memory, "FRONT_MAX", 2)
     life = Life(seed, level)
     twins = life.twins
     steps = [life.submit, life.claim, life.end] * 3 + [life.wait, life.act] * (level > 2)
+    steps += [life.give_back] * (level > 3)
     for _ in range(250):
         life.pick(*steps, life.operate, life.limit, life.block, life.ask)()
+        life.forget_ended()
         twins.wait(life.pick(0, 0, 1, 150))
+        life.forget_ended()
     twins.do(*(commands.CancelTask(one, True) for one in life.ids), flow.WeighLane("a"))
     twins.do(*map(flow.DeleteLimit, "xy"), *(flow.UnblockTasks(*one) for one in life.blocks))
     twins.wait(30_000)

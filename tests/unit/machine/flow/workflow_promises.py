@@ -41,8 +41,8 @@ class Story:
 
 
 class WorkflowLife(Life):
-    def __init__(self, seed):
-        super().__init__(seed, level=3)
+    def __init__(self, seed, level=3):
+        super().__init__(seed, level)
         self.twins.do(commands.Configure({"retention_ms": RETENTION_MS}))
         self.stories, self.parents, self.values, self.copies = {}, {}, {}, []
 
@@ -142,6 +142,9 @@ class WorkflowLife(Life):
         story.has_begun, work.failures = True, 0
         stored = {step.name: step for step in self.page(task_id).steps}
         for name, submit in submits.items():
+            if self.needs_kept_slot(submit, task_id):
+                assert "until_end" in stored[name].error, "a child may wait for its ancestor"
+                continue
             if stored[name].outcome == "refused":
                 assert any(self.same_key(submit, Work(one)) for one in (*self.submits, self.tick))
                 self.seen.add("child refused")
@@ -152,6 +155,9 @@ class WorkflowLife(Life):
             story.children[submit.task.id], self.parents[submit.task.id] = name, task_id
             if work.is_cancelled and not story.has_point:
                 self.ask_to_stop(submit.task.id)
+
+    def needs_kept_slot(self, child, task_id):
+        return False
 
     @property
     def tick(self):

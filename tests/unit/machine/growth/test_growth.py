@@ -18,6 +18,7 @@ from taskq.messages import actions, flow, maps, output, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.output import PIECE, OutputWorld
+from tests.unit.machine.growth.slots import SlotWorld
 from tests.unit.machine.growth.states import DAY, WALL, WORKER, Cost, World, counted, uuid4, uuid7
 from tests.unit.machine.growth.workflows import WorkflowWorld
 
@@ -227,6 +228,21 @@ RATE_ROWS = {
     "ClaimTask while they do": lambda w: w.claim("throttled"),
     "Advance forgets idle lanes": lambda w: w.all_are_forgotten(),
 }
+# The same for tasks with `until_end`.
+SLOT_ROWS = {
+    "ListLanes ordered": lambda w: flow.ListLanes("ordered", limit=5),
+    "ExplainTasks behind": lambda w: c.ExplainTasks([w.one("behind")]),
+    "ExplainQueues ordered": lambda w: c.ExplainQueues(["ordered"]),
+    "ClaimTask while all sleep": lambda w: w.claim("ordered"),
+    "Enqueue ordered": lambda w: flow.Enqueue([w.one_more()]),
+    "Signal keeper": lambda w: steps.Signal(w.take("asleep"), "go", "1"),
+    "CloseLimit kept": lambda w: flow.CloseLimit("all", DAY),
+    "CloseLimit opens": lambda w: flow.CloseLimit("all", 0),
+    "TaskResult keeper": lambda w: c.TaskResult(*w.next_run(), True),
+    "Nack first run": lambda w: c.Nack(*w.next_run()),
+    "ClaimTask keeper": lambda w: w.claim("ordered"),
+    "CancelTask keeper": lambda w: c.CancelTask(w.take("asleep"), True),
+}
 # The same for output. In the large state, the task of a row has 25 times as much.
 OUTPUT_ROWS = {
     "ReadOutput": lambda w: output.ReadOutput(w.writer()[0]),
@@ -241,7 +257,13 @@ OUTPUT_ROWS = {
     "DeleteDead writer": lambda w: c.DeleteDead([w.take("killed")]),
     "Advance deletes output": lambda w: c.Advance(10),
 }
-ROWS_OF = {OutputWorld: OUTPUT_ROWS, World: ROWS, WorkflowWorld: STEP_ROWS, RateWorld: RATE_ROWS}
+ROWS_OF = {
+    OutputWorld: OUTPUT_ROWS,
+    World: ROWS,
+    WorkflowWorld: STEP_ROWS,
+    RateWorld: RATE_ROWS,
+    SlotWorld: SLOT_ROWS,
+}
 
 # Constants of the machine that bound a piece of work.
 PIECES = {
@@ -350,6 +372,11 @@ def test_no_request_grows_with_steps_or_sleepers(make_id, monkeypatch):
 @pytest.mark.slow
 def test_no_request_grows_with_throttled_or_idle_lanes(monkeypatch):
     assert growing(uuid7, LEVEL_MAX, monkeypatch, RateWorld) == {}
+
+
+@pytest.mark.slow
+def test_no_request_grows_with_kept_slots(monkeypatch):
+    assert growing(uuid7, LEVEL_MAX, monkeypatch, SlotWorld) == {}
 
 
 @pytest.mark.slow

@@ -1,0 +1,70 @@
+"""The random lives of `workflow_promises.py`, in which tasks may have `until_end`.
+
+The rules: such a task takes room from its first start to its end, and a child that needs the room
+of such an ancestor is refused. `test_random_lives.py` checks the order of each claim.
+"""
+
+from taskq.machine.store.task import BEGUN
+from taskq.messages import flow
+from tests.unit.machine.flow.promises import LIMITS
+from tests.unit.machine.flow.workflow_promises import WorkflowLife
+
+
+class SlotLife(WorkflowLife):
+    def __init__(self, seed):
+        super().__init__(seed, level=4)
+
+    def draw(self):
+        """A debounce merges the terms of two submits, so these tasks have keys without one."""
+        submit = super().draw()
+        if (submit.term("lane") or submit.limits) and not submit.term("debounce_ms"):
+            submit.task.terms.update(until_end="1", unique=self.pick("u", "v", self.name()))
+        return submit
+
+    def takers(self):
+        """Lane and limits of each task that takes room."""
+        for task_id, work in self.works.items():
+            if work.keeps_slot:
+                yield work.owner.term("lane"), work.owner.limits
+            elif task_id in self.runs:
+                headers = self.runs[task_id].headers
+                yield headers.get("taskq-lane"), headers.get("taskq-limits", "").split(",")
+
+    def starts(self, work):
+        owner, takers = work.owner, list(self.takers())
+        if work.keeps_slot:
+            self.seen.add("went on in its slot")
+        elif owner.term("lane_concurrency") == "1":
+            assert all(lane != owner.term("lane") for lane, _ in takers), "its lane is taken"
+        work.keeps_slot = bool(owner.term("until_end"))
+
+    def settle(self):
+        for task_id, work in self.works.items():  # a cancel begins a workflow whose run has failed
+            task = self.twins.machine.state.tasks.load(task_id)
+            if work.is_cancelled and task.steps & BEGUN:
+                self.story(task_id).has_begun = True
+        super().settle()
+        takers, ask = list(self.takers()), self.twins.machine.ask
+        for limit in ask(flow.ListLimits()).limits:
+            taken = sum(limit.name in limits for _, limits in takers)
+            assert limit.running == taken <= LIMITS[limit.name]
+        for one in ask(flow.ListLanes()).lanes:
+            assert one.running == sum(lane == one.lane for lane, _ in takers)
+
+    def needs_kept_slot(self, child, task_id):
+        while task_id and (task := self.twins.machine.state.tasks.load(task_id)):
+            if task.terms.until_end and (
+                child.limits & set(task.terms.limits.split(","))
+                or (child.term("lane"), child.term("lane_concurrency")) == (task.terms.lane, "1")
+            ):
+                self.seen.add("child needs a kept slot")
+                return True
+            task_id = self.parents.get(task_id)
+        return False
+
+    def complete_all(self):
+        """Sleepers that keep slots do hold others back."""
+        for task_id, work in self.works.items():
+            if work.keeps_slot and self.is_suspended(task_id):
+                self.tell(task_id)
+        super().complete_all()

@@ -1,0 +1,37 @@
+"""A state in which only the ordered lanes differ in number. In each, one task sleeps and one waits.
+The sleepers fill a limit."""
+
+from taskq import commands as c
+from taskq.messages import flow, steps
+from tests.unit.machine.growth.states import LEFT_COUNT, World
+
+
+def ordered(lane, limits="all"):
+    return {"lane": lane, "lane_concurrency": "1", "limits": limits, "until_end": "1"}
+
+
+class SlotWorld(World):
+    def _fill(self, count):
+        self._count = count
+        self.things |= {"asleep": [], "behind": []}
+
+    def delete_most(self):
+        self._count = LEFT_COUNT
+
+    def settle(self):
+        """The lanes of earlier rows go."""
+        self.do(*[c.CancelTask(one, True) for one in self.things["behind"] + self.things["asleep"]])
+        self.do(flow.PutLimit("all", concurrency=self._count))
+        lanes = self.things["lane"] = [self.new_name() for _ in range(self._count)]
+        for kind in ("asleep", "behind"):
+            self._submit(kind, [self.task("ordered", ordered(one)) for one in lanes])
+        while tasks := self.do(self.claim("ordered", 500))[0].tasks:
+            self.do(*[steps.Wait(*one[:2], 0, 1) for one in tasks])
+
+    def next_run(self):
+        return self.apply(self.claim("ordered"))[0].tasks[0][:2]
+
+    def one_more(self):
+        task = self.task("ordered", ordered(self.one("lane")))
+        self.things["behind"].append(task[0])
+        return task
