@@ -14,7 +14,7 @@ import msgpack
 from taskq.commands import SubmitTask
 from taskq.errors import ProtocolError
 from taskq.fields import compile_make
-from taskq.messages.flow import NewTask, Submit
+from taskq.messages.flow import NewTask, Submit, ordered_lane
 from taskq.protocol.unpack import unpack
 
 VERSION = 1
@@ -69,15 +69,15 @@ def decode(body: bytes) -> Entry:
 
 
 def subject_of(entry: Entry) -> str:
-    """What an entry is about: a task's id, or a hash of a unique key. The rows of one subject are
-    sent in order."""
+    """What an entry is about: a task's id, or a hash of a unique key or of an ordered lane. The
+    rows of one subject are sent in order."""
     if isinstance(entry, SignalEntry):
         task_id, unique = entry.to, entry.unique
     else:
         task_id = entry.id or b""
         unique = entry.terms.get("unique", "") if isinstance(entry, NewTask) else ""
-    if unique:
-        return sha256(f"{entry.queue}\0{unique}".encode()).hexdigest()[:32]
+    if key := unique or ordered_lane(entry):
+        return sha256(f"{entry.queue}\0{key}".encode()).hexdigest()[:32]
     return str(UUID(bytes=task_id))
 
 

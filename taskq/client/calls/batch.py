@@ -19,7 +19,7 @@ from taskq.errors import (
     as_exception,
 )
 from taskq.limits import BATCH_COUNT_MAX, ENTRY_SIZE_MAX
-from taskq.messages.flow import Enqueue, Enqueued, NewTask, Submit
+from taskq.messages.flow import Enqueue, Enqueued, NewTask, Submit, ordered_lane
 from taskq.primitives.shaped import shaped
 from taskq.registry import MESSAGE_OF
 from taskq.results import BatchReply, Submitted, TaskState
@@ -76,9 +76,13 @@ async def submit_all(
     rest = [n for n, command in enumerate(commands) if isinstance(command, tuple)]
     while rest:
         frames = in_frames([legal[n] for n in rest])
-        seconds = max(0.0, deadline - loop.time())
-        again, pause = [], 0.0
-        replies = await _send_frames(frames, send, seconds)
+        again, pause, replies = [], 0.0, []
+        # Requests that are under way together may arrive in any order.
+        is_ordered = (
+            len(frames) > 1 and NewTask in map(type, legal) and any(map(ordered_lane, legal))
+        )
+        for some in [[frame] for frame in frames] if is_ordered else [frames]:
+            replies += await _send_frames(some, send, max(0.0, deadline - loop.time()))
         for position, reply in zip(rest, replies, strict=True):
             answers[position] = reply
             if isinstance(reply, tuple):
