@@ -27,7 +27,7 @@ from taskq.outbox.connections import (
     on_cursor,
     unwrapped,
 )
-from taskq.outbox.entries import Entry, SignalEntry, encode, subject_of
+from taskq.outbox.entries import Entry, SignalEntry, StartEntry, encode, subject_of
 from taskq.outbox.handle import InOutbox
 from taskq.outbox.rounds import flush_table
 from taskq.outbox.table import Table, insertion, schema
@@ -133,8 +133,16 @@ def _new_row(given: object, app: App | None, kind: type[Handle | AsyncHandle]) -
     """The row of a spec. The block inserts it, inside the span of a submit."""
     refuse_in_workflow("outbox.add")
     if isinstance(given, SignalSpec):
-        entry, subject = _signal_entry(given)
         client = given.client if isinstance(given.client, Client) else None
+        if given.start is not None:
+            with sending(
+                [given.start.command()], given.addressee.async_core().channel.name
+            ) as sent:
+                key = given.key or uuid4().hex
+                start = StartEntry(given.name, key, given.sealed(), NewTask(*sent.commands[0]))
+                yield _NewRow(subject_of(start), encode(start), client, None)
+            return
+        entry, subject = _signal_entry(given)
         yield _NewRow(subject, encode(entry), client, None)
         return
     if not isinstance(given, TaskSpec):

@@ -26,8 +26,9 @@ from taskq.errors import (
     Unavailable,
 )
 from taskq.messages.flow import Enqueue, NewTask, Submit
+from taskq.messages.mailbox import Deliver, ReadAnswer
 from taskq.messages.steps import FindKey, Signal
-from taskq.outbox.entries import NewerFormat, SignalEntry, decode
+from taskq.outbox.entries import AnySignal, NewerFormat, StartEntry, decode
 from taskq.outbox.table import Row
 from taskq.terms import SUBMITTER
 
@@ -136,11 +137,11 @@ class Delivery:
 
     def _sorted(
         self, rows: list[Row]
-    ) -> tuple[list[tuple[Row, Submit]], dict[str, list[tuple[Row, SignalEntry]]]]:
+    ) -> tuple[list[tuple[Row, Submit]], dict[str, list[tuple[Row, AnySignal]]]]:
         """The submits, and the signals by subject. They end before a submit that must follow a
         signal, or a submit of another lane, which a cap may refuse alone."""
         submits: list[tuple[Row, Submit]] = []
-        signals: dict[str, list[tuple[Row, SignalEntry]]] = {}
+        signals: dict[str, list[tuple[Row, AnySignal]]] = {}
         lanes: dict[str, str] = {}  # by subject
         for row in rows:
             if row.is_held or row.subject in self._waiting:
@@ -152,7 +153,7 @@ class Delivery:
                 fate = Fate.WAITS if isinstance(error, NewerFormat) else Fate.REFUSED
                 self._note(row, RowOutcome(fate, str(error)))
                 continue
-            if isinstance(entry, SignalEntry):
+            if isinstance(entry, AnySignal):
                 signals.setdefault(row.subject, []).append((row, entry))
                 continue
             lane = entry.terms.get("lane", "") if isinstance(entry, NewTask) else ""
@@ -201,8 +202,9 @@ class Delivery:
 
     # --- signals ----------------------------------------------------------------------------------
 
-    async def _signal_in_order(self, signals: list[tuple[Row, SignalEntry]]) -> None:
+    async def _signal_in_order(self, signals: list[tuple[Row, AnySignal]]) -> None:
         pinned: RowOutcome | None = None
+        is_guess = False  # a start may pin a task that it has not submitted yet
         for row, entry in signals:
             if not self._goes_on():
                 return
@@ -216,10 +218,13 @@ class Delivery:
                     return
                 self._note(row, outcome)
                 pinned = outcome if outcome.fate is Fate.PINNED else None
-            elif entry.unique:
+                is_guess = isinstance(entry, StartEntry)
+            elif entry.unique and (isinstance(entry, StartEntry) or not is_guess):
                 self._note(row, pinned)
 
-    async def _signal(self, row: Row, entry: SignalEntry) -> RowOutcome:
+    async def _signal(self, row: Row, entry: AnySignal) -> RowOutcome:
+        if isinstance(entry, StartEntry):
+            return await self._start(row, entry)
         channel = self._channel
         if entry.unique and not row.receiver:
             answer = await _ask(channel, FindKey(entry.queue, entry.unique))
@@ -235,4 +240,21 @@ class Delivery:
                 answer = await _ask(channel, signal._replace(task_id=found[0]))
         if isinstance(answer, NotFound):
             return RowOutcome(Fate.UNRECEIVED, str(answer))
+        return _outcome_of(answer)
+
+    async def _start(self, row: Row, entry: StartEntry) -> RowOutcome:
+        """The unique key remembers a signal only for the repeat window, but its receiver for as
+        long as that is kept. So the likely receiver is pinned, and is asked before each send."""
+        channel, (name, key, value, task) = self._channel, entry
+        if not row.receiver:
+            holder = await _ask(channel, FindKey(task.queue, entry.unique))
+            likely = task.id if isinstance(holder, TaskqError) else holder.task_id
+            return RowOutcome(Fate.PINNED, str(UUID(bytes=likely)))
+        answer = await _ask(channel, ReadAnswer(UUID(row.receiver).bytes, name, key))
+        if isinstance(answer, NotFound):
+            if row.age > self._max_age:
+                return RowOutcome(Fate.REFUSED, _TOO_OLD)
+            answer = await _ask(channel, Deliver(name, key, value, start=task))
+        if isinstance(answer, RequestRefused) and answer.code == ErrorCode.UNKNOWN_MESSAGE:
+            return RowOutcome(Fate.WAITS, str(answer))  # until the cluster is upgraded
         return _outcome_of(answer)

@@ -6,7 +6,7 @@ The payload or value is encoded already, so a relay needs neither the app's code
 from __future__ import annotations
 
 from hashlib import sha256
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from uuid import UUID
 
 import msgpack
@@ -17,8 +17,11 @@ from taskq.fields import compile_make
 from taskq.messages.flow import NewTask, Submit, ordered_lane
 from taskq.protocol.unpack import unpack
 
-VERSION = 1
-_SUBMIT, _SIGNAL = "submit", "signal"
+_SUBMIT, _SIGNAL, _START = "submit", "signal", "start"
+# The format that each kind came with. An older relay lets a row of a later format wait, and the
+# rows behind it that have its subject.
+_VERSIONS = {_SUBMIT: 1, _SIGNAL: 1, _START: 2}
+VERSION = max(_VERSIONS.values())
 
 
 class SignalEntry(NamedTuple):
@@ -33,7 +36,24 @@ class SignalEntry(NamedTuple):
     value: bytes
 
 
-Entry = Submit | SignalEntry
+class StartEntry(NamedTuple):
+    """A signal to the holder of the unique key of `task`, which is submitted if there is none."""
+
+    name: str
+    key: str
+    value: bytes
+    task: NewTask
+
+    @property
+    def unique(self) -> str:
+        """The unique key."""
+        return self.task.terms.get("unique", "")
+
+
+AnySignal = SignalEntry | StartEntry
+Entry = Submit | AnySignal
+_KINDS: dict[type, str] = {SignalEntry: _SIGNAL, StartEntry: _START}
+_START_TYPES = [str, str, bytes, list]
 _SIGNAL_TYPES = [bytes, str, str, str, str, bytes]
 
 
@@ -43,8 +63,8 @@ class NewerFormat(ValueError):
 
 def encode(entry: Entry) -> bytes:
     """The body of a row."""
-    kind = _SIGNAL if isinstance(entry, SignalEntry) else _SUBMIT
-    body: bytes = msgpack.packb([VERSION, kind, *entry])
+    kind = _KINDS.get(type(entry), _SUBMIT)
+    body: bytes = msgpack.packb([_VERSIONS[kind], kind, *entry])
     return body
 
 
@@ -57,20 +77,33 @@ def decode(body: bytes) -> Entry:
     if type(version) is int and version > VERSION:
         raise NewerFormat(f"the row has format {version}; upgrade taskq where the relay runs")
     entry: Entry | None = None
-    if version == VERSION and kind == _SIGNAL and list(map(type, fields)) == _SIGNAL_TYPES:
+    is_known, types = (kind, version) in list(_VERSIONS.items()), list(map(type, fields))
+    if is_known and kind == _SIGNAL and types == _SIGNAL_TYPES:
         entry = SignalEntry(*fields) if fields[2] or len(fields[0]) == 16 else None
-    elif version == VERSION and kind == _SUBMIT and fields and fields[0] is not None:
-        for shape in (SubmitTask, NewTask):
-            if len(fields) == len(shape._fields):
-                entry = compile_make(shape)(*fields)
+    elif is_known and kind == _START and types == _START_TYPES:
+        name, key, value, start = fields
+        if isinstance(task := _submit_in(start), NewTask) and task.terms.get("unique"):
+            entry = StartEntry(name, key, value, task)
+    elif is_known and kind == _SUBMIT:
+        entry = _submit_in(fields)
     if entry is None:
         raise ValueError("the row is damaged, or was not written by outbox.add")
     return entry
 
 
+def _submit_in(fields: list[Any]) -> Submit | None:
+    for shape in (SubmitTask, NewTask):
+        if len(fields) == len(shape._fields) and fields[0] is not None:
+            task: Submit | None = compile_make(shape)(*fields)
+            return task
+    return None
+
+
 def subject_of(entry: Entry) -> str:
     """What an entry is about: a task's id, or a hash of a unique key or of an ordered lane. The
     rows of one subject are sent in order."""
+    if isinstance(entry, StartEntry):
+        entry = entry.task
     if isinstance(entry, SignalEntry):
         task_id, unique = entry.to, entry.unique
     else:
@@ -87,6 +120,8 @@ def describe(body: bytes) -> str:
         entry = decode(body)
     except ValueError:
         return "unreadable"
+    if isinstance(entry, StartEntry):
+        return f"signal {entry.name} to {entry.unique}, with start"
     if not isinstance(entry, SignalEntry):
         return f"task {entry.name or entry.queue} {UUID(bytes=entry.id)}"
     return f"signal {entry.name} to {entry.unique or UUID(bytes=entry.to)}"

@@ -242,7 +242,7 @@ def test_refused_rows_block_nothing_and_can_be_dealt_with(shop, db, url, capsys,
         outbox.add(db, shop.ship.spec("overwritten"))
     outbox.add(db, shop.ship.spec("good"))
     mark = "?" if url.startswith("sqlite") else "%s"
-    for row_id, body in ((4, b"\x80\x04junk"), (5, msgpack.packb([2, "submit"]))):
+    for row_id, body in ((4, b"\x80\x04junk"), (5, msgpack.packb([3, "submit"]))):
         db.execute(f"UPDATE taskq_outbox SET body = {mark} WHERE id = {row_id}", [body])
     db.commit()
     relay = outbox.Relay(url, shop.app)
