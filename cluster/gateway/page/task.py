@@ -22,10 +22,12 @@ from taskq.client.output import read_log
 from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.commands import DescribeTask, ExplainTasks, QueryStatus
 from taskq.limits import EXPLAIN_COUNT_MAX, KIB
+from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode
 from taskq.workflows.shown import picture
 from taskq.workflows.shown.outline import (
+    ASK,
     Entry,
     Gap,
     abridged,
@@ -34,9 +36,12 @@ from taskq.workflows.shown.outline import (
     outline,
     value_text,
 )
+from taskq.workflows.shown.values import read_values, shown_value
 
 # How much of a payload and of a result is shown. Bytes.
 SHOWN_SIZE_MAX = 65_536
+# Of each value that the task has published.
+PUBLISHED_LENGTH_MAX = 4_000
 ERROR_LENGTH_MAX = 20_000
 # Of a step's value, so many bytes are shown.
 VALUE_SIZE = 300
@@ -81,6 +86,10 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         "result": None if result is None else sealed.shown(result) or _result_text(result),
         "result_cut": len(result or b"") > SHOWN_SIZE_MAX and not sealed.shown(result),
         "result_size": len(result or b""),
+        "values": [
+            {"name": one.name, "text": shown_value(one.value, PUBLISHED_LENGTH_MAX)}
+            for one in await read_values(asker.ask, ReadValues(task_id))
+        ],
         "has_output": details.has_output,
         "log": await _log(asker, view) if details.has_log else None,
     }
@@ -212,14 +221,18 @@ def _row(entry: Entry, depth: int, place: int, values: dict[int, str]) -> dict[s
         "error": step.error if step and "\n" in step.error.strip() else "",
         "child": _child_of(entry),
         "task": step.child_name if step else "",
+        "answer": entry.answer,
+        "step": entry.step_name,
         "is_step": entry.is_step,
     }
 
 
 def _child_of(entry: Entry) -> str | None:
-    """The id of a child that the person can look at."""
+    """The id of a child that the person can look at, or of the task that was asked."""
     step = entry.step
-    return None if step is None or step.child_state is None else str(step.child_id)
+    if step is None or step.child_id is None:
+        return None
+    return None if step.child_state is None and entry.kind != ASK else str(step.child_id)
 
 
 async def _explain(asker: Asker, rows: list[dict[str, Any]], shown: Sequence[Entry | Gap]) -> None:

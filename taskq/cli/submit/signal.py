@@ -1,9 +1,11 @@
-"""`taskq signal`: gives a workflow a signal."""
+"""`taskq signal`: gives a workflow a signal. It can start the workflow, and wait for its answer."""
 
 from __future__ import annotations
 
 import os
 import sys
+from shlex import quote
+from typing import Any
 from uuid import UUID, uuid4
 
 import click
@@ -12,19 +14,27 @@ from taskq import sealed
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
+    DURATION,
     Command,
     Failure,
     cluster_options,
     concerns,
     connected,
+    sentence,
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_value
 from taskq.cli.tasks.task_id import TASK_ID, whole
-from taskq.cli.terminal.output import print_answer
+from taskq.cli.terminal.output import note, print_answer, print_json, write_bytes
 from taskq.client import Client
+from taskq.client.core import finish, thread_core
+from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.errors import OutcomeUnknown
+from taskq.functions.encryption import Encrypted, opened
+from taskq.messages.flow import NewTask
+from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
+from taskq.text.duration import duration_text
 from taskq.typed.codec import JSON
 
 
@@ -34,8 +44,13 @@ from taskq.typed.codec import JSON
 @click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
-@click.option("--app", "app_name", metavar="MODULE:APP", help="Encrypt VALUE with this app's key.")
+@click.option("--app", "app_name", metavar="MODULE:APP", help="Use this app's keys and URL.")
 @click.option("--clear", "is_clear", is_flag=True, help="Send it unencrypted to an encrypted task.")
+@click.option("--start", metavar="WORKFLOW", help="Instead of ID: this workflow of --app, which is"
+              " submitted unless a task with its unique key takes the signal.")  # fmt: skip
+@click.option("--json-args", metavar="JSON", help="The arguments of --start, as for submit.")
+@click.option("--ask", is_flag=True, help="Wait for the workflow's answer and print it.")
+@click.option("--timeout", type=DURATION, help="How long --ask waits.")
 @cluster_options
 def signal_command(
     words: tuple[str, ...],
@@ -45,6 +60,10 @@ def signal_command(
     is_text: bool,
     app_name: str | None,
     is_clear: bool,
+    start: str | None,
+    json_args: str | None,
+    ask: bool,
+    timeout: float | None,
     url: str | None,
     request_timeout: float,
     as_json: bool,
@@ -52,50 +71,125 @@ def signal_command(
     """Send a signal to a workflow.
 
     VALUE is JSON, by default null; - reads it from standard input. The workflow keeps the signal
-    until it waits for it.
+    until it waits for it. With --ask, the exit code is 1 if the workflow ends or goes on without
+    answering, and 5 after --timeout.
 
     \b
     taskq signal 019c8f3e-52a4 approved '{"by": "Ann"}' --key click-5
     taskq signal --queue orders --unique order-17 approved --text Ann
+    taskq signal --app shop:app --start shop.cart --json-args '["ann"]' added 4 --ask
     """
     if (unique is None) != (queue is None):
         raise click.UsageError("--unique and --queue must be given together.")
-    rest = words if unique is not None else words[1:]
+    if start is not None and app_name is None:
+        raise click.UsageError("--start requires --app.")
+    if json_args is not None and start is None:
+        raise click.UsageError("--json-args requires --start.")
+    if timeout is not None and not ask:
+        raise click.UsageError("--timeout requires --ask.")
+    rest = words[1:] if unique is None and start is None else words
     if not 1 <= len(rest) <= 2:
-        raise click.UsageError("Specify ID or --unique, the signal's name, and at most one value.")
+        raise click.UsageError(
+            "Specify ID or --unique or --start, the signal's name, and at most one value."
+        )
     if is_text and not rest[1:]:
         raise click.UsageError("--text requires a VALUE.")
     if is_clear and app_name is not None:
         raise click.UsageError("--clear and --app cannot be given together.")
     name, key = rest[0], uuid4().hex if key is None else key
     _check(name, key)
-    encryption = None
-    if app_name is not None:
-        app = load_app(app_name)
-        encryption, url = app.encryption, url_of(app, url)
+    app, new = None if app_name is None else load_app(app_name), None
+    if start is not None and app_name is not None:
+        new = _to_start(app_name, start, json_args, queue, unique)
+    encryption, url = (None, url) if app is None else (app.encryption, url_of(app, url))
     size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
-    task_id: UUID
     with connected(url, request_timeout) as client:
-        if unique is not None and queue is not None:
-            task_id = client.steps.holder(queue, unique)
-        else:
-            task_id = whole(client, TASK_ID.convert(words[0], None, click.get_current_context()))
-        concerns(task_id)
+        to = None if new else _receiver(client, words[0], queue, unique).bytes
         if encryption is not None:
-            value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), task_id.bytes)
-        elif not is_clear:
-            _refuse_if_encrypted(client, task_id)
-        try:
-            is_new = client.steps.signal(task_id, name, value, key=key)
-        except OutcomeUnknown as error:
-            again = f"It counts only once if you send it again to {task_id} with --key {key}"
-            text = f"The signal may have arrived: {error}. {again}."
-            raise Failure(text, exits.UNKNOWN) from None
+            value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), to or b"")
+        elif to and not is_clear:
+            _refuse_if_encrypted(client, UUID(bytes=to))
+        task_id, is_known = _send(client, Deliver(name, key, value, to, new, ask))
+        concerns(task_id)
+        document = {"id": task_id, "name": name, "key": key, "known": is_known}
+        if ask:
+            answer = _wait(client, ReadAnswer(task_id.bytes, name, key), timeout)
+            _print(answer, encryption, document if as_json else None)
+            return
     text = f"Signal {name} sent to task {task_id}."
-    if not is_new:
+    if is_known:
         text = f"Task {task_id} already has the signal {name} with this key; nothing has changed."
-    print_answer({"id": task_id, "name": name, "key": key, "known": not is_new}, text, as_json)
+    print_answer(document, text, as_json)
+
+
+def _to_start(
+    app_name: str, name: str, json_args: str | None, queue: str | None, unique: str | None
+) -> NewTask:
+    from taskq.cli.submit.submit import app_spec, json_arguments
+
+    arguments = [] if json_args is None else json_arguments(json_args)
+    options = {} if unique is None else {"queue": queue, "unique": unique}
+    spec, app = app_spec(app_name, (name, ""), arguments, options)
+    if app.tasks[name].rules.workflow is None:
+        raise click.UsageError(f"{name} is not a workflow, so it cannot read signals.")
+    if spec.unique is None:
+        raise click.UsageError(f"{name} has no unique key. Pass --queue and --unique.")
+    return NewTask(*spec.command())
+
+
+def _receiver(client: Client, word: str, queue: str | None, unique: str | None) -> UUID:
+    task_id: UUID
+    if unique is not None and queue is not None:
+        task_id = client.steps.holder(queue, unique)
+    else:
+        task_id = whole(client, TASK_ID.convert(word, None, click.get_current_context()))
+    concerns(task_id)
+    return task_id
+
+
+def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
+    """Returns the receiver, and whether it had the signal already."""
+    to = None if signal.task_id is None else UUID(bytes=signal.task_id)
+    try:
+        if to and not signal.ask:  # feature level 3 is enough for this
+            return to, not client.steps.signal(to, signal.name, signal.value, key=signal.key)
+        sent = client.call(signal)
+    except OutcomeUnknown as error:
+        how = f"to {to} with" if to else "with"
+        again = f"It counts only once if you send it again {how} --key {quote(signal.key)}"
+        raise Failure(f"The signal may have arrived: {error}. {again}.", exits.UNKNOWN) from None
+    return UUID(bytes=sent.task_id), sent.known
+
+
+def _wait(client: Client, question: ReadAnswer, timeout: float | None) -> Answer:
+    """Raises NotAnswered. If the wait ends early, it says how to go on without a second signal."""
+    task_id, key = UUID(bytes=question.task_id), quote(question.key)
+    again = f"Task {task_id} has the signal; for its answer, ask again with --key {key}"
+    try:
+        return finish(wait_for_answer(thread_core(client), question, TimeLimit(timeout)))
+    except OutcomeUnknown as error:
+        raise Failure(f"{sentence(error)} {again}.", exits.UNKNOWN) from None
+    except TimeoutError:
+        text = f"No answer within {duration_text(timeout or 0)}. {again}."
+        raise Failure(text, exits.TIMED_OUT) from None
+    except KeyboardInterrupt:
+        note(f"\n{again}.")
+        raise
+
+
+def _print(answer: Answer, encryption: Encrypted | None, document: dict[str, Any] | None) -> None:
+    from taskq.cli.tasks.tree import value_document
+
+    data = answer.value or JSON.encode(None)
+    if encryption is not None:
+        data = opened(encryption, data, sealed.STEP, answer.task_id, answer.step.encode())
+    if document is not None:
+        print_json(document | {"answer": value_document(data, len(data))})
+    elif key_id := sealed.key_id_of(data):
+        note(f"The answer is encrypted with the key {key_id}. Pass --app to decrypt it.")
+    else:
+        write_bytes(data + b"\n")
 
 
 def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:

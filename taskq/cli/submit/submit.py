@@ -43,12 +43,12 @@ def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dic
         return file.read(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON if is_json else BYTES}
     if json_args is None:
         return b"", {}
-    values = _json_arguments(json_args)
+    values = json_arguments(json_args)
     body = {"args": values} if isinstance(values, list) else {"kwargs": values}
     return json.dumps(body).encode(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON}
 
 
-def _json_arguments(text: str) -> list[Any] | dict[str, Any]:
+def json_arguments(text: str) -> list[Any] | dict[str, Any]:
     """The arguments of `--json-args`. Raises click.BadParameter."""
     try:
         return parse_arguments(text)
@@ -124,8 +124,8 @@ def submit_command(
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
         said = {option: value for option, value in options.items() if on_command_line(option)}
-        arguments = [] if json_args is None else _json_arguments(json_args)
-        spec, app = _app_spec(app_name, (queue, name), arguments, said)
+        arguments = [] if json_args is None else json_arguments(json_args)
+        spec, app = app_spec(app_name, (queue, name), arguments, said)
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
     else:
@@ -153,7 +153,7 @@ def submit_command(
         write_result(result)
 
 
-def _app_spec(
+def app_spec(
     target: str,
     names: tuple[str, str],
     arguments: list[Any] | dict[str, Any],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 from uuid import UUID
 
 import click
@@ -11,6 +12,7 @@ import click
 from taskq import sealed
 from taskq.cli.command import Function
 from taskq.client import Client
+from taskq.client.core import finish
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.output import plain_text
 from taskq.client.shown_arguments import shown_arguments
@@ -24,8 +26,10 @@ from taskq.functions.encryption import (
     opened,
     place_of_payload,
 )
-from taskq.messages.steps import VALUE_SIZE_MAX, StepKind
+from taskq.messages.output import ReadValues
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, StepKind
 from taskq.typed.codec import CONTENT_TYPE_HEADER
+from taskq.workflows.shown.values import read_values
 
 
 class AppKeys:
@@ -59,6 +63,20 @@ class AppKeys:
         clear_type = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
         return shown_arguments(clear, len(clear), clear_type)
 
+    def values(self, client: Client, task_id: UUID) -> dict[str, bytes | None]:
+        """The values of a task, in the clear as far as the keys allow it. A hidden one is None."""
+
+        async def ask(question: ReadValues) -> Any:
+            return client.call(question)
+
+        found = {}
+        for name, _, data in finish(read_values(ask, ReadValues(task_id.bytes))):
+            place = sealed.VALUE, task_id.bytes, name.encode()
+            found[name] = data
+            with suppress(DecryptionError):
+                found[name] = data and decrypted(self._encryption, data, *place)
+        return found
+
     def steps(self, client: Client, task_id: UUID, value_size: int) -> TaskSteps:
         """The steps of a task, in the clear as far as the keys allow it. Raises NotFound."""
         task = client.steps.read(task_id, value_size=value_size)
@@ -87,9 +105,21 @@ class AppKeys:
         data = step.value or b""
         if step.kind == StepKind.SIGNAL:
             return opened_signal(self._encryption, data, task_id, step.name)
+        if step.kind == StepKind.TIMER and step.child_id is not None:
+            return self._clear_answer(step, step.child_id.bytes)
         if step.child_id is not None:
             return decrypted(self._encryption, data, sealed.RESULT, step.child_id.bytes)
         return decrypted(self._encryption, data, sealed.STEP, task_id, step.name.encode())
+
+    def _clear_answer(self, timer: StepStatus, receiver: bytes) -> bytes:
+        """The timer is named `ask SIGNAL of RECEIVER`, and both parts may contain ` of `."""
+        parts = timer.name.removeprefix("ask ").split(" of ")
+        for count in range(1, len(parts)):
+            step = " of ".join(parts[:count]) + SEPARATOR + timer.child_name
+            with suppress(DecryptionError):
+                place = sealed.STEP, receiver, step.encode()
+                return decrypted(self._encryption, timer.value or b"", *place)
+        raise DecryptionError("The answer cannot be decrypted.")
 
 
 def app_option(function: Function) -> Function:

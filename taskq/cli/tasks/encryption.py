@@ -26,8 +26,10 @@ from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted
 from taskq.limits import WEBHOOK_QUEUE
+from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepKind
 from taskq.results import FINAL_STATES, TaskState
+from taskq.workflows.shown.values import read_values
 
 _COLUMNS = ("unfinished", "dead", "ended")
 # So many tasks are read side by side.
@@ -56,7 +58,8 @@ def create_key(as_json: bool) -> None:
 def usage(client: Client, queue: str | None, as_json: bool) -> None:
     """Count the tasks that need each key.
 
-    It reads all tasks, with their steps, signals, output and kept logs. It needs no key.
+    It reads all tasks, with their steps, signals, answers, values, output and kept logs. It needs
+    no key.
     """
     counts: defaultdict[str, Counter[str]] = defaultdict(Counter)
     hidden_count = 0
@@ -124,6 +127,10 @@ async def _need(
         # In a batch, a task that is not encrypted writes with the key of another.
         if status is not None and (may_have_restarted or not own):
             found |= await _written_keys(client, status)
+            if status.started_at or status.has_steps:
+                values = await read_values(client.call, ReadValues(task.id.bytes, reveal=True))
+                found.update(sealed.key_id_of(one.value) for one in values if one.value)
+                is_whole &= all(one.value is not None for one in values)
         if status is not None and may_have_restarted and status.has_result:
             found.add(sealed.key_id_of(await client.result(task.id, timeout=0)))
     return column, found, is_whole

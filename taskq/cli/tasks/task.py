@@ -48,19 +48,24 @@ from taskq.functions.failure import first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
 from taskq.text.duration import duration_text
+from taskq.text.visible import visible_line
+from taskq.workflows.shown.values import shown_value
 
 # Without --all, the last lines of each attempt that are shown.
 _LOG_LINE_COUNT = 20
+# Without --all, the characters of each value.
+_VALUE_LENGTH = 300
 
 
 @click.command("status", cls=Command)
 @click.argument("given", metavar="ID", type=TASK_ID)
 @click.option("--watch", is_flag=True, help="First show its output and progress until it ends.")
+@click.option("--no-args", is_flag=True, help="Do not show arguments, values, or the log.")
 @click.option(
-    "--no-args", is_flag=True, help="Do not show arguments, the values of steps, or the log."
-)
-@click.option(
-    "--all", "every", is_flag=True, help="Show every step, also of children, and the whole log."
+    "--all",
+    "every",
+    is_flag=True,
+    help="Show every step, also of children, and whole values and logs.",
 )
 @app_option
 @cluster_options
@@ -121,7 +126,7 @@ def report_task(
     values: bool = True,
     print_document: Callable[[dict[str, Any]], None] = print_json,
 ) -> None:
-    """Prints a task with its steps and its log."""
+    """Prints a task with its values, its steps and its log."""
     steps: Any = {} if as_json else []
     if status.has_steps:
         from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
@@ -130,6 +135,7 @@ def report_task(
             reader = StepReader(client, keys, tell, whole=every, values=values)
             steps = (steps_document if as_json else steps_table)(reader, status)
     args = keys.arguments(client, status)
+    published = keys.values(client, status.id) if values else {}
     log = None
     if status.has_log and values:
         log = finish(
@@ -142,16 +148,34 @@ def report_task(
         )
     if as_json:
         print_document(
-            task_document(status) | {"args": args} | steps | ({"log": log} if log else {})
+            task_document(status)
+            | {"args": args}
+            | _values_document(published)
+            | steps
+            | ({"log": log} if log else {})
         )
     else:
-        _show_status(status, args, steps, _log_parts(log, whole=every) if log else ())
+        length = None if every else _VALUE_LENGTH
+        rows = [(visible_line(name), shown_value(one, length)) for name, one in published.items()]
+        _show_status(status, args, rows, steps, _log_parts(log, whole=every) if log else ())
+
+
+def _values_document(values: dict[str, bytes | None]) -> dict[str, Any]:
+    if not values:
+        return {}
+    from taskq.cli.tasks.tree import value_document
+
+    return {"values": {name: value_document(one, len(one or b"")) for name, one in values.items()}}
 
 
 def _show_status(
-    status: TaskStatus, args: str | None, steps: Sequence[Any], log: Iterable[Any]
+    status: TaskStatus,
+    args: str | None,
+    values: Sequence[tuple[str, str]],
+    steps: Sequence[Any],
+    log: Iterable[Any],
 ) -> None:
-    """Shows a task as tables: its fields, its `steps`, and its attempts with their `log`."""
+    """Shows tables of a task's fields, `values` and `steps`, and its attempts with their `log`."""
     from taskq.cli.terminal.table import pairs, table
 
     state = state_text(state_name(status))
@@ -189,6 +213,8 @@ def _show_status(
         ("result", "yes: taskq result " + str(status.id) if status.has_result else ""),
     ]
     parts: list[Any] = [pairs(f"Task {status.id}", shown)]
+    if values:
+        parts += ["", pairs("Values", values)]
     if steps:
         parts += ["", *steps]
     if status.attempts:

@@ -19,7 +19,7 @@ from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.limits import KIB
-from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX
+from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, StepKind
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
@@ -75,6 +75,8 @@ class StepReader:
         """None if the step is no child with steps, or if the bounds are reached."""
         if step is None or step.child_id is None or not step.child_has_steps:
             return None
+        if step.kind != StepKind.CHILD:  # it has asked a child
+            return None
         is_enough = self._child_count >= CHILD_COUNT_MAX or self._nested_count >= NESTED_COUNT_MAX
         if is_enough and not self.whole:
             self.is_complete = False
@@ -103,20 +105,25 @@ def steps_document(reader: StepReader, status: TaskStatus) -> dict[str, Any]:
 
 
 def _document(step: StepStatus) -> dict[str, Any]:
-    document: dict[str, Any] = to_json(step) | {"value": None, "value_base64": None}
-    del document["content_type"]
-    if step.value:
-        codec = codec_of(step.content_type or None)
-        if codec is not None and len(step.value) == step.size:
+    document: dict[str, Any] = to_json(step)
+    return document | value_document(step.value, step.size, document.pop("content_type"))
+
+
+def value_document(data: bytes | None, size: int, content_type: str = "") -> dict[str, Any]:
+    """The fields for a value of `size` bytes: as JSON if it is whole and JSON can carry it."""
+    document: dict[str, Any] = {"value": None, "value_base64": None}
+    if data:
+        codec = codec_of(content_type or None)
+        if codec is not None and len(data) == size:
             with suppress(ValueError, TypeError, RecursionError):
-                value = codec.decode(step.value)
+                value = codec.decode(data)
                 if (
                     json.loads(json.dumps(value, allow_nan=False, ensure_ascii=False).encode())
                     == value
                 ):
                     return document | {"value": value}
-        document["value_base64"] = base64.b64encode(step.value).decode()
-        if sealed.key_id_of(step.value):
+        document["value_base64"] = base64.b64encode(data).decode()
+        if sealed.key_id_of(data):
             document["encrypted"] = True
     return document
 
@@ -144,7 +151,10 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
     title = f"Steps ({task.count:,} of at most {STEP_COUNT_MAX:,}; {size_text(task.size)})"
     cells = [_cells(row, why, now) for row in rows]
     length, has_ids = _room(cells)
-    cells = [(*others, _cut(text, length)) for *others, text in cells]
+    cells = [
+        (*others, _result(text, row.entry, length))
+        for row, (*others, text) in zip(rows, cells, strict=True)
+    ]
     parts: list[Any] = [
         table(title, _COLUMNS, cells, numbers=("took",), keep=_COLUMNS, spare=_SPARE)
     ]
@@ -238,6 +248,14 @@ def _room(cells: Sequence[Sequence[Any]]) -> tuple[int, bool]:
         if console().width - sum(sizes.values()) - 2 < _TEXT_LENGTH_MIN:
             del sizes[name]
     return max(console().width - sum(sizes.values()) - 2, _TEXT_LENGTH_MIN // 2), "task" in sizes
+
+
+def _result(text: str, entry: Entry | Gap, length: int) -> str:
+    """A long signal leaves half of the room to its answer."""
+    if isinstance(entry, Entry) and entry.answer:
+        answer = f" → {entry.answer}"
+        text = (_cut(text, max(length - len(answer), length // 2)) + answer).lstrip()
+    return _cut(text, length)
 
 
 def _cut(text: str, length: int) -> str:

@@ -96,7 +96,7 @@ def pairs(title: str, rows: Iterable[tuple[str, Any]]) -> Table:
     drawn.add_column(overflow="fold")
     for name, value in rows:
         if str(value) != "":
-            drawn.add_row(name, _text(value))
+            drawn.add_row(_text(name), _text(value))
     return drawn
 
 

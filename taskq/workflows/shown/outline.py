@@ -1,7 +1,8 @@
 """The steps of a task as people read them.
 
 A wait, its time-out and its signal are three records, and one entry. The children of a `gather`
-are the parts of its entry. Long lists are abridged to what needs attention.
+are the parts of its entry. A signal that a loop has read is one entry with its answer, and so is an
+ask. Long lists are abridged to what needs attention.
 """
 
 from __future__ import annotations
@@ -10,40 +11,56 @@ import json
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from datetime import datetime
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from taskq import sealed
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.functions.failure import first_line
+from taskq.limits import DURATION_MS_MAX
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
 from taskq.typed.codec import codec_of
 from taskq.workflows.plan import OUTLINE_KIND
 from taskq.workflows.runs.history import (
+    ANSWER,
     BACKOFF,
     CANCEL,
     CANCEL_POINT,
     CHILD,
+    CLOSE,
     FIRST,
     GATHER,
     INTERRUPTION,
     NOTE,
+    OK,
     RETRY_TIMER,
     SIGNAL,
     STEP,
     TIMER,
     UNTYPED_STEP,
     WAIT,
+    note_of,
 )
 
 COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
-SLEEP = "sleep"
-_UNREAD, _READ = "unread", "read"
+SLEEP, ASK = "sleep", "ask"
+_UNREAD, _ANSWERED, _NOT_ANSWERED = "unread", "answered", "not answered"
+# The state of a signal that another entry shows.
+_MERGED = "merged"
 _TIMEOUT = f"{SEPARATOR}timeout"
-_AWAITED = re.compile(r'the signal "([^/]+?)"(?= or | and |$)')
+_AWAITED = re.compile(r'the signal "([^/]+?)"(?= or (?!")| and |$)')
+# Separates the names in that, if one loop reads several signals.
+_OR = '" or "'
+# The end of the name of a step that takes or answers the signal with this number.
+_OF_SIGNAL = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
+# The same for the timer of a loop or of an ask.
+_OF_WAIT = re.compile(rf"{SEPARATOR}\((?:after \d+|answer)\)(?: \d+)?$")
+_ASK_KEY, _ASK_TIMER = note_of("", "key"), note_of("", "answer")
+# An ask without a time-out has the longest timer that there is. Clocks may drift meanwhile.
+_NEVER = timedelta(milliseconds=DURATION_MS_MAX * 0.9)
 
 
 @dataclass(slots=True)
@@ -63,11 +80,18 @@ class Entry:
     due: datetime | None = None
     step: StepStatus | None = None
     parts: list[Entry] = field(default_factory=list)
+    # Of a signal: the workflow's answer, or why there is none.
+    answer: str = ""
 
     @property
     def is_step(self) -> bool:
         """Whether the task can be redriven from it."""
         return self.kind not in (SIGNAL, CANCEL) and self.step is not None
+
+    @property
+    def step_name(self) -> str:
+        """The name by which a redrive or a cancel means it."""
+        return self.step.name if self.step and _OF_WAIT.search(self.step.name) else self.name
 
 
 class Gap(NamedTuple):
@@ -85,18 +109,21 @@ class Gap(NamedTuple):
 def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> list[Entry]:
     """The entries in the order in which they began. `note`: what the task waits for."""
     entries = _Outline(task, submitted_at).entries
-    awaited = awaited_signals(note)
-    if awaited and not any(one.kind == WAIT and one.state == WAITING for one in entries):
+    awaited = {one.partition(_OR)[0]: one.replace(_OR, " or ") for one in _AWAITED.findall(note)}
+    waits = [one for one in entries if one.kind == WAIT and one.state == WAITING]
+    for wait in waits:
+        wait.name = awaited.get(wait.name, wait.name)
+    if awaited and not waits:
         # A wait without a time-out has no record until it ends.
         made = max((max(one.made, one.number) for one in entries), default=0) + 1
         began = max(filter(None, [submitted_at, *map(_moved, entries)]), default=None)
-        entries += [Entry(name, WAIT, WAITING, made, 0, began, None) for name in awaited]
+        entries += [Entry(name, WAIT, WAITING, made, 0, began, None) for name in awaited.values()]
     return entries
 
 
 def awaited_signals(note: str) -> list[str]:
     """The names of the signals in the note of a suspended task."""
-    return _AWAITED.findall(note)
+    return [name for one in _AWAITED.findall(note) for name in one.split(_OR)]
 
 
 class _Outline:
@@ -104,6 +131,8 @@ class _Outline:
         self.entries: list[Entry] = []
         self._by_name: dict[str, Entry] = {}
         self._signals: dict[str, Entry] = {}
+        # By the number of a signal, the entry that shows it.
+        self._by_number: dict[int, Entry] = {}
         # False if a wait does not say what has ended it: its value is hidden, or was cut.
         self._knows_winners = True
         # When the task last did something.
@@ -113,7 +142,7 @@ class _Outline:
             is_stale = step.dropped and task.state != TaskState.DEAD
             retry = RETRY_TIMER.search(step.name) if step.kind == TIMER else None
             is_note = step.kind in (OUTLINE_KIND, NOTE, BACKOFF) or (retry and retry[1] == "0")
-            if not (is_note or is_stale):
+            if not (is_note or is_stale or self._merge(step)):
                 self._add(step)
         unread = set(task.unread)
         for entry in self.entries:
@@ -123,7 +152,31 @@ class _Outline:
                 entry.state = "unfinished"
             elif entry.state == _UNREAD and not (self._knows_winners or entry.number in unread):
                 entry.state = "received"
-        self.entries = [one for one in self.entries if one.state != _READ]
+        self.entries = [one for one in self.entries if one.state != _MERGED]
+
+    def _merge(self, step: StepStatus) -> bool:
+        """Takes in a step of a loop or an ask that has no entry of its own. False for any other."""
+        if step.kind in (WAIT, ANSWER) and (found := _OF_SIGNAL.search(step.name)):
+            if (signal := self._by_number.get(int(found[1]))) is None:
+                return False
+            self._moved = step.ended_at
+            if step.kind == ANSWER:
+                signal.state = _ANSWERED if step.outcome == OK else _NOT_ANSWERED
+                signal.answer = first_line(step.error) or value_text(step)
+            else:  # it is shown among the steps that it has caused
+                self._by_number[signal.number] = read = replace(signal, state="read")
+                read.began = read.ended = step.ended_at
+                signal.state = _MERGED
+                self._append(read)
+            return True
+        if step.kind == TIMER and not step.name.endswith(_ASK_TIMER):
+            return bool(step.outcome and _OF_WAIT.search(step.name))
+        if step.kind == STEP and (ask := self._by_name.get(step.name + _ASK_TIMER)):
+            if step.outcome != OK:  # the send was refused
+                ask.state, ask.text = "failed", _entry(step).text
+                ask.number, ask.ended = step.number, step.ended_at
+            return True
+        return step.kind == STEP and step.name.endswith(_ASK_KEY)
 
     def _add(self, step: StepStatus) -> None:
         entry = _entry(step)
@@ -132,7 +185,7 @@ class _Outline:
             owner.parts.append(entry)
             return
         if step.kind == SIGNAL:
-            self._signals[step.name] = entry
+            self._signals[step.name] = self._by_number[step.number] = entry
         elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
             owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
         if step.kind in (WAIT, FIRST):
@@ -144,7 +197,7 @@ class _Outline:
     def _append(self, entry: Entry) -> None:
         self.entries.append(entry)
         if entry.kind not in (SIGNAL, CANCEL):
-            self._by_name[entry.name] = entry
+            self._by_name[entry.step_name] = entry
 
     def _wait(self, new: Entry, step: StepStatus) -> Entry:
         """A wait has ended. If it has a time-out, that has made its entry."""
@@ -164,7 +217,7 @@ class _Outline:
         if kind == TIMER:
             entry.state = TIMED_OUT
         elif kind == SIGNAL and (signal := self._signals.get(str(name))) is not None:
-            signal.state = _READ
+            signal.state, self._by_number[signal.number] = _MERGED, entry
             entry.text = f"signal {signal.name}" + (f": {signal.text}" if signal.text else "")
         else:
             entry.text = f"{kind} {name}"
@@ -173,12 +226,14 @@ class _Outline:
 
 def _moved(entry: Entry) -> datetime | None:
     """The last moment at which the task is known to have worked on an entry."""
-    if entry.kind in (SIGNAL, CANCEL):
+    if entry.kind == CANCEL or entry.state in (_UNREAD, "received"):
         return None
     return entry.began if entry.kind == CHILD else entry.ended or entry.began
 
 
 def _entry(step: StepStatus) -> Entry:
+    if step.kind == TIMER and step.name.endswith(_ASK_TIMER):
+        return _ask(step)
     name, kind, due = step.name, STEP if step.kind == UNTYPED_STEP else step.kind, step.due_at
     state = {"ok": COMPLETED, "": WAITING}.get(step.outcome, step.outcome.replace("_", " "))
     text = ": ".join(filter(None, (step.error_type, first_line(step.error)))) or value_text(step)
@@ -190,7 +245,9 @@ def _entry(step: StepStatus) -> Entry:
     elif kind == TIMER and (retry := RETRY_TIMER.search(name)):
         name, kind, text = name[: retry.start()], BACKOFF, f"before retry {retry[1]}"
     elif kind == TIMER:
-        kind = SLEEP
+        kind = WAIT if _OF_WAIT.search(name) else SLEEP
+    elif kind == CLOSE:
+        name, kind, state = name.partition(SEPARATOR)[0], SIGNAL, "closed"
     elif kind == SIGNAL:
         name, state = name.partition(SEPARATOR)[0], _UNREAD
     elif kind == CANCEL_POINT:
@@ -202,7 +259,23 @@ def _entry(step: StepStatus) -> Entry:
     elif kind == GATHER:
         text = ""
     times = step.made_at, step.ended_at
+    name = _OF_WAIT.sub("", name)
     return Entry(name, kind, state, step.made, step.number, *times, text, due, step)
+
+
+def _ask(timer: StepStatus) -> Entry:
+    """Once the receiver has ended the timer, `child_id` is its id, though it need be no child."""
+    timer = replace(timer, child_name="", child_has_steps=False, content_type="")
+    if timer.child_id is None:
+        state = {OK: TIMED_OUT, "": WAITING}.get(timer.outcome, timer.outcome)
+    else:
+        state = _ANSWERED if timer.outcome == OK else _NOT_ANSWERED
+    began, due = timer.made_at, timer.due_at
+    due = due if due and began and due - began < _NEVER else None
+    name, text = timer.name.removesuffix(_ASK_TIMER), first_line(timer.error) or value_text(timer)
+    return Entry(
+        name, ASK, state, timer.made, timer.number, began, timer.ended_at, text, due, timer
+    )
 
 
 def _state_of_child(step: StepStatus, state: str) -> str:

@@ -19,6 +19,7 @@ from taskq.cli import command
 from taskq.cli.main import cli
 from taskq.cli.members import survey
 from taskq.client import Client
+from taskq.errors import ErrorCode, InvalidRequest
 from taskq.testing import Broker
 
 # The date at which the broker's time begins.
@@ -90,6 +91,7 @@ class FakeClient:
 def fake(monkeypatch: pytest.MonkeyPatch) -> type[FakeClient]:
     kind = type("Fake", (FakeClient,), {"answers": {}, "calls": [], "made": []})
     kind.answers["statuses"] = lambda task_ids, **_: [None] * len(task_ids)
+    kind.answers["call"] = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
     monkeypatch.setattr(command, "Client", kind)
     monkeypatch.setattr(survey, "ask_all", lambda *_: {})
     return kind

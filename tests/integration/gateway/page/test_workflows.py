@@ -13,6 +13,7 @@ import pytest
 
 import taskq
 from tests.integration.gateway.grpc_node import GRPC, generate
+from tests.integration.gateway.page.carts import added, carts
 from tests.integration.gateway.page.looking import NARROW, WIDE, confirm, looking
 from tests.integration.gateway.page.orders import at_rest, at_work, dead_order, stuck_album, working
 from tests.integration.gateway.page.test_actions import HOSTILE, Office, auth, log_in
@@ -46,6 +47,23 @@ def test_the_last_stage_is_in_sight_on_a_laptop(browser: Browser, site: SimpleNa
         log_in(page, "boss")
         graph = page.get_by_role("group", name="Graph of the steps")
         assert graph.evaluate("one => one.scrollWidth - one.clientWidth") == 0
+
+
+def test_values_answers_and_asks(browser: Browser, site: SimpleNamespace) -> None:
+    with taskq.App(f"taskq://boss@{site.node.addresses()['broker']}", queue="carts") as app:
+        shop = carts(app)
+        with working(app):
+            buyer = shop.buyer.submit("ann", 30)
+            assert buyer.result(timeout=30) == 31
+            with pytest.raises(taskq.NotAnswered):
+                added.ask(shop.cart.spec("ann"), 0, timeout=30)
+    with looking(browser, f"{site.office.url}#/tasks/{buyer.id}") as page:
+        log_in(page, "boss")
+        page.locator(".steps").get_by_role("link", name="ask added of").click()
+        page.get_by_text("No answer:").wait_for()
+        assert page.locator(".values dd").all_inner_texts() == ["[1,30]", '"open"']
+        states = page.locator(".steps .pill").all_text_contents()
+        assert states == ["answered", "answered", "not answered", "waiting"]
 
 
 def test_what_a_signal_is_about_can_be_read_in_full(

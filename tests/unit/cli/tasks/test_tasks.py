@@ -129,7 +129,7 @@ def test_a_node_that_knows_no_output_is_watched_too(fake: Any, taskq: Any) -> No
     unknown = InvalidRequest(ErrorCode.UNKNOWN_MESSAGE, "unknown message")
     fake.answers |= {"status": status(), "call": unknown, "result": TaskFailed(str(ID), "no")}
     assert taskq("status", str(ID), "--watch").exit_code == 0
-    assert [name for name, *_ in fake.calls] == ["status", "call", "result", "status"]
+    assert [name for name, *_ in fake.calls] == ["status", "call", "result", "status", "call"]
 
 
 def test_status_for_people_shows_markup_as_text(broker: Broker, client: Client, taskq: Any) -> None:

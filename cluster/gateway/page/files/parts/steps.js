@@ -29,10 +29,10 @@ export function signalButton(page, task, awaited) {
   return h("button", { key: "signal", type: "button", class: awaited.length > 0 && "main", onclick }, "Send signal");
 }
 
-function againButton(page, task, { name }) {
+function againButton(page, task, { name, step }) {
   const text = "This step and all that began after it are dropped, and run again. What they have done is not undone. Their open children are cancelled; signals are kept.";
   const onclick = () => page.confirm({ title: `Run again from ${own(name)}?`, text, yes: "Run again", danger: true }, async () => {
-    await act("redrive_from", { task_id: task.id, step: name });
+    await act("redrive_from", { task_id: task.id, step });
     return `The workflow runs again from ${own(name)}.`;
   });
   return h("button", { type: "button", "aria-label": `Run again from here: ${own(name)}`, onclick }, "Run again from here");
@@ -48,12 +48,12 @@ function axisOf(rows, end) {
 
 function bar(one, end, [places, length]) {
   const from = places.get(one.began), to = Math.max(from, places.get(one.ended || end));
-  const look = `${lookOf(one.state)} ${MOMENTS.includes(one.kind) ? "dot" : ["sleep", "wait", "first"].includes(one.kind) ? "thin" : ""}`;
+  const look = `${lookOf(one.state)} ${MOMENTS.includes(one.kind) ? "dot" : ["sleep", "wait", "first", "ask"].includes(one.kind) ? "thin" : ""}`;
   return h("div", { class: "span", "aria-hidden": "true" }, h("i", { grow: from }), h("i", { class: `bar ${look}`, grow: to - from }), h("i", { grow: length - to }));
 }
 
 function about(one, now) {
-  if (one.due && one.state === "waiting") return h("small", {}, one.kind === "wait" ? "times out at " : "until ", moment(one.due, now));
+  if (one.due && one.state === "waiting") return h("small", {}, ["wait", "ask"].includes(one.kind) ? "times out at " : "until ", moment(one.due, now));
   if (one.why) return h("small", { class: `clamp ${one.level}` }, one.why);
   const text = one.kind === "gather" ? stateCounts(one.text) : own(one.text);
   return text && h("small", { class: `clamp ${lookOf(one.state) === "dead" && one.kind !== "gather" ? "bad" : ""}` }, text);
@@ -75,6 +75,7 @@ export function timeline(page, task, { rows, pages, step_count: all, size: bytes
       h("th", { scope: "row" }, one.child ? link(taskAt(one.child), short(one.name)) : short(one.name), " ",
         h("span", { class: "soft kind" }, one.kind, one.task && one.task !== one.name && [" ", short(one.task, 40)]),
         about(one, now),
+        one.answer && h("small", { key: "answer", class: "clamp" }, one.state === "answered" ? "Answer: " : "No answer: ", own(one.answer)),
         one.value && h("details", { key: "value" }, h("summary", {}, "Value"), h("pre", { tabindex: 0 }, one.value)),
         one.error && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
         h("div", { class: "narrow" }, one.began > 0 && bar(one, end, axis), button)),

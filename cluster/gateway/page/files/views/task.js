@@ -139,6 +139,8 @@ export const task = {
       summary(one),
       one.unread_signals > 0 && h("p", { key: "unread", class: "notice warn" }, `It has ended with ${count(one.unread_signals)} unread ${one.unread_signals === 1 ? "signal" : "signals"}.`),
       one.parent && h("p", { key: "parent", class: "soft" }, "This task is a step of ", link(taskAt(one.parent), "a workflow"), "."),
+      one.values?.length > 0 && h("section", { key: "values" }, h("h2", {}, "Values"),
+        h("dl", { class: "values" }, one.values.map(({ name, text }) => h("div", { key: name }, h("dt", {}, own(name)), h("dd", {}, h("pre", { tabindex: 0 }, text)))))),
       outputSection(page, one),
       workflow && [
         workflow.graph && graph(workflow.graph), timeline(page, one, workflow),
