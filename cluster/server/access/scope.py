@@ -23,9 +23,11 @@ from cluster.server.access.tenants import MAKE_TASKS, Tenants, with_pattern
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.fields import kinds_of, record_in
 from taskq.machine.machine import Machine
+from taskq.machine.steps.answers import read_answer
 from taskq.machine.store.task import shown
 from taskq.messages.actions import StopWorker
 from taskq.messages.flow import PauseRun
+from taskq.messages.mailbox import ReadAnswer
 from taskq.registry import MESSAGE_OF, By, Message
 
 # The first bytes of a worker's id, of 16, that tell its scope.
@@ -140,6 +142,9 @@ def refusal_of(
             if text := tenants.why_not_limit(queue, command.limit, [scope.pattern]):
                 return refuse(ErrorCode.PERMISSION_DENIED, text)
         return refusal
+    if shape is ReadAnswer and command.wait_ms:  # a wait would tell that the signal exists
+        answer = read_answer(machine.state, command, scope)
+        return answer if isinstance(answer, Refusal) else None
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
         return None
     return _JUDGES[rule](scope, machine, getattr(command, rule.value))
