@@ -65,6 +65,8 @@ class Way(Enum):
     LEASE = "lease"  # `claim` in the path is task id and token
     WRITE = "write"  # as LEASE, for a batch of one write with texts
     STREAM = "stream"  # asks again and again, and answers with server-sent events
+    SIGNAL = "signal"  # with `wait`, it goes on as ANSWER
+    ANSWER = "answer"  # 202 if there is none yet, 409 if there will be none
     ONE_OF_MANY = "one of many"  # a batch of the one task in the path
     ONE_KEY = "one key"  # of a map; 404 if it is missing
 

@@ -20,6 +20,9 @@ from taskq import commands
 from taskq.errors import Refusal
 from taskq.limits import BATCH_COUNT_MAX, LIST_SCAN_MAX
 from taskq.messages.actions import Action, ActOnTasks, ListTaskNames, StopWorker
+from taskq.messages.flow import NewTask
+from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
+from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
 from taskq.messages.search import CountTasks, SearchTasks
 from taskq.results import BatchReply, TaskState
 
@@ -35,6 +38,8 @@ WAIT_MS = 1_000
 REFUSED = ("PERMISSION_DENIED", "NOT_FOUND", "INVALID_REQUEST")
 # Of their tasks.
 NAME = "their_function"
+# Name and key of a signal that their waiting task has.
+SIGNAL = "added", "click"
 # Questions that name no queue.
 LISTS = (
     *(commands.ListTasks(), commands.ListDead(), commands.ListQueues(), commands.ListWorkers()),
@@ -102,6 +107,7 @@ async def fill(owner: Stranger) -> Theirs:
     claim = commands.ClaimTask(worker, 2, 2, [QUEUE], 1, 0, 600_000)
     (task,) = (await owner.ask(claim)).tasks
     await owner.ask(commands.SubmitTask(waiting, QUEUE, NAME, payload=b"secret"))
+    await owner.ask(Deliver(*SIGNAL, task_id=waiting))
     return Theirs(waiting, leased, dead, task.token, worker)
 
 
@@ -137,6 +143,9 @@ def _as_producer(theirs: Theirs) -> list[Any]:
     for task_id in theirs.ids:
         asked += [commands.QueryStatus(task_id), commands.CancelTask(task_id)]
         asked += [commands.QueryStatus(task_id, 1_000)]
+        asked += [Deliver(*SIGNAL, task_id=task_id), ReadAnswer(task_id, *SIGNAL)]
+        asked += [ReadValues(task_id, reveal=True)]
+    asked += [Deliver(*SIGNAL, start=NewTask(None, QUEUE, terms={"unique": "key"}))]
     asked += [commands.ListTasks(QUEUE), commands.ListDead(QUEUE), ListTaskNames(QUEUE)]
     asked += [SearchTasks(QUEUE), CountTasks(QUEUE), commands.DescribeTask(theirs.waiting, 100)]
     return asked
@@ -155,6 +164,9 @@ def _as_worker(theirs: Theirs) -> list[Any]:
         commands.Ack(leased, token),
         commands.Nack(leased, token),
         commands.ExtendLease(leased, token, 1_000),
+        WriteValues([ValueWrite(leased, token, 1, values=[NewValue("stage", b"1")])]),
+        DeliverFromRun(leased, token, *SIGNAL, task_id=theirs.waiting),
+        DeliverFromRun(leased, token, *SIGNAL, start=NewTask(None, OURS, terms={"unique": "key"})),
     ]
 
 

@@ -17,7 +17,7 @@ from taskq.messages.steps import (
     SignalValue,
     Timer,
 )
-from taskq.registry import By, Role, Sort, message
+from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import Flag, MaybeData, TaskId, Token, Word, Words
 
 # Workflows that wait for the answer to one signal. There are several only if they share its key.
@@ -40,6 +40,7 @@ class Answer(NamedTuple):
     step: Annotated[MaybeName, "name of the answer's step, which its encryption is bound to"] = ""
 
 
+@route("POST /v1/signals/{name}", "Send a signal that starts a workflow, or ask one", Way.SIGNAL)
 @message(
     0x5B,
     Sort.COMMAND,
@@ -93,6 +94,7 @@ class DeliverFromRun(NamedTuple):
     ask: Annotated[Timer | None, Maybe(Record(Timer)), "the step that gets the answer"] = None
 
 
+@route("GET /v1/tasks/{task_id}/answer", "Read the answer to a signal", Way.ANSWER)
 @message(0x5E, Sort.READ, role=Role.PRODUCER, reply=Answer, scope=By.ANSWER)
 class ReadAnswer(NamedTuple):
     """The answer to a signal. With `wait_ms` the reply waits for an outcome. An answer is kept for

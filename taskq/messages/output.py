@@ -169,7 +169,7 @@ class LogPage(NamedTuple):
     content_type: ContentType = ""
 
 
-@route("POST /v1/claims/{claim}/write", "Write output, progress and log lines", Way.WRITE)
+@route("POST /v1/claims/{claim}/write", "Write output, progress, values and log lines", Way.WRITE)
 @message(
     0x3F,
     Sort.COMMAND,

@@ -20,7 +20,7 @@ from taskq.registry import MESSAGES
 
 LEVEL = LEVEL_MAX + 1
 VERSION = f"0.{LEVEL}.0.dev0"
-CODE = max(set(range(1, 0x60)) - set(MESSAGES))
+CODE = max(set(range(1, 0x7F)) - set(MESSAGES))
 # For `chaos.live.upgrade`: what only a cluster of this level does.
 NEW_CALL = 'client.call(commands.MarkQueue("chaos-a"))'
 

@@ -21,8 +21,9 @@ from chaos.attack.stranger import TIMEOUT_SECS
 from cluster.gateway.grpc.messages import class_of, message_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE, reply_name
 from cluster.gateway.grpc.statuses import CODE_KEY
+from cluster.gateway.rest.fields import shown_terms
 from taskq.client.notation import REST, converter, name_in
-from taskq.fields import Content, core_of, kinds_of, record_in
+from taskq.fields import Content, ListOf, TermTexts, core_of, kinds_of, record_in
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 
 Value = TypeVar("Value")
@@ -157,23 +158,15 @@ def _fields_of(command: Any, skipped: Iterable[str] = ()) -> dict[str, Any]:
         if isinstance(core_of(kind), Content):
             found[f"{name}_base64"] = b64encode(value).decode()
         elif (inner := record_in(kind)) is not None:
-            found[name] = [_fields_of(inner(*one)) for one in value]
+            is_list = isinstance(kind, ListOf)
+            records = [_fields_of(inner(*one)) for one in (value if is_list else [value])]
+            found[name] = records if is_list else records[0]
+        elif isinstance(kind, TermTexts):
+            found |= shown_terms(value)
         else:
             convert = converter(kind, REST)
             found[name_in(REST, shape, name)] = value if convert is None else convert(value)
     return found
-
-
-def _with_records(command: Any) -> Any:
-    """The command with records in place of arrays. Nothing is checked: it may be invalid."""
-    records = ((name, record_in(kind)) for name, kind in kinds_of(command.__class__).items())
-    return command._replace(
-        **{
-            name: [shape(*one) for one in getattr(command, name)]
-            for name, shape in records
-            if shape
-        }
-    )
 
 
 class Grpc:
@@ -198,7 +191,7 @@ class Grpc:
     async def ask(self, key: str | None, command: Any) -> Answer:
         """A command."""
         row = MESSAGE_OF[type(command)]
-        data = message_of(_with_records(command)).SerializeToString()
+        data = message_of(command).SerializeToString()
         answer = await self.send(row.name, data, key)
         if answer.code:
             return answer

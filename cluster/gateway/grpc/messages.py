@@ -235,7 +235,7 @@ def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:
     if isinstance(kind, Maybe):
         kind = kind.inner
     if isinstance(kind, Record):
-        return lambda message, value: getattr(message, name).CopyFrom(message_of(value))
+        return lambda message, value: getattr(message, name).CopyFrom(_item_of(kind)(value))
     if isinstance(kind, ListOf):
         convert = _item_of(kind.inner)
         return lambda message, values: getattr(message, name).extend(map(convert, values))
@@ -247,7 +247,9 @@ def _writer(name: str, kind: Kind) -> Callable[[Any, Any], None]:
 
 def _item_of(kind: Kind) -> Callable[[Any], Any]:
     if isinstance(kind, Record):
-        return message_of
+        return lambda fields: message_of(  # inside a command, a record may be a plain list
+            kind.shape(*fields) if type(fields) is list else fields
+        )
     if isinstance(kind, NodeAddress):
         return lambda pair: class_of(PAIR.name)(node_id=pair[0], address=pair[1])
     if isinstance(kind, Id):

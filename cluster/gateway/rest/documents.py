@@ -223,22 +223,27 @@ def _take_rate(shape: type, given: dict[str, Any]) -> dict[str, Any]:
     return {"rate": rate, "period_ms": period_ms}
 
 
-def _records(name: str, shape: type, value: Any, kind: Kind) -> Steps[list[Any]]:
-    assert isinstance(kind, ListOf), "only lists hold records"
+def _records(name: str, shape: type, value: Any, kind: Kind) -> Steps[Any]:
+    if not isinstance(kind, ListOf):
+        return (yield from _record(name, shape, value))
     if not isinstance(value, list) or not kind.count_min <= len(value) <= kind.count_max:
         raise ValueError(
             f"{name}: must be an array of {kind.count_min} to {kind.count_max} objects"
         )
     found = []
     for place, member in enumerate(value):
-        if not isinstance(member, dict):
-            raise ValueError(f"{name}[{place}]: must be an object")
-        try:
-            found.append((yield from command_of(shape, member, {})))
-        except ValueError as error:
-            raise ValueError(f"{name}[{place}].{error}") from None
+        found.append((yield from _record(f"{name}[{place}]", shape, member)))
         yield
     return found
+
+
+def _record(name: str, shape: type, value: Any) -> Steps[Any]:
+    if not isinstance(value, dict):
+        raise ValueError(f"{name}: must be an object")
+    try:
+        return (yield from command_of(shape, value, {}))
+    except ValueError as error:
+        raise ValueError(f"{name}.{error}") from None
 
 
 def names_of(shape: type, fixed: Mapping[str, Any]) -> list[str]:

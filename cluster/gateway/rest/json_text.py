@@ -310,7 +310,9 @@ class JsonParser:
             elif is_field and first == '"':
                 found[name] = yield from self._base64(name)
             else:
-                found[name] = yield from self._value(contents, depth + 1)
+                # `start` is a record, like those in a list; other objects here are maps.
+                inner = 2 if (depth, name) == (0, "start") else depth + 1
+                found[name] = yield from self._value(contents, inner)
             yield
             more = (yield from self._take(",}")) == ","
         return found

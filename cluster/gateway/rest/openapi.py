@@ -20,6 +20,7 @@ from cluster.gateway.rest.fields import ALIASES, TERM_SCHEMAS, Field, Schema
 from cluster.gateway.rest.output import END_SUFFIX, RunWrite
 from cluster.gateway.rest.requests import BYTES
 from cluster.gateway.rest.streams import EVENT_STREAM
+from cluster.gateway.rest.talking import NOT_ANSWERED, NewSignal
 from cluster.gateway.upstream.ids import is_repeatable
 from taskq.client.notation import REST, name_in
 from taskq.commands import SubmitTask
@@ -27,6 +28,7 @@ from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import ListOf, Maybe, TermTexts, Time, file_of, kinds_of, meaning_of, record_in
 from taskq.limits import BATCH_COUNT_MAX, FRAME_SIZE_MAX
 from taskq.messages.flow import NewTask, PutLimit
+from taskq.messages.mailbox import Answer
 from taskq.messages.maps import Pair
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Cause, ClaimedTask, Done
@@ -53,6 +55,8 @@ Durations are in seconds, times are RFC 3339. Unknown fields are refused. \
 A name in a path that is `.` or `..`, or has a slash, is written as `-` and given in the query: \
 `/v1/queues/-/tasks?queue=..`. \
 An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
+# Bodies that have other fields than their command.
+_BODIES: dict[Way, type] = {Way.WRITE: RunWrite, Way.SIGNAL: NewSignal}
 _RATE: Schema = {
     "type": "string",
     "maxLength": RATE_LENGTH_MAX,
@@ -158,6 +162,7 @@ def _errors() -> dict[str, Any]:
 
 def _problem() -> Schema:
     codes = "; ".join(f"`{code}`: {MEANINGS[code]}" for code in ErrorCode)
+    codes += f"; `{NOT_ANSWERED}`: The workflow has ended or gone on without answering the signal."
     return {
         "type": "object",
         "description": "An error in the format of RFC 9457.",
@@ -180,7 +185,7 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": _name_of(route),
         "summary": route.summary,
-        "description": _about_of(RunWrite if route.way is Way.WRITE else route.command),
+        "description": _about_of(_BODIES.get(route.way, route.command)),
         "tags": [route.path.split("/")[2]],
         "responses": {
             **_good(route, schemas),
@@ -267,7 +272,7 @@ def fixed_fields(route: Route) -> set[str]:
 
 
 def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
-    shape = {Way.SUBMIT: NewTask, Way.WRITE: RunWrite}.get(route.way, route.command)
+    shape = {Way.SUBMIT: NewTask, **_BODIES}.get(route.way, route.command)
     schema = schema_of_request(shape, dict.fromkeys(fixed_fields(route)), schemas)
     if route.way is Way.SUBMIT:
         schemas["Submit"] = schema
@@ -308,6 +313,15 @@ def _good(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         known = _answer("The task already existed, or one reply per item of `tasks`", schema)
         known["content"][JSON_TYPE]["schema"] = {"anyOf": [schema, many]}
         return {"200": known, "201": {**_answer("The task was created", schema), "headers": where}}
+    if route.way in (Way.SIGNAL, Way.ANSWER):
+        asked = _schema_of_reply(Answer, schemas)
+        where = {"Location": {"schema": {"type": "string"}, "description": "The answer's URL"}}
+        done = _answer("The answer", asked)
+        if route.way is Way.SIGNAL:
+            done = _answer(
+                "The task has the signal; with `wait`, its answer", {"anyOf": [schema, asked]}
+            )
+        return {"200": done, "202": {**_answer("There is no answer yet", asked), "headers": where}}
     answer = _answer(_about_of(row.reply), schema)
     if route.method == "GET" and "after" in kinds_of(row.reply):
         about = 'The next page, as rel="next"'
@@ -321,7 +335,7 @@ def _answer(about: str, schema: Schema) -> dict[str, Any]:
 
 def _has_contents(route: Route) -> bool:
     """Whether payloads or results may be in the answer."""
-    waiting = [MESSAGE_OF[route.command].reply]
+    waiting = [Answer if route.way is Way.SIGNAL else MESSAGE_OF[route.command].reply]
     while waiting:
         shape = waiting.pop()
         for kind in kinds_of(shape).values() if shape is not None else ():
@@ -361,16 +375,13 @@ def schema_of_request(shape: type, fixed: Mapping[str, Any], schemas: dict[str, 
         if is_content(kind):
             properties |= _content_schemas(shape, name)
         elif inner := record_in(kind):
-            assert isinstance(kind, ListOf), "only lists hold records"
             schemas[f"{inner.__name__}Request"] = schema_of_request(inner, {}, schemas)
-            items = {"$ref": f"#/components/schemas/{inner.__name__}Request"}
-            properties[name] = {
-                "type": "array",
-                "items": items,
-                "minItems": kind.count_min,
-                "maxItems": kind.count_max,
-            }
-            required.append(name)
+            properties[name] = {"$ref": f"#/components/schemas/{inner.__name__}Request"}
+            if isinstance(kind, ListOf):
+                counts = {"minItems": kind.count_min, "maxItems": kind.count_max}
+                properties[name] = {"type": "array", "items": properties[name], **counts}
+            if name not in shape._field_defaults:  # type: ignore[attr-defined]
+                required.append(name)
         elif isinstance(kind, TermTexts):
             properties |= TERM_SCHEMAS
     if makes_task(shape):

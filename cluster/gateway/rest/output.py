@@ -23,7 +23,7 @@ from starlette.responses import Response
 
 from cluster.gateway.http.body import Body, body_of
 from cluster.gateway.http.pacing import Steps
-from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, problem_from
+from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, Problem, problem_from
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams, event_text
@@ -32,17 +32,22 @@ from taskq import sealed
 from taskq.client.notation import STATE_WORDS
 from taskq.client.output import Again, Follower, Item, Piece, Progress, place_of
 from taskq.commands import Number
-from taskq.errors import TaskqError
-from taskq.fields import ListOf, Text
+from taskq.errors import ErrorCode, TaskqError
+from taskq.fields import Content, ListOf, Record, Text
 from taskq.messages.output import (
     PIECE_SIZE_MAX,
     PIECE_WEIGHT,
+    VALUE_COUNT_MAX,
     WRITE_WEIGHT_MAX,
+    NewValue,
     OutputPage,
     Part,
     ReadOutput,
+    ValueName,
+    ValueWrite,
     Write,
     WriteOutput,
+    WriteValues,
 )
 from taskq.messages.steps import MaybeName
 from taskq.results import ProgressDone, ProgressOf
@@ -57,6 +62,16 @@ END_SUFFIX = "-end"
 _Texts = Annotated[list[str], ListOf(Text(PIECE_SIZE_MAX // 4), WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
 
 
+class RunValue(NamedTuple):
+    """A value that a run has set."""
+
+    name: ValueName
+    value: Annotated[bytes, Content(PIECE_SIZE_MAX), "JSON of at most 64 KiB"]
+
+
+_Values = Annotated[list[RunValue], ListOf(Record(RunValue), VALUE_COUNT_MAX)]
+
+
 class RunWrite(NamedTuple):
     """What a run has told since its last write. A repeated write changes nothing."""
 
@@ -66,15 +81,22 @@ class RunWrite(NamedTuple):
     progress: Annotated[ProgressDone, "how much is done; nil: as before"] = None
     progress_of: ProgressOf = None
     step: Annotated[MaybeName, "the step that wrote the pieces; empty: the task itself"] = ""
+    values: Annotated[_Values, "values that it has set"] = []  # noqa: RUF012
 
 
-def write_command(task_id: bytes, token: int, given: RunWrite) -> WriteOutput:
+def write_command(task_id: bytes, token: int, given: RunWrite) -> WriteOutput | WriteValues:
     """The command for one write. On the wire, an empty piece or line would stand for lost ones."""
     pieces = [text.encode() for text in given.pieces if text]
     lines = [text.encode() or b" " for text in given.lines]
     parts = [Part(given.step, pieces)] if pieces else []
     write = Write(task_id, token, given.sequence, parts, lines, given.progress, given.progress_of)
-    return WriteOutput([write])
+    if not given.values:
+        return WriteOutput([write])  # feature level 3 is enough for this
+    for place, one in enumerate(given.values):
+        if len(one.value) > PIECE_SIZE_MAX:
+            text = f"values[{place}].value: may have at most {PIECE_SIZE_MAX} bytes"
+            raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text)
+    return WriteValues([ValueWrite(*write, [NewValue(*one) for one in given.values])])
 
 
 class Output:

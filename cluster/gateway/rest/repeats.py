@@ -23,7 +23,7 @@ from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.rest.json_text import is_short
 from cluster.gateway.upstream.broker import GATEWAY, Broker, Caller
-from cluster.gateway.upstream.ids import id_field_of, is_repeatable, with_ids
+from cluster.gateway.upstream.ids import SIGNALS, id_field_of, is_repeatable, with_ids
 from taskq.client.notation import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
@@ -32,7 +32,6 @@ from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
 from taskq.levels import KEYED_IDS
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
-from taskq.messages.steps import Signal
 from taskq.results import BatchReply, MemberView
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.typed.codec import CONTENT_TYPE_HEADER
@@ -71,7 +70,7 @@ def repeatable(request: Request, place: str, command: Any) -> Any:
     if getattr(command, name):
         raise ValueError(f"{name_in(REST, type(command), name)}: {KEY_AND_ID}")
     made = id_of_key(place, key)
-    return command._replace(**{name: made.hex() if type(command) is Signal else made})
+    return command._replace(**{name: made.hex() if type(command) in SIGNALS else made})
 
 
 def with_key(task: NewTask, key: str) -> Steps[NewTask]:

@@ -46,18 +46,21 @@ from cluster.gateway.rest.requests import (
 )
 from cluster.gateway.rest.streams import Streams, hung_up
 from cluster.gateway.rest.submits import Submits
+from cluster.gateway.rest.talking import NewSignal, location_of, status_of
 from cluster.gateway.upstream.broker import Caller
 from cluster.gateway.upstream.context import Context
 from cluster.gateway.upstream.memory import WEIGHT
 from taskq.client.notation import REST, converted
 from taskq.commands import ClaimTask, Ping, SubmitTask
 from taskq.cron.schedules import put_warnings
-from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown
+from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, TaskqError
 from taskq.messages.flow import PutLimit
+from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.maps import Pair, SetKey
 from taskq.messages.schedules import PutSchedule
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
+from taskq.telemetry.trace_context import carrying, context_of
 from taskq.text.duration import duration_warning
 
 _PING_SECS = 2.0
@@ -129,6 +132,8 @@ class _Handlers:
             Way.CLAIM: self._claim,
             Way.LEASE: self._lease,
             Way.WRITE: self._write,
+            Way.SIGNAL: self._signal,
+            Way.ANSWER: self._read_answer,
             Way.ONE_OF_MANY: self._one_of_many,
             Way.ONE_KEY: self._one_key,
         }
@@ -160,6 +165,30 @@ class _Handlers:
         response = await _response(request, route, reply)
         response.headers.update(_warning_headers(command, rate))
         return response
+
+    async def _signal(
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+    ) -> Response:
+        fixed = _fixed(route, names_in_path(request))
+        *fields, wait_ms = await body_of(request).paced(command_of(NewSignal, given, fixed))
+        command = repeatable(request, route.path, Deliver(*fields))
+        command = carrying(command, context_of(request.headers.items()))
+        sent = await self._broker.call(caller, command._replace(ask=wait_ms is not None))
+        if wait_ms is None:
+            return await _response(request, route, sent)
+        question = ReadAnswer(sent.task_id, command.name, command.key, wait_ms)
+        try:
+            answer = await self._call(request, caller, question)
+        except TaskqError:  # an error would make the client send the signal again
+            answer = Answer(sent.task_id)
+        return await _answer_response(request, route, question, answer)
+
+    async def _read_answer(
+        self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
+    ) -> Response:
+        question = read_command(ReadAnswer, given, _fixed(route, names_in_path(request)))
+        answer = await self._call(request, caller, question)
+        return await _answer_response(request, route, question, answer)
 
     async def _one_key(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -294,6 +323,18 @@ async def _response(request: Request, route: Route, reply: Any) -> Response:
         path = prefix_of(request) + quote(request.scope["path"], safe="/%")
         headers["Link"] = f'<{path}?{urlencode(query)}>; rel="next"'
     return Response(text, headers=headers, media_type=JSON_TYPE)
+
+
+async def _answer_response(
+    request: Request, route: Route, question: ReadAnswer, answer: Answer
+) -> Response:
+    response = await _response(request, route, answer)
+    response.status_code = status_of(answer, question.name)
+    if not answer.outcome:
+        response.headers["Location"] = location_of(
+            request, question._replace(task_id=answer.task_id)
+        )
+    return response
 
 
 def _warning_headers(command: Any, rate: Any) -> dict[str, str]:

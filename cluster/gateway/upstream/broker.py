@@ -23,7 +23,8 @@ from taskq.client.runtime.shield import shielded
 from taskq.commands import ClaimTask, Nack, Ping, PutQueue, RegisterWorker, plainest
 from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun
-from taskq.messages.output import OutputPage
+from taskq.messages.mailbox import Answer
+from taskq.messages.output import OutputPage, ValuePage
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
@@ -155,7 +156,7 @@ class Broker:
         full = self._waiting.why_full(key)
         if full is not None:
             reply = await self._send(caller, command._replace(wait_ms=0), secs)
-            if _ends_the_wait(reply):
+            if _ends_the_wait(command, reply):
                 return reply
             self.refused_count += 1
             raise full
@@ -369,10 +370,14 @@ def _nacks(claimed: Claimed) -> list[Nack]:
     return [Nack(one.task_id, one.token) for one in claimed.tasks]
 
 
-def _ends_the_wait(reply: Any) -> bool:
+def _ends_the_wait(command: Any, reply: Any) -> bool:
     """Whether the node would have given this reply at once to a call that waits."""
     if type(reply) is TaskView:
         return reply.state in FINAL_STATES
+    if type(reply) is Answer:
+        return bool(reply.outcome)
+    if type(reply) is ValuePage:
+        return reply.version != command.version or reply.state in FINAL_STATES
     if type(reply) is OutputPage:
         return bool(reply.entries) or reply.state in FINAL_STATES
     return bool(reply.tasks if type(reply) is Claimed else reply.pairs)

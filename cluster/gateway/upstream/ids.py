@@ -7,8 +7,12 @@ from functools import cache
 from typing import Any
 
 from taskq.client.identifier import new_task_id
-from taskq.fields import Id, core_of, kinds_of, record_in
+from taskq.fields import Id, ListOf, core_of, kinds_of, record_in
+from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Signal
+
+# Commands whose `key` tells a repeat.
+SIGNALS = Signal, Deliver
 
 
 @cache
@@ -20,13 +24,14 @@ def id_field_of(shape: Any) -> str | None:
 
 def is_repeatable(shape: Any) -> bool:
     """Whether the cluster can recognise a repeat of such a command: by an id, or a signal's key."""
-    return shape is Signal or id_field_of(shape) is not None
+    return shape in SIGNALS or id_field_of(shape) is not None
 
 
 def with_ids(command: Any) -> Any:
     """The command with an id; a batch of tasks with one for each."""
-    if type(command) is Signal:
-        return command if command.key else command._replace(key=new_task_id().hex())
+    if type(command) in SIGNALS:
+        is_chosen = command.key or getattr(command, "ask", False)  # an asker must know its key
+        return command if is_chosen else command._replace(key=new_task_id().hex())
     if (batch := _batch_field_of(command.__class__)) is not None:
         return command._replace(**{batch: [with_ids(one) for one in getattr(command, batch)]})
     name = id_field_of(command.__class__)
@@ -37,5 +42,6 @@ def with_ids(command: Any) -> Any:
 
 @cache
 def _batch_field_of(shape: Any) -> str | None:
-    records = ((name, record_in(kind)) for name, kind in kinds_of(shape).items())
+    kinds = kinds_of(shape).items()
+    records = ((name, record_in(kind)) for name, kind in kinds if isinstance(kind, ListOf))
     return next((name for name, record in records if record and id_field_of(record)), None)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[3]
 COMMANDS, QUEUE = "taskq/commands.py", "taskq/machine/live/queue.py"
 MACHINE = "taskq/machine/machine.py"
-SET, GET = sorted(set(range(0x10, 0x60)) - set(MESSAGES))[:2]
+SET, GET = sorted(set(range(0x10, 0x7F)) - set(MESSAGES))[:2]
 
 CLASSES = f'''
 

@@ -9,7 +9,6 @@ from cluster.gateway.grpc import schema
 from cluster.gateway.grpc.messages import BadField, class_of, command_of, message_of
 from taskq.commands import QueryStatus, SubmitTask
 from taskq.fields import kinds_of
-from taskq.messages.flow import NewTask
 from taskq.protocol.revive import revive
 from taskq.registry import MESSAGES, Sort
 from taskq.results import BatchReply
@@ -26,9 +25,6 @@ def packed(value: object) -> bytes:
 def test_a_command_comes_back_as_it_went(row: object) -> None:
     fields = [sample(kind) for kind in kinds_of(row.shape).values()]
     command = revive(row.shape, fields)
-    if hasattr(command, "children"):  # no reply has a record outside of a list
-        children = [one._replace(task=NewTask(*one.task)) for one in command.children]
-        command = command._replace(children=children)
     message = class_of(schema.name_of(row.shape)).FromString(
         message_of(command).SerializeToString()
     )

@@ -15,7 +15,7 @@ from cluster.gateway.rest.openapi import fixed_fields, openapi
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import flow, steps
+from taskq.messages import flow, mailbox, output, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -39,9 +39,11 @@ LEFT_OUT = {
             steps.Restart,
             steps.SendSignal,
             steps.FindReceiver,
+            mailbox.DeliverFromRun,
         ),
         "only the run of a workflow sends it",
     ),
+    output.WriteValues: "`values` in the body of a write",
     commands.CreateQueue: "PutQueue without caps",
     commands.Ack: "complete without a result",
     commands.BeginBackup: _BACKUP,

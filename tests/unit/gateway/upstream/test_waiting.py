@@ -1,6 +1,9 @@
 """The bounds of waiting calls."""
 
-from cluster.gateway.upstream.broker import FEW, WaitingLimit
+from cluster.gateway.upstream.broker import FEW, WaitingLimit, _ends_the_wait
+from taskq.messages.mailbox import Answer, ReadAnswer
+from taskq.messages.output import ReadValues, ValuePage
+from taskq.results import TaskState
 
 
 def fill(room, key):
@@ -25,3 +28,12 @@ def test_keys_at_their_bounds_leave_room_for_others():
 def test_without_keys_only_the_whole_counts():
     count, full = fill(WaitingLimit("calls", (100, "all"), None), None)
     assert (count, full.message) == (100, "this node has reached its limit of 100 calls (all)")
+
+
+def test_what_is_there_already_needs_no_place() -> None:
+    question = ReadAnswer(bytes(16), "added", "key")
+    assert _ends_the_wait(question, Answer(bytes(16), "ok"))
+    assert not _ends_the_wait(question, Answer(bytes(16)))
+    page = ValuePage([], 2, TaskState.LEASED, False)
+    assert _ends_the_wait(ReadValues(bytes(16), version=1), page)
+    assert not _ends_the_wait(ReadValues(bytes(16), version=2), page)
