@@ -176,7 +176,7 @@ def _show_status(
     log: Iterable[Any],
 ) -> None:
     """Shows tables of a task's fields, `values` and `steps`, and its attempts with their `log`."""
-    from taskq.cli.terminal.table import pairs, table
+    from taskq.cli.terminal.table import pairs
 
     state = state_text(state_name(status))
     if status.cancel_requested and not status.finished:
@@ -218,23 +218,7 @@ def _show_status(
     if steps:
         parts += ["", *steps]
     if status.attempts:
-        rows = [
-            (
-                attempt.number,
-                attempt.outcome,
-                moment_text(attempt.started_at),
-                duration_text((attempt.ended_at - attempt.started_at).total_seconds())
-                if attempt.ended_at and attempt.started_at
-                else "",
-                attempt.worker,
-                first_line(attempt.error),
-            )
-            for attempt in status.attempts
-        ]
-        columns = ("#", "outcome", "started", "ran for", "worker", "error")
-        is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
-        title = f"The last {len(rows)} attempts" if is_part else "Attempts"
-        parts += ["", table(title, columns, rows, numbers=("#", "started", "ran for"))]
+        parts += ["", _attempts_table(status)]
     parts += log
     if not status.finished or status.state.name == "DEAD":
         last = status.attempts[-1].error.strip() if status.attempts else ""
@@ -243,6 +227,28 @@ def _show_status(
 
             parts += [Text("Last error", style="bold"), last]
     show(*parts)
+
+
+def _attempts_table(status: TaskStatus) -> Any:
+    from taskq.cli.terminal.table import table
+
+    rows = [
+        (
+            attempt.number,
+            attempt.outcome,
+            moment_text(attempt.started_at),
+            duration_text((attempt.ended_at - attempt.started_at).total_seconds())
+            if attempt.ended_at and attempt.started_at
+            else "",
+            attempt.worker,
+            first_line(attempt.error),
+        )
+        for attempt in status.attempts
+    ]
+    columns = ("#", "outcome", "started", "ran for", "worker", "error")
+    is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
+    title = f"The last {len(rows)} attempts" if is_part else "Attempts"
+    return table(title, columns, rows, numbers=("#", "started", "ran for"))
 
 
 def _tier_text(priority: int) -> str:
