@@ -115,6 +115,22 @@ def fan_out(row: Row) -> Iterator[Line]:
     )
 
 
+def talking(row: Row) -> Iterator[Line]:
+    figures = row["figures"]
+    asks = "{ask_ms:.1f} ms; the first 20 {first_ms:.1f}, the last 20 {last_ms:.1f}"
+    for what, theirs, figure, form in (
+        ("200 asks of one workflow in a row, p50", "update", "ask_ms", asks),
+        ("the read of a workflow's value, p50", "query", "read_ms", "{read_ms:.1f} ms"),
+    ):
+        ratio = _against(figures, workflows.TEMPORAL, figure)
+        yield Line(
+            what,
+            form.format_map(figures[OURS]),
+            [(f"{ratio:.2f} x, at most 1 x", ratio <= 1)],
+            f"Temporal's {theirs}, on one SQLite: {form.format_map(figures[workflows.TEMPORAL])}",
+        )
+
+
 def _rivals(figures: Row, figure: str = "rate") -> list[str]:
     """The other systems, the best first. Every figure but the rate is a time."""
     names = (name for name in figures if not name.startswith(OURS))

@@ -75,6 +75,7 @@ PARTS = (
     Part("workers", f"bench.workers --theirs {ENVIRONMENT}", 2.5, "workers", {}, compared.workers),
     _table("workflows", "steps", 1.5, compared.steps),
     _table("workflows", "fan-out", 3, compared.fan_out),
+    _table("workflows", "talking", 1, compared.talking),
     Part("further", "bench.peers --further", 3, "peers", {"part": "further"}, alone.further),
     Part("loads", "bench", 3.5, "results", {}, alone.loads),
     _whole("where", 1, alone.where),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import tempfile
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -19,11 +19,15 @@ from bench.peers.comparison import in_turns, medians_of
 from bench.peers.loads import life_cycles
 from bench.report.record import circumstances, save
 from bench.workflows import sleepers, systems
-from bench.workflows.tables import OURS, PARTS, tables
+from bench.workflows.tables import CELERY, DBOS, OURS, PARTS, TEMPORAL, tables
 
 _COUNT = click.IntRange(1)
-# The other systems take part in these.
-_COMPARED = ("steps", "fan-out")
+# Loads that share their servers, the other systems in them, and what a version of taskq needs.
+_GROUPS = (
+    (("steps", "fan-out"), (DBOS, CELERY, TEMPORAL), "taskq/workflows"),
+    (("talking",), (TEMPORAL,), "taskq/app/values.py"),
+    (("waits",), (), "taskq/workflows"),
+)
 # Turns in each round, for a difference that is smaller than that between two turns.
 _PLAIN_TURNS = 5
 
@@ -68,10 +72,11 @@ def _measure(
     parts: Collection[str], rounds: int, trees: Mapping[str, Path], peers: Path | None, count: int
 ) -> Iterator[tuple[str, dict[str, Any]]]:
     """`trees`: the sources of taskq by name. `peers`: the folder of the others, if any."""
-    for loads, folder in (_COMPARED, peers), (("waits",), None):
+    for loads, rivals, needed in _GROUPS:
         if wanted := [load for load in loads if load in parts]:
             with ExitStack() as stack:
-                running = _start(stack, trees, folder)
+                able = {name: tree for name, tree in trees.items() if (tree / needed).exists()}
+                running = _start(stack, able, peers if rivals else None, rivals)
                 versions = {name: program.version for name, program in running.items()}
                 for load in wanted:
                     turns = {name: partial(one.run, load) for name, one in running.items()}
@@ -86,13 +91,12 @@ def _measure(
 
 
 def _start(
-    stack: ExitStack, trees: Mapping[str, Path], peers: Path | None
+    stack: ExitStack, trees: Mapping[str, Path], peers: Path | None, rivals: Sequence[str]
 ) -> dict[str, systems.Program]:
     if peers is not None:
-        systems.check(peers)
-    able = {name: tree for name, tree in trees.items() if (tree / "taskq/workflows").is_dir()}
-    running = {name: systems.on_taskq(stack, tree) for name, tree in able.items()}
-    return running if peers is None else running | systems.start_peers(stack, peers)
+        systems.check(peers, rivals)
+    running = {name: systems.on_taskq(stack, tree) for name, tree in trees.items()}
+    return running if peers is None else running | systems.start_peers(stack, peers, rivals)
 
 
 if __name__ == "__main__":

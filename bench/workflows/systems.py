@@ -26,7 +26,7 @@ from chaos.ports import free_port
 FOLDER = Path("/var/tmp/taskq-workflow-peers")
 # Below that folder.
 _PYTHON = "venv/bin/python"
-_NEEDED = (_PYTHON, "bin/postgres", "bin/redis-server", "bin/temporal")
+_SERVERS = {DBOS: "bin/postgres", CELERY: "bin/redis-server", TEMPORAL: "bin/temporal"}
 _PROGRAMS = Path(__file__).with_name("programs")
 
 
@@ -56,9 +56,10 @@ def on_taskq(stack: ExitStack, tree: Path) -> Program:
     return Program(stack, ours.build_of(tree), [sys.executable, "with_taskq.py"], worker, variables)
 
 
-def check(folder: Path) -> None:
+def check(folder: Path, names: Sequence[str]) -> None:
     """Raises ClickException, with the commands that install them, if the peers are missing."""
-    if missing := [name for name in _NEEDED if not (folder / name).exists()]:
+    needed = [_PYTHON, *(_SERVERS[name] for name in names)]
+    if missing := [name for name in needed if not (folder / name).exists()]:
         raise click.ClickException(
             f"{folder} lacks {' and '.join(missing)}. Use --no-peers, or install the peers:\n"
             f"  micromamba create -p {folder} -c conda-forge postgresql redis-server"
@@ -68,12 +69,13 @@ def check(folder: Path) -> None:
         )
 
 
-def start_peers(stack: ExitStack, folder: Path) -> dict[str, Program]:
+def start_peers(stack: ExitStack, folder: Path, names: Sequence[str]) -> dict[str, Program]:
     """`folder` has their programs."""
     peers = {}
-    for name, start in (DBOS, _on_dbos), (CELERY, _on_celery), (TEMPORAL, _on_temporal):
+    start = {DBOS: _on_dbos, CELERY: _on_celery, TEMPORAL: _on_temporal}
+    for name in names:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="taskq-peer-")))
-        peers[name] = start(stack, home, folder)
+        peers[name] = start[name](stack, home, folder)
     return peers
 
 

@@ -7,7 +7,7 @@ from statistics import median
 
 from bench.report.markdown import Row, each_run, goal, head, line, ratios, shown
 
-PARTS = ("steps", "fan-out", "waits", "sleepers", "plain")
+PARTS = ("steps", "fan-out", "talking", "waits", "sleepers", "plain")
 OURS, DBOS, CELERY, TEMPORAL = "taskq", "DBOS on PostgreSQL", "Celery on Redis", "Temporal"
 # The least rates against that of the best peer.
 STEPS_GOAL, FAN_OUT_GOAL = 3, 10
@@ -22,7 +22,7 @@ PLAIN_GOAL = 1.03
 def tables(row: Row) -> list[str]:
     """Lines, of which the last is empty."""
     versions = "; ".join(f"{name} {version}" for name, version in sorted(row["versions"].items()))
-    table = dict(zip(PARTS, (_steps, _fan_out, _waits, _sleepers, _plain), strict=True))
+    table = dict(zip(PARTS, (_steps, _fan_out, _talking, _waits, _sleepers, _plain), strict=True))
     command = f"`python -m bench.workflows --only {row['part']}`"
     return [f"{command} at {row['commit']}: {versions}.", "", *table[row["part"]](row), ""]
 
@@ -62,6 +62,17 @@ def _fan_out(row: Row) -> Iterator[str]:
     yield from _compared(
         figures, "1,000 tasks and a callback, s", "secs", ".2f", best, FAN_OUT_GOAL
     )
+
+
+def _talking(row: Row) -> Iterator[str]:
+    yield from head("talking to a workflow", "system", "each run", "taskq is faster", "goal")
+    for title, figure, rival in (
+        ("an ask or update, ms", "ask_ms", TEMPORAL),
+        ("the first 20 of the 200", "first_ms", ""),
+        ("the last 20", "last_ms", ""),
+        ("a read or query, ms", "read_ms", TEMPORAL),
+    ):
+        yield from _compared(row["figures"], title, figure, ".1f", rival, 1)
 
 
 def _waits(row: Row) -> Iterator[str]:

@@ -12,6 +12,8 @@ from statistics import median
 
 STEP_COUNT, WORKFLOW_COUNT, AT_ONCE, SINGLE_COUNT, PART_COUNT = 10, 200, 16, 20, 1_000
 TIMEOUT_SECS = 300
+# Asks of one workflow; the guide restarts it after as many. The first and last are also shown.
+ASK_COUNT, END_COUNT = 200, 20
 
 Load = Callable[[], Mapping[str, float]]
 
@@ -30,6 +32,17 @@ def rate(ten_steps: Callable[[], int], count: int) -> float:
         began = time.perf_counter()
         list(threads.map(timed, [ten_steps] * count, [STEP_COUNT] * count))
         return count / (time.perf_counter() - began)
+
+
+def talk(add_one: Callable[[], int], read: Callable[[], int]) -> dict[str, float]:
+    """Adds to the total of a workflow that has begun, and reads that total after each answer."""
+    asks, reads = [], []
+    for total in range(1, ASK_COUNT + 1):
+        asks.append(timed(add_one, total))
+        reads.append(timed(read, total))
+    times = {"ask": asks, "first": asks[:END_COUNT], "last": asks[-END_COUNT:], "read": reads}
+    medians = {f"{name}_ms": median(secs) * 1000 for name, secs in times.items()}
+    return medians | {"rate": ASK_COUNT / sum(asks)}
 
 
 def serve(ten_steps: Callable[[], int], fan_out: Callable[[int], int], **more: Load) -> None:

@@ -1,9 +1,10 @@
 """Steps in a workflow, and the fan-out as a graph."""
 
 import time
+from functools import partial
 from statistics import median
 
-from loads import STEP_COUNT, TIMEOUT_SECS, serve, timed  # type: ignore[import-not-found]
+from loads import STEP_COUNT, TIMEOUT_SECS, serve, talk, timed  # type: ignore[import-not-found]
 
 import taskq
 
@@ -78,5 +79,27 @@ def waits() -> dict[str, float]:
     return figures | {"rate": WAIT_COUNTS[-1] / figures[f"children_{WAIT_COUNTS[-1]}_secs"]}
 
 
+if hasattr(taskq, "Value"):  # `--against` also runs this program on earlier versions
+    added, current = taskq.Signal("added", int, answer=int), taskq.Value("total", int)
+
+
+@app.workflow(name="counter")
+def counter() -> None:
+    number = 0
+    for amount in added.each():
+        number += amount
+        current.set(number)
+        added.answer(number)
+
+
+def talking() -> dict[str, float]:
+    handle = counter.submit()
+    add = partial(added.ask, handle, timeout=TIMEOUT_SECS)
+    add(0)
+    figures: dict[str, float] = talk(partial(add, 1), partial(current.get, handle))
+    handle.cancel(force=True)
+    return figures
+
+
 if __name__ == "__main__":
-    serve(lambda: ten_steps.submit().result(TIMEOUT_SECS), fan_out, waits=waits)
+    serve(lambda: ten_steps.submit().result(TIMEOUT_SECS), fan_out, waits=waits, talking=talking)

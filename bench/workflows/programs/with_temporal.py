@@ -21,7 +21,7 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 with workflow.unsafe.imports_passed_through():
-    from loads import STEP_COUNT, TIMEOUT_SECS, serve
+    from loads import STEP_COUNT, TIMEOUT_SECS, serve, talk
 
 LIMIT = {"start_to_close_timeout": timedelta(seconds=TIMEOUT_SECS)}
 
@@ -63,6 +63,26 @@ class FanOut:
         return await workflow.execute_activity(total, await asyncio.gather(*parts), **LIMIT)
 
 
+@workflow.defn
+class Counter:
+    """A total that others add to and read."""
+
+    number = 0
+
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.wait_condition(lambda: False)
+
+    @workflow.update
+    def add(self, amount: int) -> int:
+        self.number += amount
+        return self.number
+
+    @workflow.query
+    def current(self) -> int:
+        return self.number
+
+
 async def connect(address: str) -> Client:
     """The server listens before it has made its namespace."""
     async with asyncio.timeout(TIMEOUT_SECS):
@@ -80,13 +100,28 @@ async def connect(address: str) -> Client:
 async def main() -> None:
     client, loop = await connect(sys.argv[1]), asyncio.get_running_loop()
 
+    def wait(request: Any) -> Any:
+        return asyncio.run_coroutine_threadsafe(request, loop).result(TIMEOUT_SECS)
+
     def call(run: Any, *args: int) -> int:
         done = client.execute_workflow(run, args=args, id=str(uuid.uuid4()), task_queue="bench")
-        return asyncio.run_coroutine_threadsafe(done, loop).result(TIMEOUT_SECS)
+        return wait(done)
 
-    work = {"workflows": [TenSteps, FanOut], "activities": [add_one, part, total]}
+    def talking() -> dict[str, float]:
+        handle = wait(client.start_workflow(Counter.run, id=str(uuid.uuid4()), task_queue="bench"))
+        wait(handle.execute_update(Counter.add, 0))
+        figures = talk(
+            lambda: wait(handle.execute_update(Counter.add, 1)),
+            lambda: wait(handle.query(Counter.current)),
+        )
+        wait(handle.terminate())
+        return figures
+
+    work = {"workflows": [TenSteps, FanOut, Counter], "activities": [add_one, part, total]}
     async with Worker(client, task_queue="bench", **work):
-        await asyncio.to_thread(serve, partial(call, TenSteps.run), partial(call, FanOut.run))
+        await asyncio.to_thread(
+            serve, partial(call, TenSteps.run), partial(call, FanOut.run), talking=talking
+        )
 
 
 if __name__ == "__main__":
