@@ -209,12 +209,17 @@ def _problem(code: str, status: HTTPStatus, detail: str) -> bytes:
 def item_event(item: Item) -> bytes:
     """The event for an item of a stream."""
     if isinstance(item, Piece):
-        return event("piece", {"text": item, "step": item.step}, item.cursor)
+        return piece_event(item, item)
     if isinstance(item, Progress):
         return event("progress", {"done": item.done, "of": item.of})
     if isinstance(item, Again):
         return event("again", {"step": item.step}, item.cursor)
     return event("gap", {}, item.cursor)
+
+
+def piece_event(piece: Piece, text: str) -> bytes:
+    """The event for a piece that is shown as this text."""
+    return event("piece", {"text": text, "step": piece.step}, piece.cursor)
 
 
 def end_event(follower: Follower) -> bytes:

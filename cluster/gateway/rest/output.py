@@ -1,11 +1,6 @@
 """The output of a task as server-sent events, and what a worker writes to it.
 
-    event: piece      text that the task has written
-    event: again      a step or the task has run again: its earlier pieces are void
-    event: gap        pieces are missing here
-    event: progress   how far the task has come
-    event: end        the task has ended; a reader that comes back with this `id` gets 204
-    event: problem    the stream cannot go on, because the task was deleted or the like
+`taskq.app.events` has the format. A reader that comes back with the `id` of `end` gets 204.
 
 An `id` is a cursor, which holds at every node. Each stream asks its node for the next page once its
 client has taken the last one, so nothing piles up for a slow client.
@@ -15,9 +10,8 @@ from __future__ import annotations
 
 import base64
 from collections.abc import AsyncGenerator
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
-import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -26,11 +20,12 @@ from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, Problem, problem_from
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
-from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams, event_text
+from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams
 from cluster.gateway.upstream.broker import Broker, Caller
 from taskq import sealed
-from taskq.client.notation import STATE_WORDS
-from taskq.client.output import Again, Follower, Item, Piece, Progress, place_of
+from taskq.app.events import END_SUFFIX as END_SUFFIX  # noqa: PLC0414 - for openapi.py
+from taskq.app.events import end_event, event, item_event, piece_event
+from taskq.client.output import Follower, Item, Piece, place_of
 from taskq.commands import Number
 from taskq.errors import ErrorCode, TaskqError
 from taskq.fields import Content, ListOf, Record, Text
@@ -51,12 +46,9 @@ from taskq.messages.output import (
 )
 from taskq.messages.steps import MaybeName
 from taskq.results import ProgressDone, ProgressOf
-from taskq.text.visible import visible_json
 
 # How long one question waits at the node.
 WAIT_MS = 20_000
-# Follows the cursor in the id of the last event.
-END_SUFFIX = "-end"
 
 # A character takes up to four bytes.
 _Texts = Annotated[list[str], ListOf(Text(PIECE_SIZE_MAX // 4), WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
@@ -144,7 +136,7 @@ class Output:
             except TaskqError as error:
                 # Otherwise the client connects again, perhaps to a node that reaches the leader.
                 if not _is_passing(error):
-                    yield _event("problem", problem_from(error).document())
+                    yield event("problem", problem_from(error).document())
                 return
 
     async def _next(self, caller: Caller, follower: Follower, body: Body, wait_ms: int) -> bytes:
@@ -189,25 +181,15 @@ def _events_of(follower: Follower, page: OutputPage) -> Steps[bytes]:
         events.append(_event_of(item))
         yield
     if follower.is_over:
-        state = STATE_WORDS[page.state]
-        events.append(_event("end", {"state": state}, follower.cursor + END_SUFFIX))
+        events.append(end_event(follower))
     return b"".join(events)
 
 
 def _event_of(item: Item) -> bytes:
-    if isinstance(item, Progress):
-        return _event("progress", {"done": item.done, "of": item.of})
-    if isinstance(item, Again):
-        return _event("again", {"step": item.step}, item.cursor)
-    if not isinstance(item, Piece):
-        return _event("gap", {}, item.cursor)
-    data = item.encode("utf-8", "surrogateescape")
-    said: dict[str, Any] = {"text": data.decode("utf-8", "replace")}
-    if sealed.key_id_of(data):
-        said = {"encrypted": True, "text_base64": base64.b64encode(data).decode()}
-    return _event("piece", {**said, "step": item.step}, item.cursor)
-
-
-def _event(kind: str, data: dict[str, Any], event_id: str | None = None) -> bytes:
-    # Some clients also end a line at U+0085 and U+2028, which JSON need not escape.
-    return event_text(kind, visible_json(msgspec.json.encode(data).decode()).encode(), event_id)
+    if isinstance(item, Piece):  # it has the bytes as they are stored, which need not be text
+        data = item.encode("utf-8", "surrogateescape")
+        if sealed.key_id_of(data):
+            said = {"encrypted": True, "text_base64": base64.b64encode(data).decode()}
+            return event("piece", {**said, "step": item.step}, item.cursor)
+        return piece_event(item, data.decode("utf-8", "replace"))
+    return item_event(item)
