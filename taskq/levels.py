@@ -140,8 +140,8 @@ WATCH_AS_AFTER_START = 4
 MAILBOX = 4
 # Tasks have named values.
 VALUES = 4
-# A dead child goes with its step, if a redrive of its parent makes that step anew.
-REPLACED_CHILDREN_GO = 4
+# A dead child cannot be redriven once a redrive of its parent has dropped its step.
+REPLACED_CHILDREN = 4
 
 
 class Build(NamedTuple):

@@ -1,9 +1,10 @@
-"""Judges what has come of a program, by the promises W1 to W5."""
+"""Judges what has come of a program, by the promises W1 to W6."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator
+from typing import Any
 
 from chaos.effects.play import Outcome
 from chaos.effects.programs import MAX_RETRIES, Program
@@ -18,6 +19,7 @@ def problems(program: Program, outcome: Outcome) -> list[str]:
         *_refunds(outcome),
         *_cancels(outcome),
         *_signals(outcome),
+        *_answers(outcome),
         *_replays(outcome),
         *_attempts(program, outcome),
     ]
@@ -76,10 +78,21 @@ def _signals(outcome: Outcome) -> Iterator[str]:
     for text in accepted:
         if max(accepted[text], read[text]) > 1:
             yield f"W3 a key counts once: {text} is accepted {accepted[text]}, read {read[text]}"
-    sent = sum(bool(one.value) for one in _of(outcome, "approval"))
-    taken = {one.what for one in _of(outcome, "saw") if one.what.startswith("approval ")}
+    sent = sum(bool(one.value) for one in _of(outcome, "approval") + _of(outcome, "wish"))
+    taken = {one.what for one in _of(outcome, "saw") if one.what.startswith(("approval ", "wish "))}
     if (left := accepted.total() + sent - read.total() - len(taken)) != outcome.unread_count:
         yield f"W3 a signal is read or shown: {left} unread, {outcome.unread_count} shown"
+
+
+def _answers(outcome: Outcome) -> Iterator[str]:
+    seen = {one.what for one in _of(outcome, "saw")}
+    for one in _of(outcome, "answer"):
+        if one.value != (f"did {one.what}" if f"answered {one.what}" in seen else None):
+            yield f"W6 each ask has its own answer: {one.what} got {one.value!r}"
+    values: list[Any] = [one.value for one in _of(outcome, "value")]
+    read_count = sum(what.startswith("wish ") for what in seen)
+    if values and (values != sorted(values) or values[-1] != read_count):
+        yield f"W6 no value goes back, and the last one stays: {values} after {read_count} signals"
 
 
 def _replays(outcome: Outcome) -> Iterator[str]:

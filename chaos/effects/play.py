@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 from uuid import uuid4
 
 import taskq
-from chaos.effects.programs import MAX_RETRIES, Event, Program
+from chaos.effects.programs import HAS_MAILBOX, MAX_RETRIES, Event, Program
 from chaos.effects.shop import Basket, Customer, Declined, Line, Note, Shop
 from taskq.testing import Broker
 
@@ -30,6 +30,8 @@ HANG_SECS = 60
 OPEN = "ready", "scheduled", "retrying"
 
 approved, noted = taskq.Signal("approved"), taskq.Signal("noted", Note)
+if HAS_MAILBOX:
+    wished, counted = taskq.Signal("wished", str, answer=str), taskq.Value("counted", int)
 
 
 class Outcome(NamedTuple):
@@ -79,7 +81,7 @@ class _Player:
         self._code = "shop", program.before_deploy()
         self._app = self._load()
         self._run_count = Customer.salt = 0
-        self._may_kill = True
+        self._may_kill, self._reading = True, threading.Lock()
         self._id = self._submit().id
 
     def play(self) -> Outcome:
@@ -95,8 +97,26 @@ class _Player:
             result = self._app.handle(self._id).result(timeout=0)
         except (taskq.TaskError, TimeoutError) as error:
             result = str(error)
+        self._read_answers()
         unread_count = getattr(status, "unread_signals", 0)
         return Outcome(self.shop.trace, self.shop.lost, status.state.name, result, unread_count)
+
+    def _read_answers(self) -> None:
+        self._read_value("end")
+        for text in [one.what for one in self.shop.trace if one.kind == "wish" and one.value]:
+            answer = None
+            with suppress(taskq.NotAnswered, TimeoutError):
+                answer = wished.ask(
+                    self._client.task(self._id), text, key=text, timeout=0, app=self._app
+                )
+            self.shop.trace.append(Line(0, "answer", text, answer))
+
+    def _read_value(self, place: str) -> None:
+        """Steps call it from their threads, so the line is added in the order of the reads."""
+        if "counted." in self._program.source:
+            with self._reading:
+                value = counted.get(self._client.task(self._id), app=self._app)
+                self.shop.trace.append(Line(0, "value", place, value or 0))
 
     def _has_child(self, *states: str) -> bool:
         tasks = [task for state in states for task in self._client.tasks(state=state)]
@@ -123,6 +143,7 @@ class _Player:
         calls = shop.call, shop.call_async, shop.hang, shop.wait_for_printer
         names |= {one.__name__: one for one in calls}
         names |= {"got": partial(shop.write, "got"), "saw": partial(shop.write, "saw")}
+        names |= {"wished": wished, "counted": counted} if HAS_MAILBOX else {}
         exec(compile(source, "<program>", "exec", dont_inherit=True), names)  # noqa: S102
         app.around_run(self._around_run)
         return app
@@ -150,7 +171,8 @@ class _Player:
         return taken
 
     def _reach(self, place: str) -> None:
-        for event in self._take(place, "note", "approval", "deploy", "cancel"):
+        self._read_value(place)
+        for event in self._take(place, "note", "wish", "approval", "deploy", "cancel"):
             try:
                 is_accepted = getattr(self, f"_{event.kind}")(event)
             except taskq.RequestRefused:  # the order has ended
@@ -166,6 +188,10 @@ class _Player:
     def _note(self, event: Event) -> bool:
         value = json.dumps(self._with_id(text=event.text)).encode()
         return self._client.steps.signal(self._id, noted.name, value, key=event.text)
+
+    def _wish(self, event: Event) -> bool:
+        value = json.dumps(event.text).encode()
+        return self._client.steps.signal(self._id, wished.name, value, key=event.text)
 
     def _approval(self, _: Event) -> bool:
         return self._client.steps.signal(self._id, approved.name, b"null")

@@ -22,6 +22,7 @@ MAX_RETRIES = 2
 # Releases lack these.
 HAS_SHIELD, HAS_PATCHED = hasattr(taskq, "shield"), hasattr(taskq, "patched")
 HAS_OPTIONS = hasattr(taskq.step, "options")
+HAS_MAILBOX = hasattr(taskq, "each")
 # The comment at the end of the lines that a deploy adds.
 ADDED = "  # added by the deploy"
 
@@ -38,6 +39,14 @@ def chore(what: str) -> str:
 async def order(basket: Basket, laps: int) -> list[str] | None:
     saw(f"basket {{laps}}", basket.id)
 {body}
+"""
+CLERK = """\
+@app.workflow(name="clerk", unique=True)
+async def clerk() -> None:
+    async for what in wished.each(idle=30):
+        wished.answer(await taskq.step_async(what, call, what))
+        {leave}
+
 """
 LAP = """\
 if laps:
@@ -62,7 +71,7 @@ class Event(NamedTuple):
 
     place: str
     kind: str
-    # Of a note: its text, which is also its key.
+    # Of a note or a wish: its text, which is also its key.
     text: str = ""
 
 
@@ -113,7 +122,7 @@ class _Writer:
         self._names = (f"{one}{n or ''}" for n in count() for one in ascii_lowercase)
         self._places = [f"count {lap + 1}" for lap in range(self.laps)]
         self._items: list[str] = []
-        self._has_billed = False
+        self._has_billed = self._has_wishes = self._has_asked = False
 
     def chance(self, share: float) -> bool:
         return self.random.random() < share
@@ -135,11 +144,14 @@ class _Writer:
         body += last
         saga = _lines(*start, _block("try", *body, "return owed"), self.undo())
         source = ORDER.format(body=indent(saga, "    "))
+        if self._has_asked:
+            source = CLERK.format(leave=self.random.choice(["continue", "return"])) + source
         return source if self.is_async else re.sub(r"await |async |_async", "", source)
 
     def part(self) -> str:
         shapes = [self.charge, self.child, self.invoices, self.mails, self.second_try]
         shapes += [self.sleep, self.approval, self.approval, self.note, self.stamp]
+        shapes += [self.wishes, self.quote] * HAS_MAILBOX
         if self.is_async:
             shapes += [self.gather, self.gather, self.gather_all, self.task_group, self.fallback]
             shapes += [self.shared_lock]
@@ -218,6 +230,28 @@ class _Writer:
         wait = f'saw("{name}", await noted.wait_async(name="{name}", timeout=90))'
         return _block("with suppress(TimeoutError)", wait)
 
+    def wishes(self) -> str:
+        """A loop over a signal. It closes that, so there is only one."""
+        if self._has_wishes:
+            return self.quote()
+        self._has_wishes = True
+        self._places += ["w1", "w2"]
+        answer = self.random.choice(['f"did {wish}"', "await taskq.step_async(wish, call, wish)"])
+        loop = _block(
+            f"async for wish in wished.each(idle={self.random.choice([0, 90, 90])})",
+            'saw(f"wish {wish}", count := count + 1)',
+            "counted.set(count)",
+            f"wished.answer({answer})",
+            'saw(f"answered {wish}")',
+        )
+        return _lines("counted.set(count := 0)", loop)
+
+    def quote(self) -> str:
+        self._has_asked = True
+        self._places.append(what := f"quote {next(self._names)}")
+        ask = f'wished.ask_async(clerk.spec(), "{what}", start=True, key="{what}")'
+        return f'got("{what}", await {ask})'
+
     def child(self) -> str:
         item = self.item()
         self._places.append(f"charge {item}")
@@ -260,6 +294,7 @@ class _Writer:
         """The other members go on after an exception, so each charges only with its first call."""
         may_fail = self.chance(failing_share)
         shapes = [self.charge, self.charge, self.works, self.sleep]
+        shapes += [self.wishes, self.quote] * HAS_MAILBOX
         lines, calls = self.branches(*shapes, *[self.child] * (not may_fail), may_fail=may_fail)
         return _lines(lines, f"await asyncio.gather({', '.join(calls)})")
 
@@ -271,7 +306,7 @@ class _Writer:
 
     def task_group(self, failing_share: float = 0.4) -> str:
         may_fail = self.chance(failing_share)
-        shapes = [self.charge, self.chain, self.works]
+        shapes = [self.charge, self.chain, self.works, *[self.wishes, self.quote] * HAS_MAILBOX]
         lines, calls = self.branches(*shapes, *[self.child] * (not may_fail), may_fail=may_fail)
         tasks = [f"group.create_task({one})" for one in calls]
         return _lines(lines, _block("async with asyncio.TaskGroup() as group", *tasks))
@@ -339,6 +374,8 @@ class _Writer:
         random, events = self.random, []
         for _ in range(random.choice([0, 1, 3, 5])):
             events.append(Event(self.place(), "note", f"n{random.randint(1, 3)}"))
+        for _ in range(random.choice([2, 6]) if self._has_wishes else 0):
+            events.append(Event(self.place(), "wish", f"w{random.randint(1, 4)}"))
         if self.laps and self.chance(0.5):  # a repeat, perhaps after a restart
             events += [Event(place, "note", "n1") for place in ("run 1", "pack")]
         events += [Event(self.place(), "approval") for _ in range(random.randint(0, 2))]

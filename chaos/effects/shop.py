@@ -57,6 +57,8 @@ class Line(NamedTuple):
     | saw | a place in the code | a value that must be the same in each run |
     | run, wait | a task's name, or what the code waits for | |
     | cancel, kill, deploy, approval, note | the place, or a note's text | whether it was accepted |
+    | wish, answer | a wish's text | whether it was accepted; its answer in the end, or None |
+    | value | a place | the value that a reader has got there |
     """
 
     # The token of the run; 0 outside of runs.

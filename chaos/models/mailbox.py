@@ -3,13 +3,14 @@
 The rule: a run closes its signal only in an entry that finds no signal newer than the run's last
 read. A send goes to the holder of the unique key unless that has closed, and otherwise to a
 successor, which the same entry makes. It leaves a receipt under the unique key, and an answer
-leaves one, too. A restart opens the signal again, and takes the successor's signals back.
+leaves one, too. A restart opens the signal again, and takes the successor's signals back. A
+workflow that leaves its loop and completes hands its unread signals on to the next one.
 
 State: the holder (its unread and read signals, those that its run has seen, whether it has closed),
 the successor's signals, the receipts, and how often each signal was booked. A run may be lost at
 any moment, and a sender repeats its send until it has fetched its answer.
 
-Bound: three senders, and a workflow that either always ends after its loop or always restarts.
+Bound: three senders, and a workflow that either ends in or after its loop, or always restarts.
 
 Each accepted signal is booked once, and its sender gets the answer.
 """
@@ -35,6 +36,7 @@ class Wording(StrEnum):
     KEYS_OF_TASK = "only the task that has got a signal knows its key"
     ANSWER_ONLY_STEP = "an answer is kept only as a step, which a restart drops"
     SUCCESSOR_KEEPS = "a restart leaves the successor its signals"
+    LEAVING_LOSES = "a workflow that leaves its loop keeps its unread signals"
 
 
 class Holder(NamedTuple):
@@ -61,7 +63,9 @@ class State(NamedTuple):
 class Model:
     """Senders beside the runs of one unique key."""
 
-    milestones = frozenset({"send", "load", "book", "close", "end", "restart", "fetch", "lose"})
+    milestones = frozenset(
+        {"send", "load", "book", "close", "leave", "end", "restart", "fetch", "lose"}
+    )
 
     def __init__(self, wording: Wording, wider: int = 0) -> None:
         self.wording = wording
@@ -108,11 +112,18 @@ class Model:
         if holder.is_closed:
             yield self._restart(state, waiting) if state.restarts else _end(state, holder)
         elif holder.seen:
-            yield _book(state, holder, holder.seen)
+            yield (booking := _book(state, holder, holder.seen))
+            if isinstance(booking.state, State) and not state.restarts:
+                yield self._leave(booking.state, holder.unread[1:])
         else:
             closes = not holder.unread or self.wording is Wording.BLIND_CLOSE
             after = state._replace(holder=waiting._replace(is_closed=closes))
             yield Step("close", "the signal" if closes else "in vain", after)
+
+    def _leave(self, state: State, unread: tuple[int, ...]) -> Step[State]:
+        if self.wording is Wording.LEAVING_LOSES:
+            return _end(state, Holder(unread))
+        return _end(state._replace(successor=unread), Holder())._replace(deed="leave")
 
     def _restart(self, state: State, holder: Holder) -> Step[State]:
         holder = holder._replace(is_closed=False)

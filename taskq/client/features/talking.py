@@ -58,7 +58,7 @@ async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) ->
             return answer
         if answer.outcome:
             raise not_answered(answer.task_id, question.name, answer.error)
-        if not limit.left:
+        if not limit.left and answer.task_id == question.task_id:
             raise TimeoutError(
                 f"task {UUID(bytes=answer.task_id)} has the signal {question.name!r}, but has not "
                 f"answered within {limit.seconds:g} s; ask again with the key {question.key!r}"

@@ -30,6 +30,8 @@ from taskq.results import TaskState
 
 FAILED: Final[str] = StepOutcome.FAILED.value
 
+# A question follows so many moves of a signal (`mailbox.py`). Its asker then goes on from there.
+_MOVE_COUNT_MAX: Final = 16
 _NUMBER: Final = re.compile(r"([0-9]{1,18})\)\Z")
 
 
@@ -71,7 +73,8 @@ def awaited(state: State, question: ReadAnswer) -> list[bytes]:
     if isinstance(answer, Refusal) or answer.outcome:
         return []
     name = question.name + SEPARATOR + question.key
-    return [answer.task_id, name_key(answer.task_id, name, SIGNAL)]
+    key = name_key(answer.task_id, name, SIGNAL)
+    return [] if state.view.get(key) is None else [answer.task_id, key]
 
 
 def find_answer(
@@ -79,8 +82,10 @@ def find_answer(
 ) -> Answer | Refusal:
     """What has become of the signal `name/key` that a task has got."""
     answer = _own_answer(state, task_id, name, scope)
-    if isinstance(answer, Answer) and answer.task_id != task_id:  # see `mailbox.take_back`
-        return _own_answer(state, answer.task_id, name, scope)
+    for _ in range(_MOVE_COUNT_MAX):
+        if isinstance(answer, Refusal) or answer.task_id == task_id:
+            break
+        task_id, answer = answer.task_id, _own_answer(state, answer.task_id, name, scope)
     return answer
 
 
@@ -94,7 +99,7 @@ def _own_answer(
     if task and head and (number := memory.position_at(name_key(task_id, name, SIGNAL))):
         if found := memory.find(task_id, name_key(task_id, answer_name(name, number))):
             return _answer_in(task_id, found[1])
-        return _without_answer(state, task, head, name)
+        return _without_answer(state, task, head, name, number)
     if (receipt := find_receipt(state, task_id, name)) and covers(scope, receipt[0]):
         return Answer(*receipt[1:])
     if head is not None and was_dropped(state, head, name):
@@ -109,8 +114,9 @@ def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
     return Answer(task_id, step.outcome, step.value, step.error, step.name)
 
 
-def _without_answer(state: State, task: Task, head: StepsHead, name: str) -> Answer:
-    if task.state < COMPLETED:
+def _without_answer(state: State, task: Task, head: StepsHead, name: str, number: int) -> Answer:
+    leaving = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
+    if task.state < COMPLETED or (leaving and leaving.start):
         return Answer(task.id)
     missed = "reading the signal" if is_unread(state, head, name) else "answering"
     text = f"it has ended as {TaskState(task.state).name.lower()} without {missed}"
@@ -120,19 +126,13 @@ def _without_answer(state: State, task: Task, head: StepsHead, name: str) -> Ans
 # --- telling --------------------------------------------------------------------------------------
 
 
-def answered(state: State, task: Task, name: str) -> None:
-    """A run has stored the result `name`, of the kind `answer`."""
-    memory, number = state.memory(Workflows), _NUMBER.search(name)
+def answered(state: State, task: Task, result: StoredStep) -> None:
+    """A run has stored a result of the kind `answer`."""
+    memory, number = state.memory(Workflows), _NUMBER.search(result.name)
     signal = memory.step_at(task.id, int(number[1])) if number else None
-    if signal and signal.kind == SIGNAL and name == answer_name(signal.name, signal.made):
-        keep_receipt(state, task.id, signal.name, task.queue, *_stored(memory, task.id, name))
+    if signal and signal.kind == SIGNAL and result.name == answer_name(signal.name, signal.made):
+        keep_receipt(state, task.id, signal.name, task.queue, *_answer_in(task.id, result))
         note_outcome(state, task.id, signal)
-
-
-def _stored(memory: Workflows, task_id: bytes, name: str) -> Answer:
-    found = memory.find(task_id, name_key(task_id, name))
-    assert found is not None, "an answer without its step"
-    return _answer_in(task_id, found[1])
 
 
 def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:

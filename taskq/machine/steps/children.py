@@ -5,6 +5,7 @@ from __future__ import annotations
 from fnmatch import fnmatchcase
 from typing import Final
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.keyed_ids import is_keyed
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
@@ -14,7 +15,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
-from taskq.machine.rules.ending import cut
+from taskq.machine.rules.ending import REASON_SIZE_MAX, cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
 from taskq.machine.steps.waking import wake_if_reached
@@ -29,6 +30,8 @@ _OUTCOMES: Final = {
     CANCELLED: StepOutcome.CANCELLED.value,
     EXPIRED: StepOutcome.EXPIRED.value,
 }
+# Ends the reason of a dead child whose work is done by another one.
+REPLACED: Final = " (replaced in a redrive of its parent)"
 # Of the error of a child whose parent has no room left, so many bytes are kept.
 _SHORT_ERROR_SIZE: Final = 200
 
@@ -67,6 +70,17 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
         step = StoredStep(child.name, CHILD, head.last + 1, state.wall, child_id=task.id)
         memory.add(state, head, step._replace(child_name=task.name))
     return refusal is None
+
+
+def note_replaced(state: State, head: StepsHead, dropped: StoredStep) -> None:
+    """A redrive of the parent does the work of a step anew. If its child is dead, it must never run
+    again, also when the parent is gone. So the child's own reason says so."""
+    if dropped.kind != CHILD or dropped.child_id is None or state.lacks(levels.REPLACED_CHILDREN):
+        return
+    task = state.tasks.load(dropped.child_id)
+    if task is not None and task.parent == head.id and task.state == DEAD:
+        task.reason = task.reason[: REASON_SIZE_MAX - len(REPLACED)] + REPLACED
+        state.tasks.save(task)
 
 
 def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusal | None:

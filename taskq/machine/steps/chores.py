@@ -2,6 +2,7 @@
 
     sweep   cancels open children
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
+    hand on moves the unread signals of a completed task to the next one of its key (`mailbox.py`)
     search  when a task has ended, marks the signals that it has read below feature level 4, and
             tells the workflows that wait for its answers
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
@@ -22,6 +23,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.steps import answers, mailbox, signals
+from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     ALL,
@@ -56,7 +58,12 @@ def do_chores(state: State) -> None:
     memory = state.memory(Workflows)
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
         head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
-        if not (_sweep(state, head) and _drop(state, head) and _search(state, head)):
+        if not (
+            _sweep(state, head)
+            and _drop(state, head)
+            and _hand_on(state, head)
+            and _search(state, head)
+        ):
             memory.chores.add(state.elapsed, head.id)
             return
         head.has_chore = False
@@ -156,6 +163,7 @@ def _drop(state: State, head: StepsHead) -> bool:
             _note_read(head, step)
         elif head.read_signals is None:
             _cancel_child(state, head, step, ALL)
+            note_replaced(state, head, step)
         memory.remove(state, head, position, step)
         if is_front:
             head.low = position
@@ -182,6 +190,20 @@ def _take_back_signals(state: State, head: StepsHead) -> bool:
     if not all(mailbox.take_back(state, head, successor, step) for _, step in steps):
         origin.cursor = 0  # the rest waits for the next restart
     return not origin.cursor
+
+
+def _hand_on(state: State, head: StepsHead) -> bool:
+    """Returns whether nothing is left to do."""
+    if not head.hands_on:
+        return True
+    for _, step in _next_steps(state.memory(Workflows), head):
+        if step.start:
+            mailbox.hand_on(state, head, step)
+    if head.cursor:
+        return False
+    head.hands_on = False
+    count_unread(state, head)
+    return True
 
 
 def count_unread(state: State, head: StepsHead) -> None:

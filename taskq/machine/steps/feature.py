@@ -22,7 +22,7 @@ from taskq.machine.steps import (
     signals,
     waking,
 )
-from taskq.machine.steps.children import note_end, store_ends
+from taskq.machine.steps.children import REPLACED, note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
@@ -153,7 +153,9 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
     head.wanted_told, head.note = 0, ""
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         task.steps |= ENDED_WITH_SIGNALS
-        count_unread(state, head)
+        mailbox.begin_handing_on(state, task, head)
+        if not head.hands_on:
+            count_unread(state, head)
     if task.state == CANCELLED:
         memory.add_sweep(state, head, BY_FORCE if task.reason == BY_FORCE_REASON else ALL)
     elif task.state == DEAD and head.marked_by == task.token > 0:
@@ -185,6 +187,9 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
     """The parent has the end of its child, and redrives it if it is redriven itself."""
     if task.id == state.memory(Workflows).wanted_child:
         return None
+    if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
+        text = f"task {shown(task.id)} was replaced when task {shown(task.parent)} was redriven"
+        return refuse(ErrorCode.WRONG_STATE, f"{text}, so it would repeat work: delete it instead")
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
         return None

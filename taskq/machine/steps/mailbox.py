@@ -6,13 +6,15 @@
     held by one that has closed the signal,     its successor, which is made if there is none, and
       or is being cancelled                     starts when the holder has ended
 
-A holder that restarts may never end, so it takes these signals back from its successor.
+Such a signal moves if it would otherwise never be read. A holder that restarts may never end, so it
+takes the signals of its successor. One that leaves its loop and completes hands its unread ones on,
+as if they had been sent a moment later. Each move leaves a receipt, by which askers follow.
 `chaos/models/mailbox.py` shows what goes wrong without each of these rules.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one
@@ -20,28 +22,31 @@ from taskq.machine.flow.unique import Hold, find_hold, key_in, living_hold, outl
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.reads.queries import is_stopping
+from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps import answers, waking
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
-    ASKED,
     SIGNAL,
-    STARTING,
     TIMER,
     StepsHead,
     StoredStep,
-    encode_step,
     name_key,
-    step_key,
 )
 from taskq.machine.steps.runs import put_steps
 from taskq.machine.steps.signals import is_closed
-from taskq.machine.store.task import Draft, Task, no_task, shown
+from taskq.machine.store.task import COMPLETED, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
 from taskq.messages.steps import SEPARATOR, PutSteps, Signal, Signalled, Timer
 from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER
+
+# In place of a signal's name, the receipt of the task that hands a unique key's signals on.
+_HANDING: Final = ""
+# A move costs as much as looking at so many steps.
+_MOVE_WORK: Final = 7
+_RETRY_AFTER_MS: Final = 10
 
 
 def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
@@ -49,9 +54,8 @@ def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refu
     if (command.task_id is None) == (command.start is None):
         return refuse(ErrorCode.INVALID_REQUEST, "exactly one of task_id and start is required")
     signal = Signal(command.task_id or b"", command.name, command.key, command.value)
-    flags = ASKED if command.ask else 0
     if command.start is None:
-        return waking.signal(state, signal, flags)
+        return waking.signal(state, signal, asked=bool(command.ask))
     new = NewTask(*command.start)  # a list, as it came
     if not new.terms.get("unique"):
         return refuse(ErrorCode.INVALID_REQUEST, "start: the task needs a unique key")
@@ -60,10 +64,16 @@ def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refu
     key, name = key_in(new.queue, new.terms["unique"]), signal.name + SEPARATOR + signal.key
     if earlier := _earlier_receiver(state, new, key, name):
         return Signalled(earlier, known=True)
+    handing = answers.find_receipt(state, key, _HANDING)
+    if handing and (head := state.memory(Workflows).read_head(handing[0])) and head.hands_on:
+        text = "earlier signals are being handed on to the next task of this unique key"
+        return refuse(ErrorCode.TOO_MANY_REQUESTS, text, _RETRY_AFTER_MS)
     receiver = _receiver(state, new, key, signal.name)
     if isinstance(receiver, Refusal):
         return receiver
-    reply = waking.signal(state, signal._replace(task_id=receiver), flags | STARTING)
+    reply = waking.signal(
+        state, signal._replace(task_id=receiver), asked=bool(command.ask), start=pack(*new)
+    )
     if isinstance(reply, Signalled):
         answers.keep_receipt(state, key, name, receiver)
     return reply
@@ -167,7 +177,7 @@ def _set_askers(state: State, task_id: bytes, name: str, askers: list[Any]) -> N
     found = memory.find(task_id, name_key(task_id, name, SIGNAL))
     if askers and found and (head := memory.find_head(state, task_id)):
         head.has_askers = True
-        state.view.put(step_key(task_id, found[0]), encode_step(found[1]._replace(askers=askers)))
+        memory.change(state, head, found[1], askers=askers)
 
 
 def why_out_of_scope(state: State, command: Any, scope: KeyScope) -> Refusal | None:
@@ -182,7 +192,7 @@ def why_out_of_scope(state: State, command: Any, scope: KeyScope) -> Refusal | N
     return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
-# --- after a restart ------------------------------------------------------------------------------
+# --- moving signals -------------------------------------------------------------------------------
 
 
 def successor_with_signals(state: State, head: StepsHead) -> Task | None:
@@ -195,27 +205,52 @@ def successor_with_signals(state: State, head: StepsHead) -> Task | None:
     return successor if hold and hold.holder == task.id and successor and successor.steps else None
 
 
-def take_back(state: State, head: StepsHead, successor: Task, step: StoredStep) -> bool:
+def take_back(state: State, head: StepsHead, successor: Task, signal: StoredStep) -> bool:
     """Moves a signal from the successor to the holder of its key. Returns False if that has no
     room. A successor that was made only for its signals is cancelled with the last one."""
-    if not step.flags & STARTING:  # it was sent to that very task
+    if not signal.start:  # it was sent to that very task
         return True
-    name, _, key = step.name.partition(SEPARATOR)
-    moved = waking.signal(state, Signal(head.id, name, key, step.value or b""), step.flags)
-    if isinstance(moved, Refusal):
+    origin, terms = state.memory(Workflows).head_of(state, successor), successor.terms
+    if not _move(state, origin, signal, head.id):
         return False
-    memory = state.memory(Workflows)
-    origin, terms = memory.head_of(state, successor), successor.terms
-    memory.remove(state, origin, step.made, step)
-    _set_askers(state, head.id, step.name, list(step.askers))
-    answers.keep_receipt(state, successor.id, step.name, successor.queue, head.id)
-    answers.note_outcome(state, successor.id, step)
+    is_wanted = terms is not None and (terms.debounce_ms or terms.on_conflict == REPLACE)
+    if not (origin.signal_count or is_wanted):
+        cancel_waiting(state, successor, f"task {shown(head.id)} has restarted with its signals")
+    return True
+
+
+def begin_handing_on(state: State, task: Task, head: StepsHead) -> None:
+    """A task has ended. Only one whose loop has read a signal hands on, or it might never stop."""
+    if task.state == COMPLETED and head.start_count and head.has_looped and task.terms:
+        head.hands_on, head.kept_to = True, 0
+        answers.keep_receipt(state, key_in(task.queue, task.terms.unique), _HANDING, task.id)
+        state.memory(Workflows).add_chore(state, head)
+
+
+def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:
+    """Sends a signal of a completed task anew. If that is refused, it stays there, unread."""
+    new, name = NewTask(*unpack(signal.start)), signal.name.partition(SEPARATOR)[0]
+    receiver = _receiver(state, new, key_in(new.queue, new.terms["unique"]), name)
     if (
-        not origin.signal_count
-        and terms
-        and not (terms.debounce_ms or terms.on_conflict == REPLACE)
+        isinstance(receiver, Refusal)
+        or receiver == head.id
+        or not _move(state, head, signal, receiver)
     ):
-        cancel_waiting(
-            state, successor, f"task {shown(head.id)} has restarted, and has its signals"
-        )
+        state.memory(Workflows).change(state, head, signal, start=b"")
+        answers.note_outcome(state, head.id, signal)
+
+
+def _move(state: State, origin: StepsHead, signal: StoredStep, receiver: bytes) -> bool:
+    """Returns whether the receiver has taken the signal."""
+    name, _, key = signal.name.partition(SEPARATOR)
+    again = Signal(receiver, name, key, signal.value or b"")
+    if isinstance(waking.signal(state, again, asked=signal.asked, start=signal.start), Refusal):
+        return False
+    memory, new = state.memory(Workflows), NewTask(*unpack(signal.start))
+    memory.work_left -= _MOVE_WORK
+    memory.remove(state, origin, signal.made, signal)
+    _set_askers(state, receiver, signal.name, list(signal.askers))
+    answers.keep_receipt(state, key_in(new.queue, new.terms["unique"]), signal.name, receiver)
+    answers.keep_receipt(state, origin.id, signal.name, new.queue, receiver)
+    answers.note_outcome(state, origin.id, signal)
     return True

@@ -183,6 +183,13 @@ class Workflows:
         head.size += growth
         state.step_counts.add_size(head.phase, growth)
 
+    def change(self, state: State, head: StepsHead, signal: StoredStep, **fields: Any) -> None:
+        """Changes fields of a signal that no run reads."""
+        changed = signal._replace(**fields)
+        _count_step(state.step_counts, head, signal, -1)
+        _count_step(state.step_counts, head, changed, 1)
+        self.view.put(step_key(head.id, signal.made), encode_step(changed))
+
     def remove(self, state: State, head: StepsHead, position: int, step: StoredStep) -> None:
         """Deletes a step with all its keys."""
         if head.read_count:
@@ -234,4 +241,5 @@ def _count_step(counts: StepCounts, head: StepsHead, step: StoredStep, sign: int
     if step.kind == SIGNAL:
         head.signal_count += sign
         head.signal_size += size
+        head.start_count += sign * bool(step.start)
     counts.add_size(head.phase, size)

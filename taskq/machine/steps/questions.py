@@ -14,7 +14,7 @@ from taskq.machine.reads.causes import due_wall_ms
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.memory import Workflows
-from taskq.machine.steps.records import ASKED, SIGNAL, TIMER, StepsHead, StoredStep, child_key
+from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
 from taskq.machine.steps.signals import is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
@@ -179,7 +179,7 @@ def _view(state: State, head: StepsHead, position: int, step: StoredStep) -> Ste
         _due_wall_ms(state, step),
         head.is_dropped(step),
     )
-    return view._replace(asked=True) if step.flags & ASKED else view
+    return view._replace(asked=True) if step.asked else view
 
 
 def _due_wall_ms(state: State, step: StoredStep | None) -> int:

@@ -67,11 +67,6 @@ SPARING: Final = 1
 ALL: Final = 2
 BY_FORCE: Final = 3
 
-# `StoredStep.flags` of a signal: its sender waits for an answer; it was sent to a unique key, whose
-# task it would have started.
-ASKED: Final = 1
-STARTING: Final = 2
-
 
 class StoredStep(NamedTuple):
     """The record of a step."""
@@ -90,20 +85,21 @@ class StoredStep(NamedTuple):
     due_clock: int = NO_DUE
     due_ms: int = 0
     marked_by: int = 0  # the token of a run that wants it dropped if the task dies
-    # Of a signal, from feature level 4 on. Each asker is the id, origin and position of a timer.
-    flags: int = 0
-    askers: Any = ()
+    # Of a signal, from feature level 4 on.
+    asked: bool = False  # its sender waits for an answer
+    start: bytes = b""  # until it is read, the packed task that its sender would have started
+    askers: Any = ()  # the timers that wait for its answer: task id, origin and position of each
 
 
 def encode_step(step: StoredStep) -> bytes:
     """The record. Without the later fields, it has the bytes of feature level 3."""
-    return pack(*step) if step.flags or step.askers else pack(*step[:-2])
+    return pack(*step) if any(step[-3:]) else pack(*step[:-3])
 
 
 def size_of(step: StoredStep) -> int:
     """The bytes that a step is counted with."""
     texts = step.name + step.error_type + step.error + step.child_name
-    return STEP_SIZE + len(texts.encode()) + len(step.value or b"")
+    return STEP_SIZE + len(texts.encode()) + len(step.value or b"") + len(step.start)
 
 
 def signal_read_by(step: StoredStep) -> str:
@@ -164,6 +160,10 @@ class StepsHead:
         self.key_low = self.key_high = 0
         # Whether a workflow may wait for the answer to one of its signals.
         self.has_askers = False
+        # How many signals have a `start`; whether a loop has read a signal; and whether the task
+        # has completed, and `chores.py` is handing the former on to the next task of its key.
+        self.start_count = 0
+        self.has_looped = self.hands_on = False
 
     @property
     def whole_size(self) -> int:
@@ -173,9 +173,10 @@ class StepsHead:
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
-        if self.reads or self.read_count or self.key_high or self.has_askers:
+        mailbox: list[Any] = [self.has_askers, self.start_count, self.has_looped, self.hands_on]
+        if self.reads or self.read_count or self.key_high or any(mailbox):
             later += [self.read_count, self.reads, self.key_low, self.key_high]
-            later += [True] * self.has_askers
+            later += mailbox if any(mailbox) else []
         else:
             del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
         # fmt: off
@@ -212,7 +213,8 @@ class StepsHead:
             head.passed = later[4]
         if len(later) > 5:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
-        head.has_askers = len(later) > 9
+        if len(later) > 9:
+            head.has_askers, head.start_count, head.has_looped, head.hands_on = later[9:13]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

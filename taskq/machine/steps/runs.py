@@ -21,7 +21,7 @@ from taskq.machine.rules.ending import (
 )
 from taskq.machine.rules.outcome import end_lease, record_failure, repeated, reply_for, stale
 from taskq.machine.steps.answers import answered
-from taskq.machine.steps.children import add_child, redrive_child
+from taskq.machine.steps.children import add_child, note_replaced, redrive_child
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -361,15 +361,15 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
         if result.kind == CLOSE and state.runs(levels.MAILBOX):
             closes.append(result)
             continue
-        wanted.numbers[result.name] = _add_result(state, head, result)
-        if result.kind == _ANSWER and state.runs(levels.MAILBOX):
-            answered(state, task, result.name)
+        wanted.numbers[result.name] = _add_result(state, task, head, result)
         if task.has_output:
             state.output.step_ended(state, task, result.name)
     dropped = {step.name: step for _, step in wanted.replaced}
     for child in wanted.children:
         if not (child.name in dropped and redrive_child(state, head, child, dropped[child.name])):
             add_child(state, task, head, child)
+    for step in dropped.values():
+        note_replaced(state, head, step)
     for timer in wanted.timers:
         _add_timer(state, head, timer)
     for result in closes:  # last, so that no step of the command has one of their names
@@ -381,7 +381,7 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
     return head
 
 
-def _add_result(state: State, head: StepsHead, result: StepResult) -> int:
+def _add_result(state: State, task: Task, head: StepsHead, result: StepResult) -> int:
     """Returns its number."""
     memory, number = state.memory(Workflows), head.last + 1
     step = StoredStep(
@@ -398,6 +398,8 @@ def _add_result(state: State, head: StepsHead, result: StepResult) -> int:
     memory.add(state, head, step)
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         mark_read(state, head, step)
+    if result.kind == _ANSWER and state.runs(levels.MAILBOX):
+        answered(state, task, step)
     if head.cancel and not head.cancel_point and result.kind == StepKind.CANCEL_POINT:
         head.cancel_point = number
     found = memory.find(head.id, name_key(head.id, result.timer)) if result.timer else None

@@ -35,7 +35,14 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.store.task import COMPLETED, Task
 from taskq.messages import steps
-from taskq.messages.steps import CLOSE_COUNT_MAX, NAME_SIZE_MAX, SEPARATOR, StepKind, close_name
+from taskq.messages.steps import (
+    CLOSE_COUNT_MAX,
+    NAME_SIZE_MAX,
+    SEPARATOR,
+    StepKind,
+    close_name,
+    read_name,
+)
 
 CLOSE: Final[str] = StepKind.CLOSE.value
 # The value of such a result: the last number that the run has read, and the names of signals.
@@ -49,6 +56,10 @@ def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
         if (record := state.view.get(key)) is not None:
             state.view.put(key, record[:8] + keys.u64(result.made))
             head.read_count += len(record) == 8
+            memory, number = state.memory(Workflows), keys.from_u64(record[:8])
+            head.has_looped |= result.name == read_name(name, number)
+            if head.start_count and (signal := memory.step_at(head.id, number)) and signal.start:
+                memory.change(state, head, signal, start=b"")
 
 
 def is_unread(state: State, head: StepsHead, name: str) -> bool:
@@ -59,7 +70,9 @@ def is_unread(state: State, head: StepsHead, name: str) -> bool:
 def unread_count(state: State, task: Task) -> int:
     """How many signals a task has left unread; 0 if it has not ended, or if that is not known."""
     head = state.memory(Workflows).read_head(task.id) if task.state >= COMPLETED else None
-    return head.signal_count - head.read_count if head is not None and head.reads == KNOWN else 0
+    if head is None or head.reads != KNOWN:
+        return 0
+    return head.signal_count - head.read_count - head.hands_on * head.start_count
 
 
 def is_closed(state: State, task_id: bytes, signal: str) -> bool:

@@ -92,7 +92,7 @@ class StepTally:
     def _take_head(self, head: StepsHead) -> None:
         left = self._left
         sums = (head.count, head.size, head.signal_count, head.signal_size, head.open_children)
-        left["the steps do not match their heads"] += _weighed(head.id, sums)
+        left["the steps do not match their heads"] += _weighed(head.id, (*sums, head.start_count))
         left[_NO_READS] += _weighed(head.id, (head.read_count,))
         numbers = range(head.key_low, head.key_high)
         left[_NO_KEYS] += _weighed(head.id, (len(numbers), sum(numbers)))
@@ -115,7 +115,7 @@ class StepTally:
             is_open_child = True
         left["the names of steps do not match the steps"] += named
         sums = (1, size_of(step), is_signal, is_signal * size_of(step), is_open_child)
-        left["the steps do not match their heads"] -= _weighed(task_id, sums)
+        left["the steps do not match their heads"] -= _weighed(task_id, (*sums, bool(step.start)))
 
     def take_task(self, task: Task) -> None:
         """A task asks for the head of its steps."""

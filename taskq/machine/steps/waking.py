@@ -130,7 +130,9 @@ def save_task(state: State, task: Task) -> None:
         state.tasks.save(task)
 
 
-def signal(state: State, command: Signal, flags: int = 0) -> Signalled | Refusal:
+def signal(
+    state: State, command: Signal, *, asked: bool = False, start: bytes = b""
+) -> Signalled | Refusal:
     """Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
     if (refusal := why_invalid(command)) is not None:
         return refusal
@@ -142,7 +144,9 @@ def signal(state: State, command: Signal, flags: int = 0) -> Signalled | Refusal
     if head is not None and knows_signal(state, head, name):
         return Signalled(task.id, known=True)
     made = 1 if head is None else head.last + 1
-    step = StoredStep(name, SIGNAL, made, state.wall, OK, state.wall, command.value, flags=flags)
+    step = StoredStep(
+        name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
+    )
     if (refusal := _why_no_signal(task, head, step)) is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):

@@ -16,6 +16,7 @@ from chaos.live.upgrade import environment
 from taskq.commands import GetCluster, UpgradeCluster
 from taskq.levels import LEVEL_MAX
 from tests.integration.app.lab import Lab
+from tests.integration.workflows.test_patterns import started
 from tests.nodes import bring_up
 from tests.waiting import until
 
@@ -165,3 +166,27 @@ def test_begun_workflows_finish_without_repeating_a_step(
         assert all(one[0] == [begins, "begin"] for one in effects)
         enders = {version for one in effects for version, what in one if what == "end"}
         assert enders == set(finish.split(" and "))
+
+
+def test_talking_names_the_upgrade_below_level_4_and_loses_nothing(tmp_path, versions):
+    with ExitStack() as stack:
+        site = Site(tmp_path, versions, stack)
+        shop = started(site.lab, site.node.url)
+        stack.enter_context(shop.app)
+        shop.added.send(cart := shop.cart.submit("ann"), 3, key="first")
+        greeting = shop.greeting.submit()
+        until(lambda: "The values of task" in site.lab.log(), within_secs=30)
+        for level in (3, 4):  # so the node of 0.3.0 answers first, and then ours at level 3
+            for call in (
+                lambda: cart.result(timeout=30),
+                lambda: shop.added.send(shop.cart.spec("bob"), 1, start=True),
+                lambda: shop.added.ask(greeting, 1),
+                lambda: shop.text.get(greeting),
+            ):
+                with pytest.raises(taskq.TaskqError, match="taskq cluster upgrade"):
+                    call()
+            site.upgrade(level)
+        site.client.actions.redrive([cart.id])
+        assert shop.added.ask(cart, 4, timeout=30) == 7
+        shop.go_on.send(greeting)
+        assert list(shop.text.watch(greeting, timeout=30))[-1] == "goodbye"

@@ -522,3 +522,27 @@ def test_a_result_is_never_read_as_another_class(app, work):
     work()
     del app._tasks["packed"]
     assert app.handle(packed.id).result() == {"order": 17}
+
+
+@pytest.mark.parametrize("how", ["from the start", "with other arguments"])
+def test_a_dead_child_that_a_redrive_has_replaced_never_runs_again(app, work, how):
+    charges, amounts = [], [1]
+
+    @app.task(max_retries=0)
+    def charge(amount):
+        charges.append(amount)
+        assert len(charges) > 1
+
+    handle = app.workflow(name="order")(lambda: charge.submit(amounts[-1]).result()).submit()
+    work()
+    if how == "from the start":
+        app.client.steps.redrive(handle.id)
+    else:
+        amounts.append(2)
+        app.client.actions.redrive([handle.id])
+    work()
+    app.client.actions.delete([handle.id])
+    (old,) = app.client.tasks(state="dead")
+    with pytest.raises(taskq.RequestRefused, match="would repeat work"):
+        app.client.steps.redrive(old.id)
+    assert (work(), len(charges)) == (0, 2)

@@ -1,4 +1,4 @@
-"""Random orders keep the promises W1 to W5. `python -m chaos.effects --seed N` shows one."""
+"""Random orders keep the promises W1 to W6. `python -m chaos.effects --seed N` shows one."""
 
 import pytest
 

@@ -232,6 +232,37 @@ def test_a_restart_takes_the_signals_of_its_successor(app, after):
     assert sorted(one.state.name for one in app.client.tasks()) == ["CANCELLED", "SCHEDULED"]
 
 
+def test_a_workflow_that_leaves_its_loop_hands_its_signals_on(app, work):
+    @app.workflow(unique=True)
+    def pair():
+        for count, item in enumerate(added.each(), 1):
+            added.answer(Decimal(10 * item + count))
+            if count == 2:
+                return
+
+    @app.workflow
+    def asker() -> Decimal:
+        return added.ask(pair.spec(), 5, start=True)
+
+    last = asker.submit()
+    for item in range(5):
+        added.send(pair.spec(), item, start=True, key=str(item))
+    first = holder(app, pair.spec())
+    paid.send(first)
+    work()
+    assert [ask(pair.spec(), 0, str(item)) for item in range(5)] == [1, 12, 21, 32, 41]
+    assert (last.result(0), first.status().unread_signals) == (52, 1)
+
+
+def test_a_workflow_without_a_loop_is_not_started_again(app, work):
+    once = app.workflow(name="once", unique=True)(lambda: paid.wait())  # noqa: PLW0108
+    for _ in range(2):
+        paid.send(once.spec(), start=True)
+    work()
+    (task,) = app.client.tasks()
+    assert app.client.status(task.id).unread_signals == 1
+
+
 def test_start_needs_the_spec_of_a_unique_workflow(app):
     plain = app.task(name="plain", unique=True)(lambda: None)
     flow = app.workflow(name="flow")(lambda: None)

@@ -135,7 +135,7 @@ def test_another_format_is_refused_whatever_follows(version: Any) -> None:
     assert len(received.refusal.message) < 200
 
 
-@pytest.mark.parametrize("kind", [0, 0x5F, 0x60, 0x61, 0x62, 0x70, 0x7F, 0x82, 0x90, 0xFF])
+@pytest.mark.parametrize("kind", [0, 0x7E, 0x60, 0x61, 0x62, 0x70, 0x7F, 0x82, 0x90, 0xFF])
 def test_unknown_internal_pushed_and_answer_types_are_no_requests(kind: int) -> None:
     received = _request(kind, FORMAT, 5, 0, [])
     assert isinstance(received, Rejected)

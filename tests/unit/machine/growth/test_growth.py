@@ -14,7 +14,7 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, flow, maps, output, schedules, search, steps
+from taskq.messages import actions, flow, mailbox, maps, output, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.output import PIECE, OutputWorld
@@ -205,6 +205,16 @@ STEP_ROWS = {
     "Wait": lambda w: steps.Wait(*w.workflow(), 0, 1, timers=[["nap", DAY]]),
     "Signal": lambda w: steps.Signal(w.take("sleeping"), "go", "1"),
     "SendSignal": lambda w: steps.SendSignal(*w.workflow(), w.take("sleeping"), "go", "1"),
+    "Deliver": lambda w: mailbox.Deliver("go", "1", task_id=w.take("sleeping")),
+    "Deliver start": lambda w: mailbox.Deliver(
+        "go", "1", start=w.task("lanes", unique=w.new_key("lanes"))
+    ),
+    "DeliverFromRun": lambda w: mailbox.DeliverFromRun(
+        *w.workflow(), "go", "1", task_id=w.take("sleeping"), ask=["answer", DAY]
+    ),
+    "ReadAnswer": lambda w: mailbox.ReadAnswer(
+        w.do(steps.Signal(w.take("sleeping"), "go", "1")).task_id, "go", "1"
+    ),
     "FindReceiver": lambda w: steps.FindReceiver(*w.workflow(), "lanes", w.new_key("lanes")),
     "TaskResult child": lambda w: c.TaskResult(*w.last_child(), True),
     "CancelTask parent": lambda w: c.CancelTask(w.suspended_parent()),
@@ -247,6 +257,10 @@ SLOT_ROWS = {
 OUTPUT_ROWS = {
     "ReadOutput": lambda w: output.ReadOutput(w.writer()[0]),
     "ReadOutput behind": lambda w: output.ReadOutput(w.writer()[0], 1),
+    "ReadValues": lambda w: output.ReadValues(w.writer()[0]),
+    "WriteValues": lambda w: output.WriteValues(
+        [[*w.writer(), 1, [], [], 1, 2, [["stage", PIECE]]]]
+    ),
     "ReadLog": lambda w: output.ReadLog(w.writer()[0], 2),
     "DescribeTask writer": lambda w: c.DescribeTask(w.writer()[0]),
     "WriteOutput": lambda w: output.WriteOutput(

@@ -166,6 +166,12 @@ LARGEST = {
     ),
     "Restart": lambda w: steps.Restart(*w.signalled(), b"", list(range(1, 10_001))),
     "WriteOutput": lambda w: output.WriteOutput([w.written(run) for run in w.runs(4)]),
+    "WriteValues": lambda w: output.WriteValues(
+        [[*run, 1, [], [], 1, 2, [[str(n), b"1"] for n in range(32)]] for run in w.runs(30)]
+    ),
+    "PutSteps answers": lambda w: steps.PutSteps(
+        *w.signalled(), [[steps.answer_name("go", n + 1), "answer", b"1"] for n in range(FULL)]
+    ),
     "WriteOutput runs": lambda w: output.WriteOutput([[*run, 1, [], [], 1] for run in w.runs()]),
 }
 # A name -> what makes light commands, each of which sets off much work.

@@ -7,12 +7,13 @@ import pytest
 from taskq import commands as c
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.steps import memory
+from taskq.machine.steps.answers import find_answer, open_ask
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import KNOWN, signal_read_by
 from taskq.machine.steps.signals import is_unread
 from taskq.machine.steps.waking import is_backing_off, is_reached
 from taskq.machine.store.task import COMPLETED, SUSPENDED
-from taskq.messages import flow, steps
+from taskq.messages import flow, mailbox, output, steps
 from taskq.messages.actions import ActOnIds
 from taskq.results import Claimed
 from tests.unit.machine.flow.twins import WALL, WORKER
@@ -87,6 +88,29 @@ class Lives(Runs):
             wanted["results"].append(steps.StepResult(pick(NAMES), "backoff", error=error))
         return wanted | {"until": until, "pause_ms": pick([0, 0, 4])}
 
+    def talk(self, run, task_id):
+        """A command of those by which programs talk to a workflow."""
+        pick, number = self.chance.choice, self.chance.randrange
+        new = self.new_task()
+        new = new._replace(terms=new.terms | {"unique": "k"})
+        to = pick([{"start": new}, {"start": new}, {"task_id": task_id}])
+        signal, timer = ("go", str(number(40))), steps.Timer(pick(NAMES), pick([0, 5, 5_000]))
+        found = getattr(self.machine.ask(steps.ReadSteps(run[0])), "steps", [])
+        results = [steps.StepResult("go/(closed)", "(close)", b"%d/go" % number(12))]
+        for one in [one for one in found if one.kind == "signal"][:1]:
+            value = b'{"signal": "%s"}' % one.name.encode()
+            results.append(steps.StepResult(steps.read_name("go", one.number), "wait", value))
+            results.append(steps.StepResult(steps.answer_name("go", one.number), "answer", b"1"))
+        value = output.NewValue(pick("ab"), pick(VALUES), [number(3)])
+        return pick(
+            [
+                *[mailbox.Deliver(*signal, **to, ask=pick([True, False]))] * 2,
+                mailbox.DeliverFromRun(*run, *signal, **to, ask=timer),
+                *[steps.PutSteps(*run, [one for one in results if number(3)])] * 2,
+                output.WriteValues([output.ValueWrite(*run, 1 + number(2), values=[value])]),
+            ]
+        )
+
     def command(self):
         pick, number = self.chance.choice, self.chance.randrange
         task_id, run = pick(self.ids[-25:]), pick(self.runs)
@@ -95,6 +119,7 @@ class Lives(Runs):
         settings = {"retention_ms": pick([0, 99]), "dedup_window_ms": pick([0, 99])}
         makers = [
             *[lambda: claim] * 4,
+            *[lambda: self.talk(run, task_id)] * 10,
             *[lambda: flow.Enqueue([self.new_task()])] * 2,
             *[lambda: steps.PutSteps(*run, **self.some_steps(), drops=[pick(NAMES)])] * 3,
             *[lambda: steps.Wait(*run, number(3), 1 + number(4), **self.some_steps())] * 3,
@@ -138,7 +163,12 @@ class Lives(Runs):
                 assert head.wanted_told
                 assert not is_reached(head)
             for position, step in workflows.steps_after(head, 0) if head else ():
+                state = self.machine.state
+                if not head.has_chore and any(open_ask(state, one) for one in step.askers):
+                    assert not find_answer(state, task.id, step.name).outcome, "it waits in vain"
                 if head.drop_from or head.is_dropped(step):
+                    continue
+                if step.start:  # it may move, and come again
                     continue
                 if step.outcome:
                     place = task.id, head.origin, head.generation, step.kind, step.name
@@ -155,13 +185,14 @@ def test_random_commands(seed, monkeypatch):
     monkeypatch.setattr(memory, "WORK_MAX", (3, 1_000)[seed % 2])
     monkeypatch.setattr(steps, "SIGNAL_KEY_COUNT_MAX", 1)
     lives = Lives(seed)
-    for _ in range(200):
+    for _ in range(250):
         lives.now += lives.chance.choice([0, 1, 1, 5, 5, 400])
         lives.do(*[lives.command() for _ in range(lives.chance.choice([1, 2, 6]))])
         lives.check()
     assert lives.stats().totals["suspensions"] > 5
 
     lives.configure(retention_ms=0, dead_retention_ms=0)
+    lives.settle()
     while unended := [task.id for task in tasks_of(lives.view) if task.state < COMPLETED]:
         lives.do(*[c.CancelTask(task_id, force=True) for task_id in unended])
     lives.do(c.Retain())

@@ -716,7 +716,7 @@ def test_a_request_type_that_the_leader_does_not_know_is_refused_by_it() -> None
     group = led_by()
     peer = group["n2"].peer()
     group.messages.clear()
-    group["n1"].server.remotes._take("n2", Requests(5, 0, (), [(0x5E, b"\x94\x01\x07\x00\x90")]))
+    group["n1"].server.remotes._take("n2", Requests(5, 0, (), [(0x7E, b"\x94\x01\x07\x00\x90")]))
     group.settle()
     ((_, _, message),) = group.messages
     read = read_message(message)

@@ -47,7 +47,7 @@ def test_only_the_last_progress_is_sent() -> None:
     for done in range(9):
         backlog.add(PROGRESS, "", (done, 9), 10 + done / 1000)
     assert backlog.due_at == 10
-    assert sent(backlog, 10.01)[-2:] == (8, 9)
+    assert sent(backlog, 10.01)[-3:] == (8, 9, [])
 
 
 def test_an_outcome_waits_for_the_interval_only_behind_a_full_write() -> None:

@@ -1,0 +1,90 @@
+"""The races around a closing signal, in the order of the log."""
+
+import pytest
+
+from taskq import commands
+from taskq.machine.steps import memory
+from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
+from taskq.messages.steps import VALUE_SIZE_MAX, Restart, StepResult, Timer, read_name
+from tests.unit.machine.steps.runs import code
+
+
+def sending(runs, key, value=b"", **terms):
+    return Deliver("go", key, value, start=runs.new(queue="q", name="flow", unique="k", **terms))
+
+
+def closing(seen):
+    return StepResult("go/(closed)", "(close)", b"%d/go" % seen)
+
+
+def looping(runs, **terms):
+    """The run of a workflow whose loop has read its first signal."""
+    runs.do(sending(runs, "first", **terms))
+    runs.put(run := runs.run(), StepResult(read_name("go", 1), "wait", b'{"signal": "go/first"}'))
+    return run
+
+
+def keys_of(runs, task_id):
+    return [one.name[3:] for one in runs.steps(task_id).values() if one.kind == "signal"]
+
+
+@pytest.mark.parametrize(("name", "refusal"), [("go", None), ("other", "WRONG_STATE")])
+def test_only_a_newer_signal_of_its_name_prevents_a_close(runs, name, refusal):
+    run = looping(runs)
+    seen = runs.load(run).last
+    runs.signal(run.task_id, name=name)
+    runs.put(run, closing(seen))
+    assert code(runs.signal(run.task_id, "2")) == refusal
+
+
+def test_a_refused_signal_starts_nothing(runs):
+    assert code(runs.do(sending(runs, "1", bytes(VALUE_SIZE_MAX + 1)))) == "PAYLOAD_TOO_LARGE"
+    assert runs.stats().totals["submitted"] == 0
+
+
+def test_a_workflow_that_is_being_cancelled_gets_a_successor(runs):
+    run = looping(runs)
+    runs.cancel(run.task_id)
+    assert runs.do(sending(runs, "1")).task_id != run.task_id
+
+
+def test_unique_for_allows_no_second_workflow(runs):
+    run = looping(runs, unique_for_ms=60_000)
+    runs.do(sending(runs, "unread"))
+    runs.put(run, closing(runs.load(run).last))
+    assert code(runs.do(sending(runs, "1"))) == "WRONG_STATE"
+    runs.finish(run)
+    assert code(runs.do(sending(runs, "1"))) == "WRONG_STATE"
+    assert runs.machine.ask(ReadAnswer(run.task_id, "go", "unread")).outcome == "failed"
+    assert runs.stats().totals["submitted"] == 1
+
+
+@pytest.mark.parametrize("work_max", [3, 1_000])
+def test_no_signal_overtakes_those_that_are_handed_on(runs, monkeypatch, work_max):
+    monkeypatch.setattr(memory, "WORK_MAX", work_max)
+    run = looping(runs)
+    runs.do(*[sending(runs, key) for key in "123"])
+    runs.do(commands.TaskResult(run.task_id, run.token, True), sending(runs, "4"))
+    assert runs.machine.ask(ReadAnswer(run.task_id, "go", "3")).outcome == ""
+    runs.settle()
+    heir = runs.do(sending(runs, "4")).task_id
+    assert keys_of(runs, heir) == list("1234")
+    assert runs.machine.ask(ReadAnswer(run.task_id, "go", "3")).task_id == heir
+
+
+def test_no_signal_overtakes_those_that_are_taken_back(runs, monkeypatch):
+    monkeypatch.setattr(memory, "WORK_MAX", 3)
+    run = looping(runs)
+    runs.put(run, closing(runs.load(run).last))
+    runs.do(*[sending(runs, key) for key in "123"])
+    runs.do(Restart(run.task_id, run.token, b"", [1]))
+    for key in "456789":
+        runs.do(sending(runs, key), commands.Advance())
+    runs.settle()
+    assert keys_of(runs, run.task_id) == list("123456789")
+
+
+def test_a_workflow_cannot_ask_itself(runs):
+    run = looping(runs)
+    asking = DeliverFromRun(run.task_id, run.token, *sending(runs, "1")[:-1], Timer("answer", 9))
+    assert "cannot ask itself" in runs.do(asking).message
