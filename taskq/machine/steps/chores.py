@@ -209,9 +209,7 @@ def _hand_on(state: State, head: StepsHead) -> bool:
 def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
-    if head.has_askers:
-        head.kept_to = 0  # the search must see all signals
-    elif head.reads == KNOWN:
+    if head.reads == KNOWN and not head.has_askers:
         state.step_counts.unread_signals += head.signal_count - head.read_count
         return
     head.reads, head.cursor = SEARCHING, 0
@@ -223,6 +221,8 @@ def _search(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do."""
     if head.reads != SEARCHING:
         return True
+    if head.has_askers:
+        head.kept_to = 0  # it must see all signals
     for _, step in _next_steps(state.memory(Workflows), head):
         mark_read(state, head, step)
         if step.askers:

@@ -114,7 +114,7 @@ def test_each_item_is_in_exactly_one_cart(tmp_path, user_count, kill_count):
     assert sorted(itertools.chain(*carts.values())) == sorted(senders.accepted)
     for item, answer in senders.accepted.items():
         assert answer is None or carts[answer[0]][answer[1] - 1] == item
-    print(f"{len(senders.accepted):,} items in {len(carts):,} carts")
+    print(f"{len(senders.accepted):,} items in {len(carts):,} carts")  # noqa: T201
 
 
 def is_idle(totals):
