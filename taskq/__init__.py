@@ -252,13 +252,28 @@ __all__ = [
     "uuid",
 ]
 
-# Pickles of 0.3.0, for example in a web app's cache, name the modules that had these classes.
-_FORMER_MODULES = (
-    *("features.blocks", "features.lanes", "features.limits", "features.schedule_status"),
-    *("operations", "operations.actions", "operations.search", "operations.task_names"),
-    *("output.items", "output.stream", "pipeline.block", "pipeline.sender", "waiting"),
-)
-_sys.modules.update({f"taskq.client.{name}": _sys.modules[__name__] for name in _FORMER_MODULES})
+# A pickle, for example in a web app's cache, names the module of each class. These keep the module
+# names of 0.3.0, so that each version loads the pickles of the other.
+_FORMER_MODULES: dict[str, list[object]] = {
+    "taskq.client.features.blocks": [AsyncBlocks, Blocks, BlockStatus],
+    "taskq.client.features.lanes": [AsyncLanes, Lanes, LaneStatus],
+    "taskq.client.features.limits": [AsyncLimits, Limits, LimitStatus],
+    "taskq.client.features.schedule_status": [ScheduledRun, ScheduleStatus],
+    "taskq.client.operations.actions": [ActionResult, Actions, AsyncActions],
+    "taskq.client.operations.search": [FoundTask, TaskCount],
+    "taskq.client.operations.task_names": [TaskNames, TaskNameStatus],
+    "taskq.client.output.items": [Again, Gap, LogLine, Piece, Progress, TaskLog],
+    "taskq.client.output.stream": [AsyncOutputStream, OutputStream],
+    "taskq.client.pipeline.block": [Pipeline, PipelineFailed],
+    "taskq.client.pipeline.sender": [FailedSubmit],
+    "taskq.client.waiting": [Failure, Failures, WaitReason],
+    "taskq.workflows.graphs.building": [chain, group],
+}
+for _former, _moved in _FORMER_MODULES.items():
+    _sys.modules[_former] = _sys.modules[_moved[0].__module__]
+    _sys.modules.setdefault(_former.rpartition(".")[0], _sys.modules[_former])  # its package
+    for _one in _moved:
+        _one.__module__ = _former
 
 
 if not TYPE_CHECKING:  # type checkers would allow every name

@@ -42,6 +42,7 @@ from cluster.place import Place, place_of_grpc, place_of_rest
 from taskq.cli.install import install_command
 
 log = structlog.get_logger(__name__)
+ports_log = structlog.get_logger("cluster.gateway.ports")
 
 # Makes the node's end of a connection for the client at an address; empty: for the gateway itself.
 Admit = Callable[[str], asyncio.BaseProtocol]
@@ -338,7 +339,7 @@ async def _open_port(name: str, modules: Sequence[str], config: Config, place: P
     missing = [one for one in modules if importlib.util.find_spec(one) is None]
     if missing:
         command = install_command("broker")
-        log.warning(f"{name} is not served", missing=missing, command=command)
+        ports_log.warning(f"{name} is not served", missing=missing, command=command)
         return _Port()
     try:
         sockets = listen(await places_of(place.host, place.port), place.port, BACKLOG)
@@ -346,7 +347,7 @@ async def _open_port(name: str, modules: Sequence[str], config: Config, place: P
         why = place.obstacle(error)
         if config.source(place.port_key) != DEFAULT:
             raise PortTaken(why) from error
-        log.warning(f"{name} is not served", why=why)
+        ports_log.warning(f"{name} is not served", why=why)
         return _Port()
     return _Port(sockets, place.reached_at(sockets[0].getsockname()[1]))
 

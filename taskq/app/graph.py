@@ -7,7 +7,6 @@ Nothing is sent or checked against a cluster before the submit. Then the graph i
 from __future__ import annotations
 
 import base64
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from datetime import timedelta
@@ -506,8 +505,3 @@ class _PlanArguments(Arguments):
             return self._read(data)
         except (TypeError, ValueError):  # it has joined another graph with its unique key
             return data
-
-
-# Pickles of 0.3.0 name the module that had `chain` and `group`.
-for _former in ("taskq.workflows.graphs", "taskq.workflows.graphs.building"):
-    sys.modules[_former] = sys.modules[__name__]

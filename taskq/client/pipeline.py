@@ -73,8 +73,6 @@ class PipelineFailed(TaskqError):
     """Submits of a pipeline have failed. `failures` has a FailedSubmit for each, in order. The
     others of its `count` submits are on disk."""
 
-    __module__ = "taskq.client.pipeline.block"  # as filters on failures know it
-
     def __init__(self, failures: list[FailedSubmit], count: int) -> None:
         lines = [f"{len(failures)} of {count} submits in the pipeline failed:"]
         for one in failures[:NAMED_COUNT_MAX]:

@@ -26,7 +26,7 @@ from cluster.watched_files import WatchedFiles
 from taskq.limits import FRAME_SIZE_MAX, KIB
 from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, pem_of
 
-log = structlog.get_logger(__name__)
+log = structlog.get_logger("cluster.gateway.grpc.certificates")
 
 # Calls under way, those of all clients together, beside those that wait (api.max_waiting_calls).
 CALL_COUNT_MAX = 4000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import pickle  # noqa: TID251
 import re
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+import taskq
 from chaos.live.released import RELEASES, ROOT, NoHistory
 from chaos.live.upgrade import environment
 
@@ -97,5 +99,18 @@ def test_loggers_keep_their_names(tmp_path: Path) -> None:
         pytest.skip(str(error))
     assert {"audit", "taskq.worker", "cluster.node"} <= old
     unused = {"cluster.gateway.http.port", "cluster.server.connections.tcp"}
-    renamed = {"cluster.gateway.ports", "cluster.gateway.grpc.certificates"}
-    assert old - loggers_of(ROOT) <= unused | renamed
+    assert old - loggers_of(ROOT) <= unused
+
+
+def test_the_last_release_finds_our_classes_in_a_pickle(tmp_path: Path) -> None:
+    try:
+        root = RELEASES["0.3.0"].extract(tmp_path, "taskq")
+    except NoHistory as error:
+        pytest.skip(str(error))
+    ours = pickle.dumps({name: pickle.dumps(getattr(taskq, name)) for name in taskq.__all__})
+    program = (
+        "import pickle, sys, taskq; ours = pickle.load(sys.stdin.buffer)\n"
+        "for x in taskq.__all__: assert pickle.loads(ours[x]) == getattr(taskq, x), x"
+    )
+    command = [sys.executable, "-c", program]
+    subprocess.run(command, input=ours, cwd=root, env=environment(root), check=True)
