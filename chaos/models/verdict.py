@@ -19,6 +19,7 @@ from chaos.models import (
     flush,
     founding,
     joining,
+    mailbox,
     members,
     nonvoting,
     reads,
@@ -70,6 +71,7 @@ TOPICS = (
     Topic("wall_time", "P5, P8", wall_time.Wording, wall_time.Model),
     Topic("until_end", "Flow control", until_end.Wording, until_end.Model),
     Topic("steps", "Workflows", steps_rule.Wording, steps.Model),
+    Topic("mailbox", "W3, W6", mailbox.Wording, mailbox.Model),
 )
 CASES = [(topic, wording) for topic in TOPICS for wording in topic.wordings]
 
