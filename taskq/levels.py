@@ -36,7 +36,7 @@ FEATURES = {
     " output, and encrypts the workflow; encrypted output is limited by its clear size; unread"
     " signals are shown, and their keys count across restarts; a workflow that has lost its first"
     " run can undo it; values of tasks; signals that close, start a workflow or get an answer;"
-    " tasks that keep their place until they end",
+    " tasks that keep their slots until they end",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -138,6 +138,8 @@ OUTPUT_BY_CLEAR_SIZE = 4
 WATCH_AS_AFTER_START = 4
 # A signal can be closed, start its receiver, and get an answer.
 MAILBOX = 4
+# A step that its workflow has interrupted never runs again, so it keeps its output.
+INTERRUPTED_OUTPUT = 4
 # Tasks have named values.
 VALUES = 4
 # A dead child cannot be redriven once a redrive of its parent has dropped its step.

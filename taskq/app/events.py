@@ -24,7 +24,7 @@ from typing import Any
 
 from taskq import sealed
 from taskq.app.sending import Addressee
-from taskq.app.values import Value
+from taskq.app.values import Value, opened_value
 from taskq.client.features.talking import TimeLimit
 from taskq.client.handle import BaseHandle
 from taskq.client.notation import STATE_WORDS
@@ -35,11 +35,10 @@ from taskq.errors import (
     ErrorCode,
     NotFound,
     OutcomeUnknown,
-    PermissionDenied,
     RequestRefused,
     Unavailable,
 )
-from taskq.functions.encryption import opened, opened_output
+from taskq.functions.encryption import opened_output
 from taskq.messages.output import ReadValues, ValuePage
 from taskq.results import FINAL_STATES
 from taskq.text.visible import visible_json
@@ -182,15 +181,9 @@ class _EventStream:
         for name, version, data in page.values:
             if self._versions.get(name, version) != version:
                 self._versions[name] = version
-                events.append(event("value", {"name": name, "value": self._value(name, data)}))
+                clear = opened_value(self._addressee, question.task_id, name, data)
+                events.append(event("value", {"name": name, "value": json.loads(clear)}))
         return b"".join(events)
-
-    def _value(self, name: str, data: bytes | None) -> object:
-        if data is None:
-            text = f"value {name}: the task has hide_args, so a viewer's key cannot read it"
-            raise PermissionDenied(ErrorCode.PERMISSION_DENIED.value, text)
-        place = sealed.VALUE, self._follower.task_id, name.encode()
-        return json.loads(opened(self._addressee.encryption, data, *place))
 
     async def _last_values(self) -> bytes:
         """A read that is under way may have been answered before the task's last `set`."""

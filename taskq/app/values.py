@@ -157,9 +157,14 @@ class ValueWatch(Generic[Sent]):
 
     def _decoded(self, page: ValuePage) -> Sent:
         name, _, data = page.values[0]
-        if data is None:
-            text = f"value {name}: the task has hide_args, so a viewer's key cannot read it"
-            raise PermissionDenied(ErrorCode.PERMISSION_DENIED.value, text)
-        place = sealed.VALUE, self._question.task_id, name.encode()
-        value: Sent = self._type.read(opened(self.addressee.encryption, data, *place))
+        clear = opened_value(self.addressee, self._question.task_id, name, data)
+        value: Sent = self._type.read(clear)
         return value
+
+
+def opened_value(addressee: Addressee, task_id: bytes, name: str, data: bytes | None) -> bytes:
+    """The JSON of a value from the cluster. Raises PermissionDenied and DecryptionError."""
+    if data is None:
+        text = f"value {name}: the task has hide_args, so a viewer's key cannot read it"
+        raise PermissionDenied(ErrorCode.PERMISSION_DENIED.value, text)
+    return opened(addressee.encryption, data, sealed.VALUE, task_id, name.encode())

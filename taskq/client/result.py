@@ -49,7 +49,7 @@ async def wait_for_result(
 
     async def wait(own: Core) -> bytes | None:
         run = current_run.get(None) if seconds else None
-        with nullcontext() if run is None else _RunWait(own, run, task) as run_wait:
+        with nullcontext() if run is None else RunWait(own, run, task) as run_wait:
             return await _ask_until_end(own, task, seconds, deadline, run_wait)
 
     return await switch(core, wait(for_caller(core, Caller.OWN_LOOP)), stall)
@@ -63,7 +63,7 @@ def stall_of_wait(core: Core, seconds: float) -> StallTimeout:
 
 
 async def _ask_until_end(
-    core: Core, task: bytes, timeout: float, deadline: float, run: _RunWait | None
+    core: Core, task: bytes, timeout: float, deadline: float, run: RunWait | None
 ) -> bytes | None:
     """The caller's `timeout` ends at the `deadline`, a time of `time.monotonic`."""
     loop, channel = asyncio.get_running_loop(), core.channel
@@ -102,7 +102,7 @@ def _still_running(task: bytes, timeout: float) -> TimeoutError:
     return TimeoutError(f"task {UUID(bytes=task)} has not ended within {timeout} s")
 
 
-class _RunWait:
+class RunWait:
     """The wait of a run for another task, as a context manager.
 
     That task may lack a free slot, which the worker knows. Or it lacks room in a lane or limit, or
@@ -120,7 +120,7 @@ class _RunWait:
         self._was_warned = False
         self.has_ended = False  # the task has
 
-    def __enter__(self) -> _RunWait:
+    def __enter__(self) -> RunWait:
         self._run.wait_begins()
         return self
 

@@ -42,6 +42,8 @@ SIGNAL_KEY_COUNT_MAX: Final = 10_000
 READ_NAME_COUNT_MAX: Final = 32
 # Signals that one result may close, and the newer steps that it looks at before it gives up.
 CLOSE_COUNT_MAX: Final = 32
+# Follows the name of a step in the note that the workflow's own code has cancelled it.
+INTERRUPTED_SUFFIX: Final = "/(interrupted)"
 # Claims add this to the name of a task that has put a step or waited.
 STEPS_SUFFIX: Final = "+steps"
 WORKFLOW_NAME_SIZE_MAX: Final = limits.TASK_NAME_SIZE_MAX - len(STEPS_SUFFIX)

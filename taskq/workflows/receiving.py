@@ -74,7 +74,7 @@ class _NextSignal(Waitable):
     does only if none has come meanwhile.
     """
 
-    __slots__ = ("_armed", "_idle_ms", "_kinds", "timer")
+    __slots__ = ("_armed", "_found", "_idle_ms", "_kinds", "timer")
 
     shield = Shield.ALL
 
@@ -88,6 +88,7 @@ class _NextSignal(Waitable):
         run.steps.use(self.place, TIMER, True)
         self.timer = self.place if idle_ms else ""
         self._armed: Timer | StepResult | None = None
+        self._found: tuple[Step, SignalKind] | None = None
         for kind in kinds:
             run.mailbox.listen(kind)
         if run.exchange.page is None:  # a first run has read neither its signals nor the level
@@ -98,11 +99,15 @@ class _NextSignal(Waitable):
         return run.history.steps.get(read_of(found[0])) if found else self._close(run)
 
     def _oldest(self, run: Run) -> tuple[Step, SignalKind] | None:
+        """No later read brings an older signal, but another branch may take this one."""
+        if self._found is not None and self._found[0].name not in run.mailbox.taken:
+            return self._found
         oldest = None
         for kind in self._kinds:
             signal = run.mailbox.oldest(kind, in_loop=True)
             if signal is not None and (oldest is None or signal.number < oldest[0].number):
                 oldest = signal, kind
+        self._found = oldest
         return oldest
 
     def _close(self, run: Run) -> Step | None:

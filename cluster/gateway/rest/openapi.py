@@ -17,11 +17,12 @@ from cluster.gateway.rest.documents import (
     makes_task,
 )
 from cluster.gateway.rest.fields import ALIASES, TERM_SCHEMAS, Field, Schema
-from cluster.gateway.rest.output import END_SUFFIX, RunWrite
+from cluster.gateway.rest.output import RunWrite
 from cluster.gateway.rest.requests import BYTES
 from cluster.gateway.rest.streams import EVENT_STREAM
 from cluster.gateway.rest.talking import NOT_ANSWERED, NewSignal
 from cluster.gateway.upstream.ids import is_repeatable
+from taskq.app.events import END_SUFFIX
 from taskq.client.notation import REST, name_in
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode

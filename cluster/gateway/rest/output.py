@@ -23,8 +23,7 @@ from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams
 from cluster.gateway.upstream.broker import Broker, Caller
 from taskq import sealed
-from taskq.app.events import END_SUFFIX as END_SUFFIX  # noqa: PLC0414 - for openapi.py
-from taskq.app.events import end_event, event, item_event, piece_event
+from taskq.app.events import END_SUFFIX, end_event, event, item_event, piece_event
 from taskq.client.output import Follower, Item, Piece, place_of
 from taskq.commands import Number
 from taskq.errors import ErrorCode, TaskqError

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import math
 import time
+from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.core import Core
+from taskq.client.core import Caller, Core, for_caller, switch
+from taskq.client.current_run import current_run
 from taskq.client.output import WAIT_SECONDS
-from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, Unavailable
+from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
+from taskq.commands import QueryStatus
+from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, TaskqError, Unavailable
 from taskq.messages.mailbox import Answer, ReadAnswer
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepOutcome
+from taskq.results import TaskState
 
 # A request whose time is over still gets so long for its reply.
 _REPLY_SECONDS = 1.0
@@ -36,9 +41,11 @@ class TimeLimit:
         usual = wait + core.channel.timeout
         return min(usual, self.left + _REPLY_SECONDS) if self.seconds else usual
 
-    async def wait(self, core: Core, question: ReadAnswer | ReadValues) -> Any:
+    async def wait(
+        self, core: Core, question: ReadAnswer | ReadValues, least: float = WAIT_SECONDS
+    ) -> Any:
         """The reply to a question that waits for the remaining time, or a part of it."""
-        wait = min(self.left, core.channel.wait_seconds(WAIT_SECONDS, question.task_id))
+        wait = min(self.left, core.channel.wait_seconds(least, question.task_id))
         waiting = question._replace(wait_ms=math.ceil(wait * 1000))
         return await core.call(waiting, self.for_request(core, wait))
 
@@ -46,9 +53,27 @@ class TimeLimit:
 async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) -> Answer:
     """Raises NotAnswered, TimeoutError and NotFound. The signal has been sent, so it raises
     OutcomeUnknown if the cluster is lost before the time is over."""
+    if (run := current_run.get(None)) is None or not limit.seconds:
+        return await _read_answer(core, question, limit, None)
+
+    async def in_run(own: Core) -> Answer:
+        with RunWait(own, run, question.task_id) as run_wait:
+            return await _read_answer(own, question, limit, run_wait)
+
+    return await switch(
+        core, in_run(for_caller(core, Caller.OWN_LOOP)), stall_of_wait(core, limit.seconds)
+    )
+
+
+async def _read_answer(
+    core: Core, question: ReadAnswer, limit: TimeLimit, run: RunWait | None
+) -> Answer:
+    """A task that asks keeps its slot, which the receiver may need. `run` finds that out."""
     while True:
         try:
-            answer: Answer = await limit.wait(core, question)
+            answer: Answer = await limit.wait(
+                core, question, STUCK_LOOK_SECONDS if run else WAIT_SECONDS
+            )
         except (ConnectionFailed, Unavailable) as error:
             if limit.left:
                 text = f"the signal {question.name!r} was sent, but its answer cannot be read"
@@ -64,6 +89,15 @@ async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) ->
                 f"answered within {limit.seconds:g} s; ask again with the key {question.key!r}"
             )
         question = question._replace(task_id=answer.task_id)
+        if run is not None and await _is_ready(core, answer.task_id, limit):
+            await run.look(TaskState.READY, limit.for_request(core))
+
+
+async def _is_ready(core: Core, task_id: bytes, limit: TimeLimit) -> bool:
+    with suppress(TaskqError):  # the next read finds out whether the cluster answers
+        view = await core.call(QueryStatus(task_id), limit.for_request(core))
+        return bool(view.state == TaskState.READY)
+    return False
 
 
 def not_answered(task_id: bytes, signal: str, why: str) -> NotAnswered:

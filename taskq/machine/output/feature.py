@@ -23,6 +23,7 @@ from taskq.machine.store.counters import OutputCounts
 from taskq.machine.store.task import BEGUN, Task, phase_of
 from taskq.messages import output
 from taskq.messages.output import ReadLog, ReadOutput, ReadValues, WriteOutput, WriteValues
+from taskq.messages.steps import INTERRUPTED_SUFFIX
 
 # A block that is deleted counts once more for each so many bytes.
 _WORK_SIZE: Final = 16 * KIB
@@ -50,6 +51,8 @@ def _started(state: State, task: Task) -> None:
 def _step_ended(state: State, task: Task, step: str) -> None:
     """The step may have run again without writing anything."""
     head = state.memory(Outputs).head_of(task)
+    if state.runs(levels.INTERRUPTED_OUTPUT):
+        step = step.removesuffix(INTERRUPTED_SUFFIX)
     step = label_of(state.view, head, step)
     if step in head.unfinished:  # its pieces are of this run
         head.unfinished.remove(step)

@@ -103,7 +103,7 @@ def read_steps(state: State, question: ReadSteps, scope: KeyScope | None) -> Ste
     shown = []
     for step in page.steps:
         value = None if hidden or step.value is None else step.value[: question.value_size_max]
-        child = None if step.child_id is None else state.tasks.load(step.child_id)
+        child = state.tasks.load(step.child_id) if step.child_id and step.kind != TIMER else None
         if child is None or child.parent != task.id or not covers(scope, child.queue):
             # Of a child that is gone, the encoding is taken to be its parent's.
             encoding = _content_type(task) if step.kind.endswith(_OF_FUNCTIONS) else ""

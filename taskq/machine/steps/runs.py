@@ -7,6 +7,7 @@ from typing import Any, Final
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.memory import Flow
+from taskq.machine.flow.lines.slots import keepers_from
 from taskq.machine.flow.room import Bound, passed_bound, why_passed
 from taskq.machine.flow.rules import follow_name
 from taskq.machine.live.moves import stop_ttl
@@ -254,7 +255,9 @@ def _lacks_room(state: State, task: Task, wanted: _Wanted) -> Bound | None:
     is_cancelled = task.cancel_requested or (head and head.cancel and not head.cancel_point)
     if is_cancelled and state.runs(levels.PARENTS_WAIT_FOR_ROOM):
         children = [one for one in children if steps.SHIELDED_HEADER in one.headers]
-    return passed_bound(state, children) if children else None
+    bound = passed_bound(state, children) if children else None
+    # The tasks that take the room may all be waiting for the slot of this task or of an ancestor.
+    return None if bound is None or keepers_from(state, task.id) else bound
 
 
 def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:

@@ -23,6 +23,7 @@ from taskq.client.options import OPTIONS
 from taskq.functions.context import begin_again, current_step
 from taskq.functions.failure import describe, first_line
 from taskq.functions.rules import Exceptions, Retry, exceptions
+from taskq.levels import STEP_BACKOFF
 from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_delay_ms
 from taskq.messages.steps import STEP_COUNT_MAX, Step, StepResult, Timer
 from taskq.telemetry.points import stepping
@@ -33,9 +34,6 @@ from taskq.workflows.runs.results import failure_of, success_of
 from taskq.workflows.runs.run import Run, RunPhase
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Backoff
-
-# From this feature level on, a task that waits for the retry of a step is shown as retrying.
-_BACKOFF_LEVEL = 4
 
 _log = logging.getLogger("taskq.worker")
 
@@ -219,7 +217,7 @@ class Attempts:
             return True
         if page is None or len(run.history.steps) >= STEP_COUNT_MAX // 2:
             return False
-        return self._failure_count > 0 or (not run.is_alone and page.level >= _BACKOFF_LEVEL)
+        return self._failure_count > 0 or (not run.is_alone and page.level >= STEP_BACKOFF)
 
     def _retry(self, error: BaseException) -> None:
         run = self._run

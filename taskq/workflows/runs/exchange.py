@@ -13,7 +13,7 @@ from taskq.errors import NotFound, QueueFull, RequestRefused, StaleToken, Unavai
 from taskq.functions.context import state_of
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry
-from taskq.levels import PASSED_STEPS
+from taskq.levels import PASSED_STEPS, WORKFLOW_ANNOUNCED
 from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import (
     COMMAND_COUNT_MAX,
@@ -39,9 +39,7 @@ _SIZE_MAX = MIB
 _STEP_SIZE = 600
 # So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
 _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
-# From this feature level on, a run may tell the cluster that its task's name is that of a workflow.
-# It stores this result, which becomes no step.
-_ANNOUNCE_LEVEL = 4
+# Tells the cluster that the task's name is that of a workflow. It becomes no step.
 _ANNOUNCEMENT = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
 # For so long, a run trusts what it has last heard of a cancel.
 _FRESH_SECS = 1.0
@@ -189,7 +187,7 @@ class Exchange:
             return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
         if self._is_announcing:
             self._is_announcing = False
-            if self.page is not None and self.page.level >= _ANNOUNCE_LEVEL:
+            if self.page is not None and self.page.level >= WORKFLOW_ANNOUNCED:
                 return PutSteps(task_id, token, [_ANNOUNCEMENT])
         return None
 

@@ -20,7 +20,14 @@ from uuid import uuid5
 
 from taskq.functions.encryption import DecryptionError
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import NAME_SIZE_MAX, STEP_COUNT_MAX, Step, StepResult, is_name
+from taskq.messages.steps import (
+    INTERRUPTED_SUFFIX,
+    NAME_SIZE_MAX,
+    STEP_COUNT_MAX,
+    Step,
+    StepResult,
+    is_name,
+)
 from taskq.typed.shape import Changed, Mismatch
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.exchange import WITHOUT_STEP
@@ -32,7 +39,6 @@ from taskq.workflows.runs.history import (
     STEP,
     UNTYPED_STEP,
     as_in_code,
-    note_of,
 )
 from taskq.workflows.runs.values import Schema, problem_of
 
@@ -229,7 +235,7 @@ class RunSteps:
         may make the step again."""
         if name not in self._interrupted:
             self._interrupted.add(name)
-            note = note_of(name, "interrupted")
+            note = name + INTERRUPTED_SUFFIX
             self._interruptions.append(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
 
     def keep_interruptions(self, following: str = "") -> None:

@@ -403,3 +403,30 @@ def test_all_of_it_is_encrypted(broker):
     stored = broker._engine.machine.state.view.scan(b"", None, 1_000)
     assert stored
     assert b"swordfish" not in repr(stored).encode()
+
+
+@pytest.mark.slow
+def test_a_task_that_takes_the_last_slot_cannot_ask(app, broker):
+    flow = app.workflow(name="flow", unique=True)(lambda: list(added.each()))
+    handle = app.task(name="asks")(lambda: added.ask(flow.spec(), 1, start=True)).submit()
+    broker.run(app)
+    assert "every slot of the worker is taken" in error_of(handle)
+
+
+def test_a_step_that_a_signal_has_stopped_keeps_its_output(app, broker):
+    @app.workflow
+    async def flow():
+        async def talk():
+            taskq.current_task().write("half")
+            await paid.send_async(taskq.current_task().id)
+            await asyncio.sleep(60)
+
+        talking = asyncio.create_task(taskq.step_async("talk", talk))
+        await paid.wait_async()
+        talking.cancel()
+        await asyncio.wait([talking])
+        await taskq.sleep_async("rest", 0)
+
+    handle = flow.submit()
+    broker.run(app)
+    assert list(handle.stream(timeout=0)) == ["half"]

@@ -4,6 +4,7 @@ rules of feature level 2 fail both models."""
 import pytest
 
 from tests.unit.machine.flow import tenants
+from tests.unit.machine.flow.mailbox_promises import MailboxLife
 from tests.unit.machine.flow.promises import Life
 from tests.unit.machine.flow.slot_promises import SlotLife
 from tests.unit.machine.flow.workflow_promises import WorkflowLife
@@ -45,6 +46,13 @@ def test_slots_are_kept_beside_all_that(seed):
 def test_the_lives_with_slots_meet_every_case():
     seen = live_with_workflows(range(100, 103), SlotLife)
     assert seen >= {"went on in its slot", "child needs a kept slot"}
+
+
+@pytest.mark.parametrize("seed", seeds(1, 3))
+def test_each_signal_reaches_one_workflow_beside_all_that(seed):
+    life = MailboxLife(seed)
+    life.live(200)
+    assert life.seen >= {"started by a signal", "reached by a signal", "closed"}
 
 
 def live_with_workflows(numbers, kind=WorkflowLife):

@@ -211,3 +211,13 @@ def test_an_ordered_workflow_is_not_held_for_room(runs):
 def test_it_needs_a_lane_or_limit_and_level_4(runs):
     assert runs.submit(until_end=1).message == "terms: until_end: requires lane or limits"
     assert "needs level 4: run `taskq cluster upgrade`" in Twins(level=3).submit(**ORDERED).message
+
+
+def test_the_descendants_of_a_keeper_need_no_room(runs):
+    """The tasks that fill the cluster cannot start before the keeper has ended."""
+    runs.configure(queue_depth_threshold=3)
+    runs.parent_of(*[runs.child(str(number), **LIMITED) for number in range(6)])
+    for _ in range(2):
+        run = runs.run("children")
+        runs.suspend(run, 1, children=[runs.child("below")])
+        assert runs.outcomes(run.task_id) == {"below": ""}
