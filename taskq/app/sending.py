@@ -122,7 +122,7 @@ class SignalSpec:
     async def ask(self, client: AsyncClient, limit: TimeLimit) -> Answer:
         """Sends it, and waits for the answer in the caller's thread or asyncio task."""
         key = self.key or uuid4().hex
-        to = None if self.start else await self.addressee.task_id(client, limit)
+        to = await self.addressee.task_id(client, limit) if isinstance(self.to, UUID) else None
         command = Deliver(self.name, key, self.sealed(to or b""), to, ask=True)
         sent = await self._deliver(client, command, limit.for_request(client))
         return await wait_for_answer(client, ReadAnswer(sent.task_id, self.name, key), limit)
@@ -167,7 +167,7 @@ class SignalSpec:
         lease, to = (run.state.task_id, run.context.token), b""
         if isinstance(self.to, UUID):
             to = self.to.bytes
-        elif self.start is None:
+        elif self.start is None and ask is None:
             to = (await client.call(FindReceiver(*lease, *self.to))).task_id
         value = self.sealed(to)
         if self.start is None and ask is None:  # feature level 3 is enough for this
@@ -180,6 +180,8 @@ class SignalSpec:
     ) -> Signalled:
         reply: Signalled
         if self.start is None:
+            if not isinstance(self.to, UUID):
+                command = command._replace(queue=self.to[0], unique=self.to[1])
             reply = await client.call(command, seconds)
             return reply
         with sending([self.start.command()], client.channel.name) as sent:

@@ -95,6 +95,14 @@ class Signal(Generic[Sent, Reply]):
             None if answer is UNSET else DeclaredType(f"signal {name}: the answer", answer)
         )
 
+    def __getstate__(self) -> dict[str, Any]:
+        """As version 0.3.0 has pickled it."""
+        return {**vars(self), "_value": None, "_type": self._value.annotation, "_made": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        value = Signal(state["name"], state["_type"])._value
+        vars(self).update(state, _value=value, _answer=state.get("_answer"))
+
     def __repr__(self) -> str:
         return f"<Signal {self.name}>"
 
@@ -339,6 +347,7 @@ class _Ask:
             raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
         ms = DURATION_MS_MAX if timeout is None else max(duration_ms(timeout, "timeout"), 1)
         name = _step_name(f"ask {signal.name} of", to, signal.key)
+        name = _shortened(run.mailbox.numbered(name, " #"))
         if signal.key is None:  # unlike `step_key`, it stays the same after a redrive
             signal.key = str(constant(run, note_of(name, "key"), UUID, run.host.new_uuid, True))
         timer = Timer(note_of(name, "answer"), ms)
@@ -360,14 +369,14 @@ class DeclaredType:
     """The type of a signal, an answer or a value. `title` begins the text of its errors."""
 
     def __init__(self, title: str, annotation: Any) -> None:
-        self._title, self._annotation = title, annotation
+        self._title, self.annotation = title, annotation
         self._schema: Schema | None = None
 
     @property
     def schema(self) -> Schema:
         """Made at the first use: the type may name classes that are defined later."""
         if self._schema is None:
-            self._schema = schema_of_type(JSON, self._annotation)
+            self._schema = schema_of_type(JSON, self.annotation)
         return self._schema
 
     def packed(self, value: Any) -> bytes:
@@ -439,7 +448,10 @@ def _step_name(verb: str, to: Target, key: str | None) -> str:
         whom: object = child.name
     else:
         whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
-    name = f"{verb} {whom}" + ("" if key is None else f" as {key}")
+    return _shortened(f"{verb} {whom}" + ("" if key is None else f" as {key}"))
+
+
+def _shortened(name: str) -> str:
     if len(name) <= NAME_SIZE_MAX:
         return name
     return f"{name[: NAME_SIZE_MAX - 9]} {crc32(name.encode()):08x}"

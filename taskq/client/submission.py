@@ -81,8 +81,9 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
         return make_command(self.queue, self.payload, self.name, options_set_in(self))
 
     def __getstate__(self) -> tuple[dict[str, Any] | None, dict[str, Any]]:
-        """Without the task that has made it, which belongs to this process."""
-        names = (one.name for one in fields(self))
+        """Without the task that has made it, which belongs to this process. Version 0.3.0 can load
+        it, unless it uses a later option."""
+        names = (one.name for one in fields(self) if one.name != "until_end" or self.until_end)
         own = {name: getattr(self, name) for name in names if hasattr(self, name)}
         return getattr(self, "__dict__", None) or None, own
 

@@ -7,6 +7,7 @@ from typing import Annotated, Final, NamedTuple
 from taskq.commands import Stale, Wait
 from taskq.fields import Id, Maybe, Record, Text
 from taskq.levels import MAILBOX
+from taskq.limits import UNIQUE_SIZE_MAX
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import (
     NAME_SIZE_MAX,
@@ -18,13 +19,17 @@ from taskq.messages.steps import (
     Timer,
 )
 from taskq.registry import By, Role, Sort, Way, message, route
-from taskq.results import Flag, MaybeData, TaskId, Token, Word, Words
+from taskq.results import NAME, Flag, MaybeData, TaskId, Token, Word, Words
 
 # Workflows that wait for the answer to one signal. There are several only if they share its key.
 ASKER_COUNT_MAX: Final = 16
 
 SignalKey = Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
-Receiver = Annotated[MaybeId, "id of the task that gets the signal; nil with `start`"]
+Receiver = Annotated[MaybeId, "id of the task that gets the signal; nil with a unique key"]
+HolderQueue = Annotated[str | None, Maybe(NAME), "the queue of `unique`"]
+Holder = Annotated[
+    str, Text(UNIQUE_SIZE_MAX), "unique key of the task that gets the signal, if none is to start"
+]
 Start = Annotated[
     NewTask | None, Maybe(Record(NewTask)), "the task to start if none has its unique key"
 ]
@@ -55,8 +60,10 @@ class Deliver(NamedTuple):
 
     With `start`, the signal goes to the task that has the unique key of `start`. If there is none,
     `start` is submitted in the same entry. If that task has closed the signal or is being
-    cancelled, `start` becomes its successor. The same name and key count once for the unique key
-    during the repeat window, whichever task has got them.
+    cancelled, `start` becomes its successor.
+
+    With `start` or `unique`, the same name and key count once for all tasks of the unique key,
+    until the repeat window after their receiver's end.
     """
 
     name: SignalName
@@ -65,6 +72,8 @@ class Deliver(NamedTuple):
     task_id: Receiver = None
     start: Start = None
     ask: Annotated[Flag, "true: the sender reads the answer, and so hears of a wrong value"] = False
+    queue: HolderQueue = None
+    unique: Holder = ""
 
 
 @message(
@@ -92,6 +101,8 @@ class DeliverFromRun(NamedTuple):
     task_id: Receiver = None
     start: Start = None
     ask: Annotated[Timer | None, Maybe(Record(Timer)), "the step that gets the answer"] = None
+    queue: HolderQueue = None
+    unique: Holder = ""
 
 
 @route("GET /v1/tasks/{task_id}/answer", "Read the answer to a signal", Way.ANSWER)

@@ -84,11 +84,6 @@ def answer_name(signal: str, number: int) -> str:
     return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(answer {number})"
 
 
-def read_name(signal: str, number: int) -> str:
-    """The name of the wait by which a loop has read that signal."""
-    return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(read {number})"
-
-
 def close_name(signal: str) -> str:
     """The name of the step that closes the signals of this name."""
     return f"{signal}{SEPARATOR}(closed)"

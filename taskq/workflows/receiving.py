@@ -82,9 +82,7 @@ class _NextSignal(Waitable):
         self, run: Run, kinds: Sequence[SignalKind], idle_ms: int | None, after: int
     ) -> None:
         self.name, self._kinds, self._idle_ms = kinds[0].name, kinds, idle_ms
-        place, places = note_of(self.name, f"after {after}"), run.mailbox.places
-        count = places[place] = places.get(place, 0) + 1
-        self.place = place if count == 1 else f"{place} {count}"
+        self.place = run.mailbox.numbered(note_of(self.name, f"after {after}"), " ")
         run.steps.use(self.place, TIMER, True)
         self.timer = self.place if idle_ms else ""
         self._armed: Timer | StepResult | None = None
@@ -102,13 +100,14 @@ class _NextSignal(Waitable):
         """No later read brings an older signal, but another branch may take this one."""
         if self._found is not None and self._found[0].name not in run.mailbox.taken:
             return self._found
-        oldest = None
-        for kind in self._kinds:
-            signal = run.mailbox.oldest(kind, in_loop=True)
-            if signal is not None and (oldest is None or signal.number < oldest[0].number):
-                oldest = signal, kind
-        self._found = oldest
-        return oldest
+        mailbox, steps = run.mailbox, run.history.steps
+        if found := [(one, kind) for kind in self._kinds if (one := mailbox.replayed(kind.name))]:
+            self._found = min(found, key=lambda pair: steps[read_of(pair[0])].number)
+        else:
+            unread = [(mailbox.oldest(kind, in_loop=True), kind) for kind in self._kinds]
+            found = [(signal, kind) for signal, kind in unread if signal]
+            self._found = min(found, key=lambda pair: pair[0].number, default=None)
+        return self._found
 
     def _close(self, run: Run) -> Step | None:
         """The step that has closed the last of its signals."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from shlex import quote
 from typing import Any
 from uuid import UUID, uuid4
@@ -29,7 +30,7 @@ from taskq.cli.terminal.output import note, print_answer, print_json, write_byte
 from taskq.client import Client
 from taskq.client.core import finish, thread_core
 from taskq.client.features.talking import TimeLimit, wait_for_answer
-from taskq.errors import OutcomeUnknown
+from taskq.errors import NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
@@ -105,12 +106,17 @@ def signal_command(
     size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     with connected(url, request_timeout) as client:
-        to = None if new else _receiver(client, words[0], queue, unique).bytes
+        # A repeated ask must find its answer, also if the key has another task by now.
+        by_key = (queue, unique) if ask and unique and not new else (None, "")
+        to = None if new or by_key[1] else _receiver(client, words[0], queue, unique).bytes
         if encryption is not None:
             value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), to or b"")
         elif to and not is_clear:
             _refuse_if_encrypted(client, UUID(bytes=to))
-        task_id, is_known = _send(client, Deliver(name, key, value, to, new, ask))
+        elif not (new or is_clear):
+            with suppress(NotFound):
+                _refuse_if_encrypted(client, _receiver(client, "", queue, unique))
+        task_id, is_known = _send(client, Deliver(name, key, value, to, new, ask, *by_key))
         concerns(task_id)
         document = {"id": task_id, "name": name, "key": key, "known": is_known}
         if ask:

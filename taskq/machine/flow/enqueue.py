@@ -97,7 +97,12 @@ def _enqueue_once(
 
 
 def enqueue_one(
-    state: State, draft: Draft, written: dict[str, str], *, may_join: bool = True
+    state: State,
+    draft: Draft,
+    written: dict[str, str],
+    *,
+    may_join: bool = True,
+    needs_room: bool = True,
 ) -> Enqueued | Refusal:
     """Submits a task with its terms, which are as on the wire. Without `may_join`, a task whose
     unique key is taken becomes the successor.
@@ -125,7 +130,7 @@ def enqueue_one(
     ):
         return answer
     refusal = None
-    if not new.parent:  # the parent of a child has asked for room
+    if needs_room and not new.parent:  # the parent of a child has asked for room
         replaced = newest_waiting(state, hold) if hold and terms.on_conflict == REPLACE else None
         refusal = why_no_room(state, draft, replaced) or why_held_back(state, new)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
@@ -166,7 +171,7 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
             return refuse(ErrorCode.NOT_FOUND, text)
     task = draft.task
-    if task.parent and (refusal := why_no_slot(state, task, terms)) is not None:
+    if task.parent and (refusal := why_no_slot(state, task.parent, task.queue, terms)) is not None:
         return refusal
     if task.terms is None and terms != NO_TERMS:
         task.terms = terms

@@ -50,7 +50,11 @@ def keep_receipt(state: State, owner: bytes, name: str, *fields: Any) -> None:
 
 def find_receipt(state: State, owner: bytes, name: str) -> list[Any]:
     """The fields that `keep_receipt` has noted; empty without a receipt."""
-    digest = _digest(owner, name)
+    return fields_of(state, _digest(owner, name))
+
+
+def fields_of(state: State, digest: bytes) -> list[Any]:
+    """The same by the id of the receipt."""
     note = state.tasks.forgotten_ids.note_of(digest)
     return unpack(note[ID_SIZE:]) if note.startswith(digest) else []
 

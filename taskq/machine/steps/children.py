@@ -31,7 +31,7 @@ _OUTCOMES: Final = {
     EXPIRED: StepOutcome.EXPIRED.value,
 }
 # Ends the reason of a dead child whose work is done by another one.
-REPLACED: Final = " (replaced in a redrive of its parent)"
+REPLACED: Final = " (replaced in a redrive of its workflow)"
 # Of the error of a child whose parent has no room left, so many bytes are kept.
 _SHORT_ERROR_SIZE: Final = 200
 
@@ -72,15 +72,22 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
     return refusal is None
 
 
-def note_replaced(state: State, head: StepsHead, dropped: StoredStep) -> None:
-    """A redrive of the parent does the work of a step anew. If its child is dead, it must never run
-    again, also when the parent is gone. So the child's own reason says so."""
-    if dropped.kind != CHILD or dropped.child_id is None or state.lacks(levels.REPLACED_CHILDREN):
+def note_replaced(state: State, head: StepsHead, step: StoredStep) -> None:
+    """A redrive of an ancestor does the work of a step anew. If its child is dead, that must never
+    run again, also when its parent is gone. So its own reason says so, and `chores.py` goes on to
+    its children. A shielded child is an undo, which is still owed."""
+    if step.kind != CHILD or step.child_id is None or state.lacks(levels.REPLACED_CHILDREN):
         return
-    task = state.tasks.load(dropped.child_id)
-    if task is not None and task.parent == head.id and task.state == DEAD:
+    task, memory = state.tasks.load(step.child_id), state.memory(Workflows)
+    if task is None or task.parent != head.id or steps.SHIELDED_HEADER in task.headers:
+        return
+    if task.state == DEAD and not task.reason.endswith(REPLACED):
         task.reason = task.reason[: REASON_SIZE_MAX - len(REPLACED)] + REPLACED
         state.tasks.save(task)
+    own = memory.find_head(state, task.id)
+    if own is not None and own.depth > head.depth:  # ids can be used again, so parents may circle
+        own.is_replaced = True
+        memory.add_chore(state, own)
 
 
 def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusal | None:

@@ -1,8 +1,9 @@
 """Work that grows with the steps of a task, and is therefore done in pieces.
 
     sweep   cancels open children
+    replace marks the dead descendants of a child whose work a redrive does anew
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
-    hand on moves the unread signals of a completed task to the next one of its key (`mailbox.py`)
+    hand on moves the unread signals of an ended task to the next one of its key (`mailbox.py`)
     search  when a task has ended, marks the signals that it has read below feature level 4, and
             tells the workflows that wait for its answers
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
@@ -58,12 +59,7 @@ def do_chores(state: State) -> None:
     memory = state.memory(Workflows)
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
         head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
-        if not (
-            _sweep(state, head)
-            and _drop(state, head)
-            and _hand_on(state, head)
-            and _search(state, head)
-        ):
+        if not all(one(state, head) for one in (_sweep, _replace, _drop, _hand_on, _search)):
             memory.chores.add(state.elapsed, head.id)
             return
         head.has_chore = False
@@ -141,6 +137,16 @@ def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -
         cancel(state, child, force=sweep == BY_FORCE)
 
 
+def _replace(state: State, head: StepsHead) -> bool:
+    """Returns whether nothing is left to do."""
+    if not head.is_replaced:
+        return True
+    for _, step in _next_steps(state.memory(Workflows), head):
+        note_replaced(state, head, step)
+    head.is_replaced = head.cursor > 0
+    return not head.is_replaced
+
+
 def _drop(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do. After a restart, open children go on."""
     if not head.drop_from:
@@ -196,6 +202,7 @@ def _hand_on(state: State, head: StepsHead) -> bool:
     """Returns whether nothing is left to do."""
     if not head.hands_on:
         return True
+    head.kept_to = 0  # it must see all signals
     for _, step in _next_steps(state.memory(Workflows), head):
         if step.start:
             mailbox.hand_on(state, head, step)

@@ -188,7 +188,7 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
     if task.id == state.memory(Workflows).wanted_child:
         return None
     if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
-        text = f"task {shown(task.id)} was replaced when task {shown(task.parent)} was redriven"
+        text = f"task {shown(task.id)} was replaced when its workflow was redriven"
         return refuse(ErrorCode.WRONG_STATE, f"{text}, so it would repeat work: delete it instead")
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
@@ -250,7 +250,7 @@ STEPS = Feature(
     ),
     tally=StepTally,
     redrive=_why_no_redrive,
-    keeps_id=_keeps_id,
+    keeps_id=lambda state, one: _keeps_id(state, one) or mailbox.keep_longer(state, one),
     cause=questions.why_suspended,
     steps=StepHooks(
         moved=_moved,

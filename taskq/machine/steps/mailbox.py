@@ -7,17 +7,20 @@
       or is being cancelled                     starts when the holder has ended
 
 Such a signal moves if it would otherwise never be read. A holder that restarts may never end, so it
-takes the signals of its successor. One that leaves its loop and completes hands its unread ones on,
+takes the signals of its successor. One that completes or is replaced hands its unread ones on,
 as if they had been sent a moment later. Each move leaves a receipt, by which askers follow.
 `chaos/models/mailbox.py` shows what goes wrong without each of these rules.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.flow.lines.slots import why_no_slot
+from taskq.machine.flow.repeats import STEP_MS_MAX
 from taskq.machine.flow.unique import Hold, find_hold, key_in, living_hold, outlast
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
@@ -27,6 +30,7 @@ from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps import answers, waking
 from taskq.machine.steps.memory import Workflows
+from taskq.machine.steps.questions import find_key
 from taskq.machine.steps.records import (
     SIGNAL,
     TIMER,
@@ -36,11 +40,11 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.steps.runs import put_steps
 from taskq.machine.steps.signals import is_closed
-from taskq.machine.store.task import COMPLETED, Draft, Task, no_task, shown
+from taskq.machine.store.task import BEGUN, CANCELLED, COMPLETED, DEAD, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
-from taskq.messages.steps import SEPARATOR, PutSteps, Signal, Signalled, Timer
-from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER
+from taskq.messages.steps import SEPARATOR, FindKey, PutSteps, Signal, Signalled, Timer
+from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 
 # In place of a signal's name, the receipt of the task that hands a unique key's signals on.
 _HANDING: Final = ""
@@ -51,50 +55,59 @@ _RETRY_AFTER_MS: Final = 10
 
 def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
     """Refused: as a signal and a submit are."""
-    if (command.task_id is None) == (command.start is None):
-        return refuse(ErrorCode.INVALID_REQUEST, "exactly one of task_id and start is required")
+    if [command.task_id, command.start, command.unique or None].count(None) != 2:
+        text = "exactly one of task_id, start and unique is required"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
     signal = Signal(command.task_id or b"", command.name, command.key, command.value)
-    if command.start is None:
+    if command.task_id is not None:
         return waking.signal(state, signal, asked=bool(command.ask))
-    new = NewTask(*command.start)  # a list, as it came
-    if not new.terms.get("unique"):
-        return refuse(ErrorCode.INVALID_REQUEST, "start: the task needs a unique key")
+    queue, unique = _address(command)
+    if not (queue and unique):
+        text = "start: the task needs a unique key" if command.start else "unique: requires queue"
+        return refuse(ErrorCode.INVALID_REQUEST, text)
     if (refusal := waking.why_invalid(signal) or waking.why_too_large(signal.value)) is not None:
         return refusal
-    key, name = key_in(new.queue, new.terms["unique"]), signal.name + SEPARATOR + signal.key
-    if earlier := _earlier_receiver(state, new, key, name):
+    key, name = key_in(queue, unique), signal.name + SEPARATOR + signal.key
+    if earlier := _earlier_receiver(state, key, name):
         return Signalled(earlier, known=True)
+    receiver = _why_not_yet(state, key) or _addressee(state, command)
+    if isinstance(receiver, Refusal):
+        return receiver
+    start = pack(*command.start) if command.start else b""
+    reply = waking.signal(
+        state, signal._replace(task_id=receiver), asked=bool(command.ask), start=start
+    )
+    if isinstance(reply, Signalled):
+        _keep_receiver(state, key, name, receiver)
+    return reply
+
+
+def _address(command: Deliver | DeliverFromRun) -> tuple[str, str]:
+    """The queue and the unique key that a signal is sent to; empty if it is sent to an id."""
+    if command.start is None:
+        return command.queue or "", command.unique
+    new = NewTask(*command.start)  # a list, as it came
+    return new.queue, new.terms.get("unique", "")
+
+
+def _why_not_yet(state: State, key: bytes) -> Refusal | None:
     handing = answers.find_receipt(state, key, _HANDING)
     if handing and (head := state.memory(Workflows).read_head(handing[0])) and head.hands_on:
         text = "earlier signals are being handed on to the next task of this unique key"
         return refuse(ErrorCode.TOO_MANY_REQUESTS, text, _RETRY_AFTER_MS)
-    receiver = _receiver(state, new, key, signal.name)
-    if isinstance(receiver, Refusal):
-        return receiver
-    reply = waking.signal(
-        state, signal._replace(task_id=receiver), asked=bool(command.ask), start=pack(*new)
-    )
-    if isinstance(reply, Signalled):
-        answers.keep_receipt(state, key, name, receiver)
-    return reply
+    return None
 
 
-def _earlier_receiver(state: State, new: NewTask, key: bytes, name: str) -> bytes:
-    """The task of the unique key that has got this signal before, or empty bytes."""
-    if receipt := answers.find_receipt(state, key, name):
-        return bytes(receipt[0])
-    hold = find_hold(state, key)
-    for task_id in filter(None, [new.id, *([hold.holder, hold.successor] if hold else [])]):
-        head = state.memory(Workflows).read_head(task_id)
-        if head is not None and waking.knows_signal(state, head, name):
-            task = state.tasks.load(task_id)
-            if task is not None and task.queue == new.queue:
-                return task_id
-    return b""
+def _addressee(state: State, command: Deliver | DeliverFromRun) -> bytes | Refusal:
+    if command.start is not None:
+        return _receiver(state, NewTask(*command.start), command.name, needs_room=True)
+    holder = find_key(state, FindKey(*_address(command)), None)
+    return holder if isinstance(holder, Refusal) else holder.task_id
 
 
-def _receiver(state: State, new: NewTask, key: bytes, signal: str) -> bytes | Refusal:
+def _receiver(state: State, new: NewTask, signal: str, *, needs_room: bool) -> bytes | Refusal:
     """The task that is to get a new signal. Submits it if need be."""
+    key = key_in(new.queue, new.terms["unique"])
     hold, draft = living_hold(state, key), Draft(list(new))
     task_id = hold and (hold.holder if _is_for_holder(state, hold, signal) else hold.successor)
     if hold and task_id:
@@ -103,7 +116,7 @@ def _receiver(state: State, new: NewTask, key: bytes, signal: str) -> bytes | Re
     if new.id and state.tasks.knows(new.id):
         return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new.id)} already")
     terms = {name: one for name, one in new.terms.items() if name not in (PAST_CAPS, SUBMITTER)}
-    made = enqueue_one(state, draft, terms, may_join=False)
+    made = enqueue_one(state, draft, terms, may_join=False, needs_room=needs_room)
     return made if isinstance(made, Refusal) else made.task_id
 
 
@@ -118,6 +131,51 @@ def _is_for_holder(state: State, hold: Hold, signal: str) -> bool:
     unique_for_ms = 0 if holder.terms is None else holder.terms.unique_for_ms
     is_only = not hold.successor and hold.since_ms + unique_for_ms > state.elapsed
     return is_only or not is_closed(state, holder.id, signal)
+
+
+# --- repeats --------------------------------------------------------------------------------------
+
+
+def _keep_receiver(state: State, key: bytes, name: str, task_id: bytes) -> None:
+    answers.keep_receipt(state, key, name, task_id, name, state.elapsed)
+
+
+def _earlier_receiver(state: State, key: bytes, name: str) -> bytes:
+    """The task of the unique key that has got this signal before, or empty bytes."""
+    if (receipt := answers.find_receipt(state, key, name)) and _still_counts(state, *receipt):
+        return bytes(receipt[0])
+    hold = find_hold(state, key)
+    tasks = [hold.holder, hold.newest] if hold else []
+    return next((one for one in tasks if _knows(state, one, name)), b"")
+
+
+def _knows(state: State, task_id: bytes, name: str) -> bool:
+    head = state.memory(Workflows).read_head(task_id)
+    return head is not None and waking.knows_signal(state, head, name)
+
+
+def _still_counts(state: State, task_id: bytes, name: str, since_ms: int) -> bool:
+    """Whether a repeat of a signal belongs to the task that has got it. An answer may take days, so
+    the repeat window begins at the task's end. A dead task may yet be redriven."""
+    if state.window_end(since_ms) > state.elapsed:
+        return True
+    if (task := state.tasks.load(task_id)) is None:
+        return state.tasks.knows(task_id)
+    has_ended = task.state >= COMPLETED and task.state != DEAD
+    if has_ended and state.window_end(task.ended_ms) <= state.elapsed:
+        return False
+    return _knows(state, task_id, name)
+
+
+def keep_longer(state: State, digest: bytes) -> bool:
+    """An id's time is over. Gives it more, in growing steps, if it is a receipt that counts."""
+    match answers.fields_of(state, digest) if state.step_counts.is_used else []:
+        case [bytes(task_id), str(name), int(since)] if _still_counts(state, task_id, name, since):
+            step_ms = min(state.elapsed - since, STEP_MS_MAX) + 1
+            state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms), digest)
+            return True
+        case _:
+            return False
 
 
 # --- from a workflow ------------------------------------------------------------------------------
@@ -141,10 +199,8 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
 
 def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any] | Refusal:
     """Starts the sender's timer. Returns it as one of `StoredStep.askers`; empty if it is over."""
-    new = None if command.start is None else NewTask(*command.start)
-    hold = new and find_hold(state, key_in(new.queue, new.terms.get("unique", "")))
-    if command.sender == (hold.holder if hold else command.task_id):
-        return refuse(ErrorCode.INVALID_REQUEST, "a workflow cannot ask itself")
+    if (refusal := _why_deadlock(state, command)) is not None:
+        return refusal
     stored = put_steps(state, PutSteps(command.sender, command.token, timers=[timer]))
     if isinstance(stored, Refusal):
         return stored
@@ -154,6 +210,22 @@ def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any]
     if head is None or found is None or found[1].kind != TIMER or found[1].outcome:
         return []
     return [head.id, head.origin, found[0]]
+
+
+def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
+    """A workflow waits for its receiver as for a child."""
+    queue, unique = _address(command)
+    hold = find_hold(state, key_in(queue, unique)) if queue and unique else None
+    task_id = hold.holder if hold else command.task_id
+    if command.sender == task_id:
+        return refuse(ErrorCode.INVALID_REQUEST, "a workflow cannot ask itself")
+    if task_id and (task := state.tasks.load(task_id)) and task.terms:
+        has_slot = task.terms.until_end and task.steps & BEGUN
+        return None if has_slot else why_no_slot(state, command.sender, task.queue, task.terms)
+    with suppress(ValueError):  # the submit says what is wrong
+        terms = read_terms(NewTask(*command.start).terms if command.start else {})
+        return why_no_slot(state, command.sender, queue, terms)
+    return None
 
 
 def _note_asker(state: State, task_id: bytes, name: str, asker: list[Any]) -> Refusal | None:
@@ -186,7 +258,7 @@ def why_out_of_scope(state: State, command: Any, scope: KeyScope) -> Refusal | N
         task = state.tasks.load(task_id)
         if task is None or not scope.covers(task.queue):
             return no_task(task_id)
-    if command.start is None or scope.covers(queue := NewTask(*command.start).queue):
+    if not (queue := _address(command)[0]) or scope.covers(queue):
         return None
     text = f"the key is limited to the queues {scope.pattern}, which does not include {queue}"
     return refuse(ErrorCode.PERMISSION_DENIED, text)
@@ -220,17 +292,20 @@ def take_back(state: State, head: StepsHead, successor: Task, signal: StoredStep
 
 
 def begin_handing_on(state: State, task: Task, head: StepsHead) -> None:
-    """A task has ended. Only one whose loop has read a signal hands on, or it might never stop."""
-    if task.state == COMPLETED and head.start_count and head.has_looped and task.terms:
-        head.hands_on, head.kept_to = True, 0
+    """A task has ended. If it has completed without reading a signal, so might all after it."""
+    has_read = task.state == COMPLETED and (head.read_count or head.key_high)
+    is_replaced = task.state == CANCELLED and task.reason.startswith("replaced by")
+    if head.start_count and task.terms and (has_read or is_replaced):
+        head.hands_on = True
         answers.keep_receipt(state, key_in(task.queue, task.terms.unique), _HANDING, task.id)
         state.memory(Workflows).add_chore(state, head)
 
 
 def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:
-    """Sends a signal of a completed task anew. If that is refused, it stays there, unread."""
+    """Sends a signal of an ended task anew. The next task takes the room of that one. If it is
+    refused for another reason, the signal stays where it is, unread."""
     new, name = NewTask(*unpack(signal.start)), signal.name.partition(SEPARATOR)[0]
-    receiver = _receiver(state, new, key_in(new.queue, new.terms["unique"]), name)
+    receiver = _receiver(state, new, name, needs_room=False)
     if (
         isinstance(receiver, Refusal)
         or receiver == head.id
@@ -250,7 +325,7 @@ def _move(state: State, origin: StepsHead, signal: StoredStep, receiver: bytes) 
     memory.work_left -= _MOVE_WORK
     memory.remove(state, origin, signal.made, signal)
     _set_askers(state, receiver, signal.name, list(signal.askers))
-    answers.keep_receipt(state, key_in(new.queue, new.terms["unique"]), signal.name, receiver)
+    _keep_receiver(state, key_in(new.queue, new.terms["unique"]), signal.name, receiver)
     answers.keep_receipt(state, origin.id, signal.name, new.queue, receiver)
     answers.note_outcome(state, origin.id, signal)
     return True

@@ -160,10 +160,11 @@ class StepsHead:
         self.key_low = self.key_high = 0
         # Whether a workflow may wait for the answer to one of its signals.
         self.has_askers = False
-        # How many signals have a `start`; whether a loop has read a signal; and whether the task
-        # has completed, and `chores.py` is handing the former on to the next task of its key.
+        # How many signals have a `start`, and whether `chores.py` is handing them on.
         self.start_count = 0
-        self.has_looped = self.hands_on = False
+        self.hands_on = False
+        # Whether `chores.py` is telling its children that a redrive has replaced an ancestor.
+        self.is_replaced = False
 
     @property
     def whole_size(self) -> int:
@@ -173,10 +174,10 @@ class StepsHead:
     def encode(self) -> bytes:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
-        mailbox: list[Any] = [self.has_askers, self.start_count, self.has_looped, self.hands_on]
-        if self.reads or self.read_count or self.key_high or any(mailbox):
+        latest: list[Any] = [self.has_askers, self.start_count, self.is_replaced, self.hands_on]
+        if self.reads or self.read_count or self.key_high or any(latest):
             later += [self.read_count, self.reads, self.key_low, self.key_high]
-            later += mailbox if any(mailbox) else []
+            later += latest if any(latest) else []
         else:
             del later[5 if self.passed else 4 if self.kept_to else 1 if self.counted else 0 :]
         # fmt: off
@@ -214,7 +215,7 @@ class StepsHead:
         if len(later) > 5:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         if len(later) > 9:
-            head.has_askers, head.start_count, head.has_looped, head.hands_on = later[9:13]
+            head.has_askers, head.start_count, head.is_replaced, head.hands_on = later[9:13]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

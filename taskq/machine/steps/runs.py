@@ -369,7 +369,9 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
             state.output.step_ended(state, task, result.name)
     dropped = {step.name: step for _, step in wanted.replaced}
     for child in wanted.children:
-        if not (child.name in dropped and redrive_child(state, head, child, dropped[child.name])):
+        if child.name in dropped and redrive_child(state, head, child, dropped[child.name]):
+            del dropped[child.name]
+        else:
             add_child(state, task, head, child)
     for step in dropped.values():
         note_replaced(state, head, step)

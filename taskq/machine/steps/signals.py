@@ -41,7 +41,6 @@ from taskq.messages.steps import (
     SEPARATOR,
     StepKind,
     close_name,
-    read_name,
 )
 
 CLOSE: Final[str] = StepKind.CLOSE.value
@@ -57,7 +56,6 @@ def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
             state.view.put(key, record[:8] + keys.u64(result.made))
             head.read_count += len(record) == 8
             memory, number = state.memory(Workflows), keys.from_u64(record[:8])
-            head.has_looped |= result.name == read_name(name, number)
             if head.start_count and (signal := memory.step_at(head.id, number)) and signal.start:
                 memory.change(state, head, signal, start=b"")
 

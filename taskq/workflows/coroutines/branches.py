@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
+from taskq.messages.steps import Step
 from taskq.workflows.coroutines.awaiting import chain_of, handled_by, is_awaited, timers_of
 from taskq.workflows.runs.cancel import Caller, Shield
 from taskq.workflows.runs.history import LAST
@@ -48,6 +49,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
+        # The signals that its maker had yet to answer when it was made.
+        self.owed: list[Step] = []
         # How many of its tasks hold back an exception.
         self.leaving_count = 0
         # What it gets in place of the CancelledError that ends its wait.

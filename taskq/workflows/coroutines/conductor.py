@@ -203,6 +203,7 @@ class Conductor:
         """Makes a task of the run."""
         self.run.steps.has_had_branches = self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self.branches.get(self._main))
+        branch.owed = self.run.mailbox.share(branch)
         self._starting_count += 1
         try:
             task = make(branch)
@@ -213,7 +214,8 @@ class Conductor:
         return task
 
     def _branch_ended(self, task: asyncio.Task[Any]) -> None:
-        del self.branches[task]
+        branch = self.branches.pop(task)
+        self.run.mailbox.give_up(branch.owed, branch)
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
         else:

@@ -9,7 +9,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage, read_name
+from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage
 
 # The kinds of step, as plain strings: a member of an Enum takes longer to look up.
 CHILD: Final = StepKind.CHILD.value
@@ -56,7 +56,7 @@ def mark_of(signal: Step) -> str:
 
 def read_of(signal: Step) -> str:
     """The name of the step by which a loop has taken a signal."""
-    return read_name(signal.name, signal.number)
+    return note_of(signal.name.partition(SEPARATOR)[0], f"read {signal.number}")
 
 
 def note_of(name: str, subject: str) -> str:
@@ -121,6 +121,8 @@ class History:
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
         self.taken: set[str] = set()
+        # By name, the signals that loops have taken, in that order.
+        self.looped: dict[str, list[Step]] = {}
 
     def add(self, pages: Sequence[StepPage]) -> bool:
         """Takes in the pages of one read. Results that came after the first page are left for the
@@ -177,6 +179,8 @@ class History:
             self.winners[step.name] = kind, source
             if kind == SIGNAL:
                 self.taken.add(source)
+                if (signal := self.signals.get(source)) and step.name == read_of(signal):
+                    self.looped.setdefault(source.partition(SEPARATOR)[0], []).append(signal)
 
 
 class Histories:

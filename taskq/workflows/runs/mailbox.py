@@ -4,8 +4,9 @@ A signal is *taken* by the step that names it as its winner. For `Signal.wait` t
 step. For `each` it is `signal/(read N)`, after the signal's own number. So a loop counts nothing,
 and finds its signals again after a deploy has changed the loops around it.
 
-A signal that may be asked is *owed* an answer from then on. If its reader waits for the next one
-of that name instead, the run stores that there will be none.
+A signal that may be asked is *owed* an answer from then on. Once its reader waits for the next one
+of that name, and the asyncio tasks that it has made meanwhile have ended, the run stores that there
+will be none.
 """
 
 from __future__ import annotations
@@ -18,9 +19,17 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.errors import NotAnswered
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import SEPARATOR, Step, StepResult, answer_name
+from taskq.messages.steps import SEPARATOR, Step, StepResult, answer_name, close_name
 from taskq.workflows.runs.cancel import Caller
-from taskq.workflows.runs.history import ANSWER, MARK_ERROR, SIGNAL, WAIT, mark_of, read_of
+from taskq.workflows.runs.history import (
+    ANSWER,
+    MARK_ERROR,
+    NOTE,
+    SIGNAL,
+    WAIT,
+    mark_of,
+    note_of,
+)
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -51,14 +60,24 @@ class Mailbox:
         self.received_count = 0
         # The names that a loop of this run has found closed.
         self.closed: set[str] = set()
-        # How often a loop has waited at each place.
-        self.places: dict[str, int] = {}
+        # How often `numbered` has got each name.
+        self._counts: dict[str, int] = {}
         # By name, how waits of this run read signals.
         self._schemas: dict[str, Schema] = {}
-        # For `_unread`, how many of the oldest signals of a name it may skip.
-        self._skipped: dict[tuple[str, bool], int] = {}
-        # By `name/key`, the signals that are owed an answer, each with its reader.
-        self._owed: dict[str, tuple[Step, Caller]] = {}
+        # By name, how many of `History.arrivals` and of `History.looped` the run is past.
+        self._past_arrivals: dict[str, int] = {}
+        self._past_looped: dict[str, int] = {}
+        # The invalid signals that its loops leave unread.
+        self._left: set[str] = set()
+        # By `name/key`, the signals that are owed an answer, each with the code that may give it.
+        self._owed: dict[str, set[Caller]] = {}
+        # By `name/key`, those of them whose readers have not gone on, each with its reader.
+        self._held: dict[str, tuple[Step, Caller]] = {}
+
+    def numbered(self, name: str, separator: str) -> str:
+        """A name for a step that the code does not name. From its second use on it has a number."""
+        count = self._counts[name] = self._counts.get(name, 0) + 1
+        return name if count == 1 else f"{name}{separator}{count}"
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -71,46 +90,56 @@ class Mailbox:
     def listen(self, kind: SignalKind) -> None:
         """The caller begins to wait for a signal, and so will not answer its last one."""
         self._schemas[kind.name] = kind.schema
-        if self._owed:
-            own = self._own(kind.name)
-            for signal, reader in self._owed_of(kind.name):
-                if signal is own or reader.heir is not None:
-                    self._refuse(signal, "it has gone on without answering")
+        if self._held:
+            caller = self._run.cancel.caller()
+            for signal, reader in self._held_of(kind.name):
+                if reader is caller or reader.heir is not None:
+                    del self._held[signal.name]
+                    self.give_up([signal], reader)
+
+    def replayed(self, name: str) -> Step | None:
+        """The next signal that a loop of an earlier run has taken. These come before all others, so
+        a deploy cannot put an old, unread signal between them."""
+        looped, index = self._history.looped.get(name, []), self._past_looped.get(name, 0)
+        while index < len(looped) and looped[index].name in self.taken:
+            index += 1
+        self._past_looped[name] = index
+        return looped[index] if index < len(looped) else None
 
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
-        """The signal that a wait would take. A loop also takes those that loops of earlier runs
-        have taken."""
-        for one in self._unread(kind.name, in_loop):
-            if one.name in self._history.taken or not self._is_skipped(one, kind.schema):
-                return one
-        return None
+        """The unread signal that a wait would take."""
+        unread = self._unread(kind.name)
+        return next((one for one in unread if not self._is_skipped(one, kind, in_loop)), None)
 
-    def _unread(self, name: str, in_loop: bool = False) -> Iterator[Step]:
-        history, key = self._history, (name, in_loop)
-        arrived = history.arrivals.get(name, [])
-        for index in range(self._skipped.setdefault(key, 0), len(arrived)):
-            one = arrived[index]
-            if one.name not in self.taken and (
-                one.name not in history.taken or (in_loop and read_of(one) in history.steps)
-            ):
-                yield one
-            elif index == self._skipped[key]:
-                self._skipped[key] += 1
+    def _unread(self, name: str) -> Iterator[Step]:
+        arrived, past = self._history.arrivals.get(name, []), self._past_arrivals
+        for index in range(past.setdefault(name, 0), len(arrived)):
+            key = arrived[index].name
+            if not (key in self.taken or key in self._history.taken or key in self._left):
+                yield arrived[index]
+            elif index == past[name]:
+                past[name] += 1
 
-    def _is_skipped(self, signal: Step, schema: Schema) -> bool:
-        """An invalid signal kills the task, so that it is not lost in silence. But if its sender
-        waits for an answer, that sender gets the error instead."""
-        run = self._run
-        is_marked = mark_of(signal) in self._history.steps  # it has killed the task before
-        if not (is_marked or (signal.asked and not run.codec.lack_of_key(signal, schema))):
+    def _is_skipped(self, signal: Step, kind: SignalKind, in_loop: bool) -> bool:
+        """An invalid signal kills a task that waits for it. But an asker gets the error instead.
+        And a loop serves other senders too, so it leaves the signal for code that can read it."""
+        run, schema = self._run, kind.schema
+        if mark_of(signal) in self._history.steps:  # it has killed the task before a redrive
+            return bool(run.steps.problem_with(signal, schema))
+        if not (signal.asked or in_loop) or run.codec.lack_of_key(signal, schema):
             return False
-        problem = run.steps.problem_with(signal, schema)
-        if problem and not is_marked:
-            text = "Task %s %s has refused the signal %r: %s."
+        note, steps = note_of(kind.name, f"skipped {signal.number}"), self._history.steps
+        if not (problem := run.steps.problem_with(signal, schema)):
+            return note in steps and close_name(kind.name) in steps  # the loop has ended without it
+        if note not in steps:
+            text = "Task %s %s passes over the signal %r, which it cannot decode: %s."
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)
+            run.exchange.pending.add_result(StepResult(note, NOTE))
+        self._left.add(signal.name)
+        if signal.asked:
             self.take(signal, mark_of(signal))
             self._refuse(signal, f"it cannot decode the signal: {problem}")
-        return bool(problem)
+        return True
 
     def check(self, signal: Step, kind: SignalKind, wait: str) -> None:
         """Halts the run if the signal that the step `wait` is about to take cannot be read."""
@@ -161,17 +190,34 @@ class Mailbox:
         in every run."""
         self.received_count += 1
         if kind.has_answer:
-            self._owed[signal.name] = signal, self._run.cancel.caller()
+            reader = self._run.cancel.caller()
+            self._owed[signal.name], self._held[signal.name] = {reader}, (signal, reader)
             _last_taken.set({**_last_taken.get({}), (self._run.state.task_id, kind.name): signal})
         elif signal.asked:
             self._refuse(signal, "it has read the signal, but declares no answer for it")
 
+    def share(self, branch: Caller) -> list[Step]:
+        """The caller has made an asyncio task. Returns the signals that this may answer, too."""
+        owed = [one for one in _last_taken.get({}).values() if one.name in self._owed]
+        for signal in owed:
+            self._owed[signal.name].add(branch)
+        return owed
+
+    def give_up(self, signals: list[Step], caller: Caller) -> None:
+        """This code will not answer these signals."""
+        for signal in signals:
+            if (callers := self._owed.get(signal.name)) is not None:
+                callers.discard(caller)
+                if not (callers or self._run.is_halted):
+                    self._refuse(signal, "it has gone on without answering")
+
     def answer(self, name: str, packed: bytes) -> None:
         """Answers the caller's last signal of this name, or else the one that an asyncio task has
         read for the caller. Raises RuntimeError if there is none."""
-        run, own, owed = self._run, self._own(name), self._owed_of(name)
-        found = [signal for signal, _ in owed if signal is own]
-        found = found or [signal for signal, reader in owed if reader.heir is run.cancel.caller()]
+        run, own = self._run, _last_taken.get({}).get((self._run.state.task_id, name))
+        found = [one for one, reader in self._held_of(name) if reader.heir is run.cancel.caller()]
+        if own is not None and own.name in self._owed:
+            found.append(own)
         if len(found) != 1:
             text = (
                 f"signal {name}: nobody has asked for this answer. Answer each signal once, in the "
@@ -180,6 +226,7 @@ class Mailbox:
             raise run.final(RuntimeError(text))
         step = answer_name(name, found[0].number)
         del self._owed[found[0].name]
+        self._held.pop(found[0].name, None)
         if run.steps.use(step, ANSWER, True) is None:
             run.exchange.store(run.codec.result(step, ANSWER, packed))
 
@@ -188,8 +235,5 @@ class Mailbox:
         if (step := answer_name(signal.name, signal.number)) not in self._history.steps:
             self._run.exchange.store(StepResult(step, ANSWER, None, NotAnswered.__name__, why))
 
-    def _own(self, name: str) -> Step | None:
-        return _last_taken.get({}).get((self._run.state.task_id, name))
-
-    def _owed_of(self, name: str) -> list[tuple[Step, Caller]]:
-        return [one for key, one in self._owed.items() if key.startswith(name + SEPARATOR)]
+    def _held_of(self, name: str) -> list[tuple[Step, Caller]]:
+        return [one for key, one in self._held.items() if key.startswith(name + SEPARATOR)]

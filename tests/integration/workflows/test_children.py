@@ -546,3 +546,23 @@ def test_a_dead_child_that_a_redrive_has_replaced_never_runs_again(app, work, ho
     with pytest.raises(taskq.RequestRefused, match="would repeat work"):
         app.client.steps.redrive(old.id)
     assert (work(), len(charges)) == (0, 2)
+
+
+def test_a_redrive_also_replaces_dead_grandchildren_but_no_undo(app, work):
+    fails = app.task(name="fails", max_retries=0)(lambda: 1 / 0)
+
+    @app.workflow
+    def payment():
+        fails.submit()
+        with taskq.shield():
+            fails.options(step="undo").submit()
+
+    handle = app.workflow(name="order", max_retries=0)(
+        lambda: payment.submit().result() / 0
+    ).submit()
+    work()
+    app.client.steps.redrive(handle.id)
+    charge, undo = sorted(one.id for one in app.client.tasks(state="dead"))
+    app.client.steps.redrive(undo)
+    with pytest.raises(taskq.RequestRefused, match="would repeat work"):
+        app.client.steps.redrive(charge)

@@ -122,12 +122,13 @@ def test_a_loop_without_idle_time_reads_what_a_break_has_left(app, work):
 def test_a_deploy_may_add_a_signal_to_a_loop(app, after):
     app.workflow(name="flow")(lambda: list(added.each(idle=HOUR)))
     handle = app.tasks["flow"].submit()
+    paid.send(handle, 2)
     added.send(handle, 1)
     after(1)
     deploy(app, "flow")(lambda: [value for _, value in taskq.each(paid, added, idle=HOUR)])
-    paid.send(handle, 2)
+    paid.send(handle, 3)
     after(HOUR)
-    assert handle.result(0) == [1, 2]
+    assert handle.result(0) == [1, 2, 3]
 
 
 def test_branches_share_the_signals_and_answer_their_own(app, after):
@@ -254,13 +255,13 @@ def test_a_workflow_that_leaves_its_loop_hands_its_signals_on(app, work):
     assert (last.result(0), first.status().unread_signals) == (52, 1)
 
 
-def test_a_workflow_without_a_loop_is_not_started_again(app, work):
-    once = app.workflow(name="once", unique=True)(lambda: paid.wait())  # noqa: PLW0108
+def test_a_workflow_that_reads_no_signal_is_not_started_again(app, work):
+    once = app.workflow(name="once", unique=True)(lambda: None)
     for _ in range(2):
         paid.send(once.spec(), start=True)
     work()
     (task,) = app.client.tasks()
-    assert app.client.status(task.id).unread_signals == 1
+    assert app.client.status(task.id).unread_signals == 2
 
 
 def test_start_needs_the_spec_of_a_unique_workflow(app):
@@ -319,22 +320,54 @@ def test_the_maker_of_a_reading_task_may_answer(app, work):
     assert [ask(handle, 0, key) for key in "12"] == [1, 2]
 
 
-def test_a_late_handler_cannot_answer_the_next_signal(app, work):
+def test_each_signal_may_have_a_handler_of_its_own(app, after):
     async def handle_one(item):
-        added.answer(Decimal(item))
+        await taskq.sleep_async(f"think {item}", item)
+        if item:
+            added.answer(Decimal(item))
 
     @app.workflow
     async def flow():
-        late = asyncio.create_task(handle_one(await added.wait_async()))
-        await added.wait_async(name="next")
-        await late
+        async with asyncio.TaskGroup() as group:
+            async for item in added.each():
+                group.create_task(handle_one(item))
 
     handle = flow.submit()
+    for item in (2, 0, 1):
+        added.send(handle, item, key=str(item))
+    after(1, 1)
+    assert [ask(handle, 0, key) for key in "12"] == [1, 2]
+    with pytest.raises(taskq.NotAnswered, match="gone on"):
+        ask(handle, 0, "0")
+
+
+def test_a_loop_leaves_an_invalid_signal_unread(cart, after, caplog):
+    handle = cart.submit("ann")
+    taskq.Signal("added").send(handle, "ten")
     added.send(handle, 1)
-    added.send(handle, 2, key="next")
+    after(HOUR, 60)
+    assert (handle.result(0), handle.status().unread_signals) == ([1], 1)
+    assert caplog.text.count("which it cannot decode") == 1
+
+
+@pytest.mark.parametrize("start", [True, False])
+def test_a_key_counts_from_the_end_of_its_receiver(cart, after, start):
+    cart.submit("ann")
+    with pytest.raises(TimeoutError):
+        added.ask(cart.spec("ann"), 1, key="a", start=start, timeout=0)
+    after(HOUR, 60, 599)
+    assert added.ask(cart.spec("ann"), 1, key="a", start=start, timeout=0) == 1
+
+
+def test_a_workflow_may_ask_the_same_receiver_again(app, cart, work):
+    @app.workflow
+    def flow() -> list[Decimal]:
+        keys = None, None, "a", "a"
+        return [added.ask(cart.spec("ann"), 1, start=True, key=key) for key in keys]
+
+    handle = flow.submit()
     work()
-    with pytest.raises(taskq.NotAnswered):
-        ask(handle, 0, "next")
+    assert handle.result(0) == [1, 2, 3, 3]
 
 
 def test_a_workflow_that_asks_holds_no_worker(app, cart, work):

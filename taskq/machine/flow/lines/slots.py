@@ -70,17 +70,17 @@ def keepers_from(state: State, task_id: bytes) -> list[Task]:
     return known[task_id]
 
 
-def why_no_slot(state: State, child: Task, terms: Terms) -> Refusal | None:
+def why_no_slot(state: State, parent: bytes, queue: str, terms: Terms) -> Refusal | None:
     """Refuses a child that needs room where an ancestor keeps a slot. Even if there is room now,
     enough such ancestors would fill it, and wait for their children for ever."""
     if not (terms.lane_concurrency or terms.limits):
         return None
-    for keeper in keepers_from(state, child.parent):
+    for keeper in keepers_from(state, parent):
         kept = keeper.terms or NO_TERMS
         shared = [one for one in limit_names(terms.limits) if one in limit_names(kept.limits)]
         if shared:
             where, advice = f"limit {shared[0]}", "give the child another limit, or none"
-        elif terms.lane_concurrency and (child.queue, terms.lane) == (keeper.queue, kept.lane):
+        elif terms.lane_concurrency and (queue, terms.lane) == (keeper.queue, kept.lane):
             where, advice = f"lane {kept.lane}", "give the child another lane, or none"
         else:
             continue

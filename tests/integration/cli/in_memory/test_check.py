@@ -225,6 +225,8 @@ def test_equal_findings_are_grouped(shop: Shop) -> None:
 
         return flow
 
+    # The broker's time stands still. Ids that pass it by half a second would be listed as older.
+    shop.broker.advance(3600)
     handles = [shop.begin(version("charge"), number) for number in range(5)]
     shop.deploy(version("pay"))
     (finding,) = shop.check()["findings"]

@@ -5,7 +5,7 @@ import pytest
 from taskq import commands
 from taskq.machine.steps import memory
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
-from taskq.messages.steps import VALUE_SIZE_MAX, Restart, StepResult, Timer, read_name
+from taskq.messages.steps import VALUE_SIZE_MAX, Restart, StepResult, Timer
 from tests.unit.machine.steps.runs import code
 
 
@@ -20,7 +20,7 @@ def closing(seen):
 def looping(runs, **terms):
     """The run of a workflow whose loop has read its first signal."""
     runs.do(sending(runs, "first", **terms))
-    runs.put(run := runs.run(), StepResult(read_name("go", 1), "wait", b'{"signal": "go/first"}'))
+    runs.put(run := runs.run(), StepResult("read", "wait", b'{"signal": "go/first"}'))
     return run
 
 
@@ -86,5 +86,34 @@ def test_no_signal_overtakes_those_that_are_taken_back(runs, monkeypatch):
 
 def test_a_workflow_cannot_ask_itself(runs):
     run = looping(runs)
-    asking = DeliverFromRun(run.task_id, run.token, *sending(runs, "1")[:-1], Timer("answer", 9))
+    asking = DeliverFromRun(run.task_id, run.token, *sending(runs, "1")[:5], Timer("answer", 9))
     assert "cannot ask itself" in runs.do(asking).message
+
+
+def test_a_workflow_cannot_ask_one_that_needs_its_slot(runs):
+    ordered = {"lane": "l", "lane_concurrency": 1, "until_end": 1}
+    run = runs.start(**ordered)
+    asking = DeliverFromRun(*run[:2], *sending(runs, "1", **ordered)[:5], Timer("answer", 9))
+    assert "until_end" in runs.do(asking).message
+
+
+def test_signals_are_handed_on_in_a_full_cluster(runs):
+    run = looping(runs)
+    runs.do(sending(runs, "1"))
+    runs.submit(b"", queue="other")
+    runs.configure(queue_depth_threshold=1)
+    runs.finish(run)
+    assert keys_of(runs, runs.run().task_id) == ["1"]
+
+
+def test_a_task_that_replaces_another_gets_its_signals(runs):
+    runs.do(sending(runs, "1"))
+    assert keys_of(runs, runs.start(unique="k", on_conflict="replace").task_id) == ["1"]
+
+
+def test_a_dead_task_keeps_its_keys(runs):
+    run = looping(runs)
+    runs.do(commands.TaskResult(*run[:2], False, None, "no", False))
+    runs.now += 86_400_000
+    runs.do(commands.Retain())
+    assert runs.do(sending(runs, "first")) == (run.task_id, True)

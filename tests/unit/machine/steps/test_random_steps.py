@@ -93,13 +93,15 @@ class Lives(Runs):
         pick, number = self.chance.choice, self.chance.randrange
         new = self.new_task()
         new = new._replace(terms=new.terms | {"unique": "k"})
-        to = pick([{"start": new}, {"start": new}, {"task_id": task_id}])
+        to = pick(
+            [{"start": new}, {"start": new}, {"task_id": task_id}, {"queue": "q", "unique": "k"}]
+        )
         signal, timer = ("go", str(number(40))), steps.Timer(pick(NAMES), pick([0, 5, 5_000]))
         found = getattr(self.machine.ask(steps.ReadSteps(run[0])), "steps", [])
         results = [steps.StepResult("go/(closed)", "(close)", b"%d/go" % number(12))]
         for one in [one for one in found if one.kind == "signal"][:1]:
             value = b'{"signal": "%s"}' % one.name.encode()
-            results.append(steps.StepResult(steps.read_name("go", one.number), "wait", value))
+            results.append(steps.StepResult(f"read {one.number}", "wait", value))
             results.append(steps.StepResult(steps.answer_name("go", one.number), "answer", b"1"))
         value = output.NewValue(pick("ab"), pick(VALUES), [number(3)])
         return pick(
