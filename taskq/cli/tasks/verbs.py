@@ -15,7 +15,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
-from itertools import islice
 from typing import Any, NamedTuple
 from uuid import UUID
 
@@ -27,8 +26,8 @@ from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
 from taskq.cli.terminal.quantity import count_text, counted, list_text
 from taskq.client import Client
-from taskq.client.core import finish, through_call
-from taskq.client.features.actions import ERROR_COUNT_MAX, ActionResult
+from taskq.client.core import finish, thread_core
+from taskq.client.features.actions import ActionResult
 from taskq.client.features.actions import purge as purge_all
 from taskq.client.features.search import FoundTask, TaskCount
 from taskq.commands import GetCluster
@@ -200,7 +199,7 @@ def purge(client: Client, queue: str, *, yes: bool) -> Outcome:
         confirm(question, "purge", "purged")
     outcome = Outcome(PURGE, waiting)
     with working(PURGE.done, waiting) as work:
-        outcome.add(finish(purge_all(through_call(client), queue, work.reach)))
+        outcome.add(finish(purge_all(thread_core(client), queue, work.reach)))
     return outcome
 
 
@@ -335,10 +334,7 @@ def _on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
     with working(verb.done, outcome.selected) as work:
         # A purge also ends the workflows that it wakes itself, by ending their relatives.
         for state in _WAITING if verb is PURGE and tasks.by_state else tasks.by_state:
-            which = {**tasks.where, "state": state}
-            if verb is REDRIVE:
-                which = {"task_ids": _in_order_of_end(client, which), "state": state}
-            _call(client, outcome, work, **which, as_of=tasks.as_of)
+            _call(client, outcome, work, **{**tasks.where, "state": state}, as_of=tasks.as_of)
         if verb is CANCEL and "state" not in tasks.where and outcome.done < outcome.selected:
             # A cancel follows the tasks that have gone on to another state since the count. This
             # comes last, because without a state the action also passes all tasks that have ended.
@@ -351,17 +347,9 @@ def _on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
     outcome.skipped = Counter({why: n for why, n in outcome.skipped.items() if why not in _MOVED})
     if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
         outcome.errors = {}
-    outcome.errors = dict(islice(outcome.errors.items(), ERROR_COUNT_MAX))
     if outcome.exact and (rest := outcome.selected - outcome.done - outcome.skipped.total()) > 0:
         outcome.skipped[SkipReason.CHANGED.value] = rest
     return outcome
-
-
-def _in_order_of_end(client: Client, where: Mapping[str, Any]) -> list[UUID]:
-    """Redriven tasks join the end of their queue, and an action on a filter takes the newest first.
-    This is the order of `taskq dead redrive`: a child comes before the parent that died of it."""
-    found = sorted((task.ended_at, task.id) for task in client.search(**where, args=False))
-    return [task_id for _, task_id in found]
 
 
 def _call(client: Client, outcome: Outcome, work: Work, **selection: Any) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from types import SimpleNamespace
 from typing import Any
-from uuid import UUID
 
 import pytest
 
@@ -82,14 +81,3 @@ def test_a_child_is_left_to_its_parent_if_the_filter_has_both(broker: Broker, ta
         outcome = taskq("redrive", "--all", "--yes", "--from-start", "--json")
     said = json.loads(outcome.stdout)
     assert (outcome.exit_code, said["skipped"]) == (0, {"left_to_parent": 1})
-
-
-@pytest.mark.parametrize("name", ["redrive --all --yes", "dead redrive --all"])
-def test_the_task_that_died_first_runs_first(
-    name: str, broker: Broker, taskq: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("taskq.client.features.actions.ACT_COUNT_MAX", 2)
-    client = broker.client()
-    ids = [dead(client) for _ in range(5)]
-    assert taskq(*name.split()).stdout == "5 tasks redriven.\n"
-    assert [str(UUID(bytes=one.task_id)) for one in client.worker().claim(["mails"], 5)] == ids
