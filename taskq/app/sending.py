@@ -102,14 +102,14 @@ class SignalSpec:
     ) -> None:
         self.client, self.to, self.source = addressee.client, addressee.to, addressee.source
         self.addressee, self.name, self.key, self.start = addressee, name, key, start
-        self._value = value
+        self.value = value
         self._is_step = current_workflow.get(None) is not None
 
     def sealed(self, receiver: bytes = b"") -> bytes:
         """The value as it is sent. Any workflow of the app takes it, unless `receiver` is an id."""
         if (encryption := self.addressee.encryption) is None:
-            return self._value
-        return encryption.first.seal(self._value, sealed.SIGNAL, self.name.encode(), receiver)
+            return self.value
+        return encryption.first.seal(self.value, sealed.SIGNAL, self.name.encode(), receiver)
 
     def blocking(self, ask: Timer | None = None) -> bool:
         """Sends it, and returns whether it was new. In a step, `ask` gets the answer."""

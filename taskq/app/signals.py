@@ -6,7 +6,6 @@ from datetime import datetime
 from functools import partial
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
-from uuid import UUID
 from zlib import crc32
 
 from taskq import sealed
@@ -19,6 +18,7 @@ from taskq.client.current_run import current_workflow
 from taskq.client.features.talking import TimeLimit, not_answered
 from taskq.client.handle import source_of
 from taskq.client.submission import TaskSpec
+from taskq.functions.rules import NoRetry
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.steps import (
     CLOSE_COUNT_MAX,
@@ -346,12 +346,25 @@ class _Ask:
         if run.is_direct:
             raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
         ms = DURATION_MS_MAX if timeout is None else max(duration_ms(timeout, "timeout"), 1)
-        name = _step_name(f"ask {signal.name} of", to, signal.key)
-        name = _shortened(run.mailbox.numbered(name, " #"))
-        if signal.key is None:  # unlike `step_key`, it stays the same after a redrive
-            signal.key = str(constant(run, note_of(name, "key"), UUID, run.host.new_uuid, True))
+        first = _step_name(f"ask {signal.name} of", to, signal.key)
+        name = _shortened(run.mailbox.numbered(first, " #"))
+        signal.key = signal.key or self._stored_key(run, first, name)
         timer = Timer(note_of(name, "answer"), ms)
         return name, timer, AnswerWait(run, timer.name, signal.name, has_timeout=bool(timeout))
+
+    def _stored_key(self, run: Run, first: str, name: str) -> str:
+        """Unlike `step_key`, it stays the same after a redrive. It is stored with a checksum of the
+        value. A value may differ in each run, but must not come under another number."""
+        checksum, displaced = f"{crc32(self.signal.value):08x}", run.mailbox.displaced_asks
+        if (first, checksum) in displaced:
+            advice = "Make them in the same order in each run, or give each a key"
+            raise run.fail(NoRetry(f"The asks {first!r} have changed their order. {advice}."))
+        key, stored = constant(
+            run, note_of(name, "key"), str, lambda: f"{run.host.new_uuid()} {checksum}", True
+        ).split()
+        if stored != checksum:
+            displaced.add((first, stored))
+        return key
 
     def result(self, run: Run, name: str, timer: Step) -> Any:
         """If an error kills the workflow, a redrive asks again with the same key."""

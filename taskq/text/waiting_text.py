@@ -70,10 +70,10 @@ def _held_text(cause: Cause, until: str) -> str:
         case WaitCode.BLOCKED:
             end = f"; that ends {until}" if cause.until_wall_ms else ""
             return f"Tasks of {by} are blocked{note}{end}."
-        case WaitCode.LANE_FULL | WaitCode.LIMIT_FULL:
-            its = f"limit {by}" if cause.code == WaitCode.LIMIT_FULL else f"lane {by}"
-            doing = "begun" if cause.tasks_ahead else "running"
-            return f"It is waiting for its {its} ({used} {doing}){_behind(cause)}."
+        case WaitCode.LANE_FULL:
+            return f"It is waiting for its lane {by} {_taken(cause, used)}."
+        case WaitCode.LIMIT_FULL:
+            return f"It is waiting for its limit {by} {_taken(cause, used)}."
         case WaitCode.LANE_ORDER:
             return f"It is waiting for its turn in lane {by}{_behind(cause)}."
         case WaitCode.RATE_USED | WaitCode.LANE_RATE_USED:
@@ -92,6 +92,10 @@ def _held_text(cause: Cause, until: str) -> str:
                 f" reservation ends {until} at the latest."
             )
     return f"It is waiting: {cause.code}."
+
+
+def _taken(cause: Cause, used: str) -> str:
+    return f"({used} begun){_behind(cause)}" if cause.tasks_ahead else f"({used} running)"
 
 
 def _behind(cause: Cause) -> str:

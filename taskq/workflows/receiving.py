@@ -103,6 +103,8 @@ class _NextSignal(Waitable):
         mailbox, steps = run.mailbox, run.history.steps
         if found := [(one, kind) for kind in self._kinds if (one := mailbox.replayed(kind.name))]:
             self._found = min(found, key=lambda pair: steps[read_of(pair[0])].number)
+        elif self._close(run) is not None:
+            self._found = None
         else:
             unread = [(mailbox.oldest(kind, in_loop=True), kind) for kind in self._kinds]
             found = [(signal, kind) for signal, kind in unread if signal]
@@ -110,9 +112,13 @@ class _NextSignal(Waitable):
         return self._found
 
     def _close(self, run: Run) -> Step | None:
-        """The step that has closed the last of its signals."""
-        steps = [run.history.steps.get(close_name(kind.name)) for kind in self._kinds]
-        return max(filter(None, steps), key=lambda one: one.number) if all(steps) else None
+        """The step that has ended the loop. If a deploy has added a kind since, that is open."""
+        steps = {one.name: run.history.steps.get(close_name(one.name)) for one in self._kinds}
+        closes = {name: step for name, step in steps.items() if step}
+        is_own = closes.keys() - run.mailbox.closed and not run.steps.has_had_branches
+        if not (is_own or len(closes) == len(steps)):
+            return None
+        return max(closes.values(), key=lambda one: one.number)
 
     def number(self, run: Run) -> int:
         found = self._oldest(run)
@@ -124,6 +130,8 @@ class _NextSignal(Waitable):
             run.mailbox.closed.update(kind.name for kind in self._kinds)
             return None
         (signal, kind), name = found, read_of(found[0])
+        if name not in run.history.steps:
+            run.mailbox.check_replayed([one.name for one in self._kinds])
         if run.steps.use(name, WAIT, True) is None:
             run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
@@ -131,7 +139,8 @@ class _NextSignal(Waitable):
         return signal, kind, signal_value(run, name, signal, kind.schema)
 
     def arm(self, run: Run) -> None:
-        if self._idle_ms is None:
+        run.mailbox.check_replayed([kind.name for kind in self._kinds])
+        if self._idle_ms is None or run.is_halted or self._oldest(run):
             return
         if run.lacks(levels.MAILBOX):
             advice = "run `taskq cluster upgrade`, and redrive the task"

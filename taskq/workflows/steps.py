@@ -299,6 +299,7 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
     if run.is_halted:
         raise Suspended
     run.cancel.check_restart()
+    run.mailbox.check_replayed()
     try:
         payload = run.definition.payload(run.codec.plain, args, kwargs)
     except TypeError as error:

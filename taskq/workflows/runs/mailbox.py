@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from taskq.errors import NotAnswered
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import SEPARATOR, Step, StepResult, answer_name, close_name
+from taskq.messages.steps import SEPARATOR, Step, StepResult, answer_name
 from taskq.workflows.runs.cancel import Caller
 from taskq.workflows.runs.history import (
     ANSWER,
@@ -29,6 +29,7 @@ from taskq.workflows.runs.history import (
     WAIT,
     mark_of,
     note_of,
+    read_of,
 )
 from taskq.workflows.runs.values import Schema
 
@@ -67,6 +68,10 @@ class Mailbox:
         # By name, how many of `History.arrivals` and of `History.looped` the run is past.
         self._past_arrivals: dict[str, int] = {}
         self._past_looped: dict[str, int] = {}
+        # The names for which `check_replayed` has passed.
+        self._checked: set[str] = set()
+        # Asks of an earlier run whose numbers other asks have now: each name, with a checksum.
+        self.displaced_asks: set[tuple[str, str]] = set()
         # The invalid signals that its loops leave unread.
         self._left: set[str] = set()
         # By `name/key`, the signals that are owed an answer, each with the code that may give it.
@@ -106,6 +111,22 @@ class Mailbox:
         self._past_looped[name] = index
         return looped[index] if index < len(looped) else None
 
+    def check_replayed(self, names: Sequence[str] = ()) -> None:
+        """Before a loop over these signals goes on, or a restart: halts the run if its code has
+        passed over signals that an earlier run has handled. Its state would lack them. Other
+        branches may still be on their way, so a run that has had some is not judged."""
+        steps, history = self._run.steps, self._history
+        if steps.has_had_branches or (names and self._checked.issuperset(names)):
+            return
+        self._checked.update(names)
+        for step, (kind, source) in history.winners.items():
+            signal = history.signals.get(source) if kind == SIGNAL else None
+            if signal is None or step in steps.used or step == mark_of(signal):
+                continue
+            if step == read_of(signal) or source.partition(SEPARATOR)[0] in names:
+                steps.changed(step, "has read a signal that this code passes over")
+                return
+
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
         """The unread signal that a wait would take."""
         unread = self._unread(kind.name)
@@ -130,7 +151,7 @@ class Mailbox:
             return False
         note, steps = note_of(kind.name, f"skipped {signal.number}"), self._history.steps
         if not (problem := run.steps.problem_with(signal, schema)):
-            return note in steps and close_name(kind.name) in steps  # the loop has ended without it
+            return False
         if note not in steps:
             text = "Task %s %s passes over the signal %r, which it cannot decode: %s."
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)

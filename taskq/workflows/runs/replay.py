@@ -124,7 +124,7 @@ class RunSteps:
                 ValueError(
                     f"the step name {name!r} is used twice in one run; give each step a name of "
                     'its own, such as f"mail {user.id}". A child gets one by .options(step=...), '
-                    "and a wait for a signal by name=..."
+                    "a send by a key= of its own, and a wait for a signal by name=..."
                 )
             )
         self.used[name] = None

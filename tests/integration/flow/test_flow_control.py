@@ -144,5 +144,5 @@ def test_the_status_names_the_task_ahead(cluster, capsys):
 
     flags = "--lane ann --lane-concurrency 1 --until-end --json"
     first, second = [json.loads(taskq(f"submit ordered {name} {flags}"))["id"] for name in "ab"]
-    assert f"behind task {first}" in taskq(f"status {second}")
+    assert f"behind task {first}" in " ".join(taskq(f"status {second}").split())
     assert json.loads(taskq(f"status {second} --json"))["waits"]["tasks_ahead"] == [first]

@@ -463,3 +463,56 @@ def test_a_step_that_a_signal_has_stopped_keeps_its_output(app, broker):
     handle = flow.submit()
     broker.run(app)
     assert list(handle.stream(timeout=0)) == ["half"]
+
+
+# --- deploys --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (lambda: list(added.each()), lambda: [next(added.each()), taskq.restart()]),
+        (lambda: [added.wait(name=one) for one in "abcd"], lambda: list(added.each())),
+        (lambda: list(taskq.each(added, paid)), lambda: list(paid.each())),
+    ],
+    ids=["an earlier restart", "a loop in place of waits", "one kind less"],
+)
+def test_new_code_cannot_forget_signals_in_silence(app, work, old, new):
+    handle = app.workflow(name="flow")(old).submit()
+    for item in (1, 2):
+        added.send(handle, item)
+    work()
+    deploy(app, "flow")(new)
+    added.send(handle, 3)
+    work()
+    assert "has read a signal that this code passes over" in error_of(handle)
+
+
+def test_a_further_kind_does_not_reopen_a_loop(app, after):
+    kinds = [added]
+
+    @app.workflow
+    def flow():
+        items = list(taskq.each(*kinds, idle=1))
+        taskq.sleep("ship", 5)
+        return len(items)
+
+    handle = flow.submit()
+    after(1)
+    kinds.insert(0, paid)
+    paid.send(handle)
+    after(5)
+    assert handle.result(0) == 0
+
+
+def test_asks_cannot_change_their_order(app, cart, broker):
+    items = [1, 2]
+
+    @app.workflow
+    def flow():
+        items.reverse()
+        return [added.ask(cart.spec("ann"), item, start=True) for item in items]
+
+    handle = flow.submit()
+    broker.run(app)
+    assert "changed their order" in error_of(handle)

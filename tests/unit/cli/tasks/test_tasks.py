@@ -170,7 +170,8 @@ def test_result_is_written_as_it_is(client: Client, taskq: Any) -> None:
 
 def test_waiting_too_short_is_5(client: Client, taskq: Any) -> None:
     task_id = running(client)
-    outcome = taskq("result", task_id, "--timeout", "5ms")
+    # With a prefix, the command has connected before its 5 ms begin.
+    outcome = taskq("result", str(task_id)[:-2], "--timeout", "5ms")
     assert outcome.exit_code == 5
     assert f"Task {task_id} did not finish within 0.005 s." in outcome.stderr
 

@@ -207,7 +207,7 @@ STEP_ROWS = {
     "SendSignal": lambda w: steps.SendSignal(*w.workflow(), w.take("sleeping"), "go", "1"),
     "Deliver": lambda w: mailbox.Deliver("go", "1", task_id=w.take("sleeping")),
     "Deliver start": lambda w: mailbox.Deliver(
-        "go", "1", start=w.task("lanes", unique=w.new_key("lanes"))
+        "go", "1", start=w.task("lanes", {"unique": w.new_name()})
     ),
     "DeliverFromRun": lambda w: mailbox.DeliverFromRun(
         *w.workflow(), "go", "1", task_id=w.take("sleeping"), ask=["answer", DAY]
