@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
@@ -107,6 +106,7 @@ def test_dead_tasks_of_an_older_cluster(older: Any, taskq: Any) -> None:
 def test_a_purge_of_an_older_cluster(older: Any, taskq: Any) -> None:
     older.answers["queues"] = [queue("mails", ready_low=2, scheduled=1)]
     older.core = Core()
-    older.core.call = AsyncMock(return_value=Purged(3, False))
+    replies = iter([older.answers["call"], Purged(3, False)])
+    older.answers["call"] = lambda *_: next(replies)
     assert taskq("queues", "purge", "mails").stdout == "Queue mails purged, 3 tasks cancelled.\n"
     assert older.questions == ["Cancel all waiting tasks of mails (3 at the moment)?"]

@@ -213,7 +213,7 @@ STEP_ROWS = {
         *w.workflow(), "go", "1", task_id=w.take("sleeping"), ask=["answer", DAY]
     ),
     "ReadAnswer": lambda w: mailbox.ReadAnswer(
-        w.do(steps.Signal(w.take("sleeping"), "go", "1")).task_id, "go", "1"
+        w.apply(steps.Signal(w.take("sleeping"), "go", "1"))[0].task_id, "go", "1"
     ),
     "FindReceiver": lambda w: steps.FindReceiver(*w.workflow(), "lanes", w.new_key("lanes")),
     "TaskResult child": lambda w: c.TaskResult(*w.last_child(), True),
