@@ -1,7 +1,7 @@
 """Work that grows with the steps of a task, and is therefore done in pieces.
 
     sweep   cancels open children
-    replace marks the dead descendants of a child whose work a redrive does anew
+    replace stops the descendants of a child whose work a redrive does anew
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
     hand on moves the unread signals of an ended task to the next one of its key (`mailbox.py`)
     search  when a task has ended, marks the signals that it has read below feature level 4, and
@@ -142,6 +142,8 @@ def _replace(state: State, head: StepsHead) -> bool:
     if not head.is_replaced:
         return True
     for _, step in _next_steps(state.memory(Workflows), head):
+        if head.phase != OPEN:  # else its own cancel does that
+            _cancel_child(state, head, step, SPARING)
         note_replaced(state, head, step)
     head.is_replaced = head.cursor > 0
     return not head.is_replaced

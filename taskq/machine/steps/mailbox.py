@@ -292,10 +292,10 @@ def take_back(state: State, head: StepsHead, successor: Task, signal: StoredStep
 
 
 def begin_handing_on(state: State, task: Task, head: StepsHead) -> None:
-    """A task has ended. If it has completed without reading a signal, so might all after it."""
-    has_read = task.state == COMPLETED and (head.read_count or head.key_high)
+    """A task has ended. The signal that has started it can start no other, because its id is
+    taken. So handing on comes to an end even if no task reads a signal."""
     is_replaced = task.state == CANCELLED and task.reason.startswith("replaced by")
-    if head.start_count and task.terms and (has_read or is_replaced):
+    if head.start_count and task.terms and (task.state == COMPLETED or is_replaced):
         head.hands_on = True
         answers.keep_receipt(state, key_in(task.queue, task.terms.unique), _HANDING, task.id)
         state.memory(Workflows).add_chore(state, head)

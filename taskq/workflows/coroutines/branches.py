@@ -44,7 +44,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.awaited: Any = None
         # None for the main branch.
         self.task: asyncio.Task[Any] | None = None
-        self.has_begun = self._has_failed = False
+        self.has_begun = self.has_failed = False
         # The step that it has called, if any, and when.
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
@@ -81,8 +81,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         except StopIteration:
             raise
         except Exception as error:
-            held = None if self._has_failed else self._conductor.undoing.hold(self, error)
-            self._has_failed = True
+            held = None if self.has_failed else self._conductor.undoing.hold(self, error)
+            self.has_failed = True
             if held is None:
                 self._conductor.undoing.failed(error)
                 raise

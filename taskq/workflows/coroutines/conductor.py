@@ -215,7 +215,10 @@ class Conductor:
 
     def _branch_ended(self, task: asyncio.Task[Any]) -> None:
         branch = self.branches.pop(task)
-        self.run.mailbox.give_up(branch.owed, branch)
+        if branch.has_failed or task.cancelled():
+            self.run.mailbox.failed.append((branch.owed, branch))
+        else:
+            self.run.mailbox.give_up(branch.owed, branch)
         if not task.cancelled() and self.run.is_halted:
             task.exception()  # not worth a log line: the next run gets it again
         else:

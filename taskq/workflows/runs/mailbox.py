@@ -76,7 +76,9 @@ class Mailbox:
         self._left: set[str] = set()
         # By `name/key`, the signals that are owed an answer, each with the code that may give it.
         self._owed: dict[str, set[Caller]] = {}
-        # By `name/key`, those of them whose readers have not gone on, each with its reader.
+        # Asyncio tasks that have failed or were cancelled, each after the signals that it owed.
+        self.failed: list[tuple[list[Step], Caller]] = []
+        # By `name/key`, the owed signals whose readers have not gone on, each with its reader.
         self._held: dict[str, tuple[Step, Caller]] = {}
 
     def numbered(self, name: str, separator: str) -> str:
@@ -112,11 +114,11 @@ class Mailbox:
         return looped[index] if index < len(looped) else None
 
     def check_replayed(self, names: Sequence[str] = ()) -> None:
-        """Before a loop over these signals goes on, or a restart: halts the run if its code has
-        passed over signals that an earlier run has handled. Its state would lack them. Other
-        branches may still be on their way, so a run that has had some is not judged."""
+        """Before a loop over these signals goes on, or without `names` at the function's end:
+        halts the run if its code has passed over signals that an earlier run has handled. Its state
+        would lack them. Until the end, another branch may still be on its way to them."""
         steps, history = self._run.steps, self._history
-        if steps.has_had_branches or (names and self._checked.issuperset(names)):
+        if names and (steps.has_had_branches or self._checked.issuperset(names)):
             return
         self._checked.update(names)
         for step, (kind, source) in history.winners.items():
@@ -231,6 +233,12 @@ class Mailbox:
                 callers.discard(caller)
                 if not (callers or self._run.is_halted):
                     self._refuse(signal, "it has gone on without answering")
+
+    def before_suspension(self) -> None:
+        """The workflow goes on without the asyncio tasks that have failed. Had one killed it, a
+        redrive would still answer."""
+        while self.failed:
+            self.give_up(*self.failed.pop())
 
     def answer(self, name: str, packed: bytes) -> None:
         """Answers the caller's last signal of this name, or else the one that an asyncio task has

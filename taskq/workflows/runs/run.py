@@ -215,6 +215,7 @@ class Run:
         """Halts the run until one of these waits may have ended. `has_locks`: a branch waits for a
         lock or the like."""
         self.steps.keep_interruptions()
+        self.mailbox.before_suspension()
         for waitable in waitables:
             waitable.arm(self)
         if self.state.output is not None:  # the next run must not tell the same again
@@ -265,6 +266,8 @@ class Run:
     def conclude(self, error: BaseException | None) -> None:
         """The function has ended, with this exception or without. What is left to store is
         requested."""
+        if error is None and self.history.looped and not self.is_halted:
+            self.mailbox.check_replayed()
         was_halted, self.phase = self.is_halted, RunPhase.CONCLUDED
         self.exchange.conclude()
         if not was_halted:

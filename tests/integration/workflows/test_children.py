@@ -554,6 +554,7 @@ def test_a_redrive_also_replaces_dead_grandchildren_but_no_undo(app, work):
     @app.workflow
     def payment():
         fails.submit()
+        fails.options(step="later", delay=60).submit()
         with taskq.shield():
             fails.options(step="undo").submit()
 
@@ -563,6 +564,7 @@ def test_a_redrive_also_replaces_dead_grandchildren_but_no_undo(app, work):
     work()
     app.client.steps.redrive(handle.id)
     charge, undo = sorted(one.id for one in app.client.tasks(state="dead"))
+    assert len(list(app.client.tasks(state="cancelled"))) == 1
     app.client.steps.redrive(undo)
     with pytest.raises(taskq.RequestRefused, match="would repeat work"):
         app.client.steps.redrive(charge)

@@ -255,13 +255,12 @@ def test_a_workflow_that_leaves_its_loop_hands_its_signals_on(app, work):
     assert (last.result(0), first.status().unread_signals) == (52, 1)
 
 
-def test_a_workflow_that_reads_no_signal_is_not_started_again(app, work):
+def test_a_signal_that_is_never_read_starts_only_one_workflow(app, work):
     once = app.workflow(name="once", unique=True)(lambda: None)
     for _ in range(2):
         paid.send(once.spec(), start=True)
     work()
-    (task,) = app.client.tasks()
-    assert app.client.status(task.id).unread_signals == 2
+    assert [app.client.status(one.id).unread_signals for one in app.client.tasks()] == [1, 1]
 
 
 def test_start_needs_the_spec_of_a_unique_workflow(app):
@@ -339,6 +338,25 @@ def test_each_signal_may_have_a_handler_of_its_own(app, after):
     assert [ask(handle, 0, key) for key in "12"] == [1, 2]
     with pytest.raises(taskq.NotAnswered, match="gone on"):
         ask(handle, 0, "0")
+
+
+def test_a_handler_that_has_killed_its_workflow_answers_after_a_redrive(app, work):
+    divisors = [1, 0]
+
+    async def handle_one(item):
+        added.answer(Decimal(await taskq.step_async("divide", lambda: item // divisors.pop())))
+
+    @app.workflow(max_retries=0)
+    async def flow():
+        async with asyncio.TaskGroup() as group:
+            async for item in added.each():
+                group.create_task(handle_one(item))
+
+    added.send(handle := flow.submit(), 7, key="a")
+    work()
+    app.client.redrive([handle.id])
+    work()
+    assert ask(handle, 0, "a") == 7
 
 
 def test_a_loop_leaves_an_invalid_signal_unread(cart, after, caplog):
@@ -474,8 +492,9 @@ def test_a_step_that_a_signal_has_stopped_keeps_its_output(app, broker):
         (lambda: list(added.each()), lambda: [next(added.each()), taskq.restart()]),
         (lambda: [added.wait(name=one) for one in "abcd"], lambda: list(added.each())),
         (lambda: list(taskq.each(added, paid)), lambda: list(paid.each())),
+        (lambda: list(added.each()), lambda: next(added.each())),
     ],
-    ids=["an earlier restart", "a loop in place of waits", "one kind less"],
+    ids=["an earlier restart", "a loop in place of waits", "one kind less", "an earlier end"],
 )
 def test_new_code_cannot_forget_signals_in_silence(app, work, old, new):
     handle = app.workflow(name="flow")(old).submit()
