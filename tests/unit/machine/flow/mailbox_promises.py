@@ -2,7 +2,7 @@
 
 The rules: such a signal reaches one unfinished task of its unique key, which has not closed it and
 is not being cancelled. A repeat reaches no other. Its answer is open until it is given or the task
-ends. `steps/test_random_steps.py` draws the moves of signals between tasks.
+ends. If that completes or is replaced, an unread signal may move to the next task of the key.
 """
 
 from taskq.errors import Refusal
@@ -14,6 +14,7 @@ class MailboxLife(SlotLife):
     def __init__(self, seed):
         super().__init__(seed)
         self.asks = {}  # by key, the receiver of each signal that has no outcome
+        self.starts_of = {}  # by key, the submit that a signal would make
 
     def deeds(self):
         others = [one for one in super().deeds() if one not in (self.restart, self.rewind)]
@@ -32,12 +33,25 @@ class MailboxLife(SlotLife):
             assert all(one.name != "ask/(closed)" for one in self.page(reply.task_id).steps)
             self.seen.add("reached by a signal")
         else:
-            submit.answer = reply.task_id, False
-            self.submits.append(submit)
-            self.made(submit, others)
-            self.seen.add("started by a signal")
+            self.started(submit)
         self.story(reply.task_id).signals.add(f"ask/{key}")
-        self.asks[key] = reply.task_id
+        self.asks[key], self.starts_of[key] = reply.task_id, submit
+
+    def started(self, submit):
+        submit.answer, submit.at = (submit.task.id, False), self.twins.now
+        self.submits.append(submit)
+        self.made(submit, self.of_key(submit))
+        self.seen.add("started by a signal")
+
+    def follow_moves(self):
+        for key, old in self.asks.items():
+            if (new := getattr(self.answer_to(key), "task_id", old)) != old:
+                if new not in self.works:
+                    self.started(next(one for one in self.starts_of.values() if one.task.id == new))
+                assert self.same_key(self.starts_of[key], self.works[new])
+                self.story(old).signals.remove(f"ask/{key}")
+                self.story(new).signals.add(f"ask/{key}")
+                self.asks[key] = new
 
     def close(self):
         if self.runs:
@@ -54,7 +68,8 @@ class MailboxLife(SlotLife):
             result = steps.StepResult(
                 steps.answer_name("ask", signal.number), "answer", key.encode()
             )
-            self.store(steps.PutSteps(*self.runs[task_id][:2], [result]))
+            read = steps.StepResult(key, "wait", b'{"signal": "%s"}' % signal.name.encode())
+            self.store(steps.PutSteps(*self.runs[task_id][:2], [read, result]))
             assert self.answer_to(key).value == key.encode()
             del self.asks[key]
 
@@ -62,6 +77,7 @@ class MailboxLife(SlotLife):
         return self.twins.machine.ask(mailbox.ReadAnswer(self.asks[key], "ask", key))
 
     def settle(self):
+        self.follow_moves()
         super().settle()
         for key, task_id in list(self.asks.items()):
             outcome = getattr(self.answer_to(key), "outcome", "failed")
