@@ -19,9 +19,7 @@ from taskq.primitives.interrupts import keep_interrupts as _keep_interrupts
 _restore_hook = _keep_interrupts()  # for the imports below
 
 import sys as _sys
-from dataclasses import fields as _fields
 from typing import TYPE_CHECKING
-from typing import Any as _Any
 
 from taskq import compiled as compiled  # first: it decides which build later imports find
 from taskq import messages as messages  # next: others make tables from the whole registry
@@ -82,6 +80,7 @@ from taskq.client.views import (
     WaitReason,
     WorkerStatus,
 )
+from taskq.client.views import set_state as _set_state
 from taskq.client.worker_session import AsyncWorkerSession, CancelNotice
 from taskq.errors import (
     ConnectionFailed,
@@ -276,12 +275,6 @@ for _former, _moved in _FORMER_MODULES.items():
     _sys.modules.setdefault(_former.rpartition(".")[0], _sys.modules[_former])  # its package
     for _one in _moved:
         _one.__module__ = _former
-
-
-def _set_state(status: _Any, state: list[_Any]) -> None:
-    """A status that an earlier version has pickled lacks the fields that came later."""
-    for at, field in enumerate(_fields(status)):
-        object.__setattr__(status, field.name, state[at] if at < len(state) else field.default)
 
 
 for _one in (QueueStatus, StepStatus, TaskStatus, TaskSteps, WaitReason):

@@ -187,7 +187,7 @@ class Client:
     stop_worker = blocking(AsyncClient.stop_worker, through_call)
 
     def call(self, command: Any, timeout: Duration | None = None) -> Any:
-        """Sends any command of the registry and returns its reply. The other methods use it."""
+        """Sends any command of the registry and returns its reply."""
         return finish(thread_core(self).call(command, timeout))
 
     status = blocking(AsyncClient.status)

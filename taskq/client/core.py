@@ -12,6 +12,9 @@ owns the connection, and `on_loop` takes them there:
 For a plain function, `on_loop` blocks instead of suspending, so the coroutine runs to its end in
 one step, without an event loop. `blocking` makes a method that does that.
 
+A core knows its kind of caller. For the last two kinds, `for_caller` makes a shallow copy, whose
+`call` passes the original's `call` to `on_loop`.
+
 There is one rule for such coroutines: await only `call`, `pages`, `on_loop`, and other coroutines
 that keep this rule. Code that needs asyncio itself, such as `send` or `asyncio.gather`, goes into
 the coroutine that `on_loop` takes.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import datetime
@@ -381,3 +382,9 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
         )
         for group in ordered
     )
+
+
+def set_state(status: Any, state: list[Any]) -> None:
+    """A status that an earlier version has pickled lacks the fields that came later."""
+    for at, one in enumerate(dataclasses.fields(status)):
+        object.__setattr__(status, one.name, state[at] if at < len(state) else one.default)

@@ -29,9 +29,9 @@ blocks_a_loop = ContextVar("taskq_blocks_a_loop", default=False)
 
 # For callers that name no deadline: as long as a client's default time-out.
 _STALL_TIMEOUT = StallTimeout(30.0, is_deadline=False)
-# On Windows, Ctrl-C does not interrupt a wait for a lock. The wait is split into steps of this
-# length.
-_STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else float("inf")
+# A task's time limit does not interrupt a thread's wait for a lock, nor does Ctrl-C on Windows. So
+# the wait is split into steps of this length.
+_STEP_SECONDS_MAX = 0.2 if sys.platform == "win32" else 2.0
 # How long a new thread may take to make the loop, before the caller makes it.
 _START_SECONDS = 1.0
 # Without a thread: how long a coroutine runs the loop, or a caller waits for its turn, at a time.

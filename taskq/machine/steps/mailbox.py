@@ -56,7 +56,7 @@ _RETRY_AFTER_MS: Final = 10
 def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
     """Refused: as a signal and a submit are."""
     if [command.task_id, command.start, command.unique or None].count(None) != 2:
-        text = "exactly one of task_id, start and unique is required"
+        text = "exactly one of task_id and start is required, or else only a unique key"
         return refuse(ErrorCode.INVALID_REQUEST, text)
     signal = Signal(command.task_id or b"", command.name, command.key, command.value)
     if command.task_id is not None:
