@@ -342,10 +342,11 @@ def measure(world, patch):
         if moment == "emptied":
             world.delete_most()
         world.settle()
-        start = Cost(0, world.restart() if moment.endswith("restarted") else 0, 0)
         with patch.context() as inner:
-            # Else the row that happens to fill a generation pays for it.
+            # Else the row that happens to fill a generation pays for it. A start needs the same
+            # number, or it would leave records of the rows' generation behind.
             inner.setattr(task_index, "GENERATION_COUNT", 1_000)
+            start = Cost(0, world.restart() if moment.endswith("restarted") else 0, 0)
             found[moment] = {"start": start, **costs(world)}
     return found
 
