@@ -394,9 +394,12 @@ class DeclaredType:
 
     def packed(self, value: Any) -> bytes:
         """The JSON of a value. Raises TypeError."""
-        reading = Reading(checks_time=current_workflow.get(None) is None)  # alike in every run
+        schema = self.schema
         try:
-            return reading(partial(self.schema.write, value, is_exact=False))
+            if not schema.shape.converts:
+                return schema.write(value, is_exact=False)
+            reading = Reading(checks_time=current_workflow.get(None) is None)  # alike in every run
+            return reading(partial(schema.write, value, is_exact=False))
         except Mismatch as error:
             raise TypeError(f"{self._title}{problem_of(error)}") from None
 

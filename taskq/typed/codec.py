@@ -67,9 +67,12 @@ class Codec:
         return f"{where}{found[0]} {found[1]}" if found else ""
 
 
+_json_text = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+
+
 def _write_json(value: Any) -> bytes:
-    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
-    return text.encode()
+    """`json` has a short way for a lone string, but none for an integer."""
+    return (repr(value) if type(value) is int else _json_text(value)).encode()
 
 
 def _write_msgpack(value: Any) -> bytes:

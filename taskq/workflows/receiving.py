@@ -46,16 +46,32 @@ class SignalLoop(Generic[Item]):
 
     def __next__(self) -> Item:
         run = blocking_run("each", "its items with `async for`")
-        if (received := wait(run, self._next(run))) is None:
+        if (received := self._replayed(run) or wait(run, self._next(run))) is None:
             raise StopIteration
         return self._item(run, received)
 
     async def __anext__(self) -> Item:
         conductor = conductor_of("each")
         await conductor.check()
-        if (received := await conductor.wait(self._next(conductor.run))) is None:
+        received = self._replayed(conductor.run) if conductor.is_alone else None
+        if (received := received or await conductor.wait(self._next(conductor.run))) is None:
             raise StopAsyncIteration
         return self._item(conductor.run, received)
+
+    def _replayed(self, run: Run) -> Received | None:
+        """The next signal of an earlier run, if there is nothing to decide. Each wake passes all of
+        them, so they take a shorter way than a wait."""
+        mailbox, steps = run.mailbox, run.steps
+        if run.cancel.number or (found := _next_replayed(run, self._kinds)) is None:
+            return None
+        (signal, kind), name, page = found, read_of(found[0]), run.exchange.page
+        if steps.awaited and page and run.history.steps[name].ended_wall_ms > page.waited_wall_ms:
+            return None  # it may be the wait that has suspended the task
+        _begin(run, self._kinds, self._last)
+        steps.use(name, WAIT, True)
+        steps.reach(signal.number)
+        mailbox.taken.add(signal.name)
+        return signal, kind, signal_value(run, name, signal, kind.schema)
 
     def _next(self, run: Run) -> _NextSignal:
         return _NextSignal(run, self._kinds, self._idle_ms, self._last)
@@ -65,6 +81,22 @@ class SignalLoop(Generic[Item]):
         run.mailbox.received(signal, kind)
         self._last = signal.number
         return self._make(kind.name, value)
+
+
+def _begin(run: Run, kinds: Sequence[SignalKind], after: int) -> str:
+    """A loop asks for the signal that follows this number. Returns the name of its timer."""
+    place = run.mailbox.numbered(note_of(kinds[0].name, f"after {after}"), " ")
+    run.steps.use(place, TIMER, True)
+    for kind in kinds:
+        run.mailbox.listen(kind)
+    return place
+
+
+def _next_replayed(run: Run, kinds: Sequence[SignalKind]) -> tuple[Step, SignalKind] | None:
+    found = [(one, kind) for kind in kinds if (one := run.mailbox.replayed(kind.name))]
+    if len(found) > 1:
+        found.sort(key=lambda pair: run.history.steps[read_of(pair[0])].number)
+    return found[0] if found else None
 
 
 class _NextSignal(Waitable):
@@ -82,13 +114,10 @@ class _NextSignal(Waitable):
         self, run: Run, kinds: Sequence[SignalKind], idle_ms: int | None, after: int
     ) -> None:
         self.name, self._kinds, self._idle_ms = kinds[0].name, kinds, idle_ms
-        self.place = run.mailbox.numbered(note_of(self.name, f"after {after}"), " ")
-        run.steps.use(self.place, TIMER, True)
+        self.place = _begin(run, kinds, after)
         self.timer = self.place if idle_ms else ""
         self._armed: Timer | StepResult | None = None
         self._found: tuple[Step, SignalKind] | None = None
-        for kind in kinds:
-            run.mailbox.listen(kind)
         if run.exchange.page is None:  # a first run has read neither its signals nor the level
             run.exchange.is_behind = True
 
@@ -100,13 +129,9 @@ class _NextSignal(Waitable):
         """No later read brings an older signal, but another branch may take this one."""
         if self._found is not None and self._found[0].name not in run.mailbox.taken:
             return self._found
-        mailbox, steps = run.mailbox, run.history.steps
-        if found := [(one, kind) for kind in self._kinds if (one := mailbox.replayed(kind.name))]:
-            self._found = min(found, key=lambda pair: steps[read_of(pair[0])].number)
-        elif self._close(run) is not None:
-            self._found = None
-        else:
-            unread = [(mailbox.oldest(kind, in_loop=True), kind) for kind in self._kinds]
+        self._found = _next_replayed(run, self._kinds)
+        if self._found is None and self._close(run) is None:
+            unread = [(run.mailbox.oldest(kind, in_loop=True), kind) for kind in self._kinds]
             found = [(signal, kind) for signal, kind in unread if signal]
             self._found = min(found, key=lambda pair: pair[0].number, default=None)
         return self._found
