@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from functools import partial
 from shlex import quote
 from typing import Any
 from uuid import UUID, uuid4
@@ -106,17 +107,10 @@ def signal_command(
     size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     with connected(url, request_timeout) as client:
-        # A repeated ask must find its answer, also if the key has another task by now.
-        by_key = (queue, unique) if ask and unique and not new else (None, "")
-        to = None if new or by_key[1] else _receiver(client, words[0], queue, unique).bytes
-        if encryption is not None:
-            value = encryption.first.seal(value, sealed.SIGNAL, name.encode(), to or b"")
-        elif to and not is_clear:
-            _refuse_if_encrypted(client, UUID(bytes=to))
-        elif not (new or is_clear):
-            with suppress(NotFound):
-                _refuse_if_encrypted(client, _receiver(client, "", queue, unique))
-        task_id, is_known = _send(client, Deliver(name, key, value, to, new, ask, *by_key))
+        signal = Deliver(name, key, value, None, new, ask, queue, unique or "")
+        task_id, is_known = _send(
+            client, _addressed(client, signal, words[0], encryption, is_clear)
+        )
         concerns(task_id)
         document = {"id": task_id, "name": name, "key": key, "known": is_known}
         if ask:
@@ -142,6 +136,24 @@ def _to_start(
     if spec.unique is None:
         raise click.UsageError(f"{name} has no unique key. Pass --queue and --unique.")
     return NewTask(*spec.command())
+
+
+def _addressed(
+    client: Client, signal: Deliver, word: str, encryption: Encrypted | None, is_clear: bool
+) -> Deliver:
+    """The signal with one receiver, and encrypted for that. An ask keeps its unique key, so that a
+    repeat finds its answer even if the key has another task by now."""
+    find = partial(_receiver, client, word, signal.queue, signal.unique or None)
+    if signal.start or not (signal.ask and signal.unique):
+        to = None if signal.start else find().bytes
+        signal = signal._replace(task_id=to, queue=None, unique="")
+    if encryption is not None:
+        place = sealed.SIGNAL, signal.name.encode(), signal.task_id or b""
+        return signal._replace(value=encryption.first.seal(signal.value, *place))
+    if not (signal.start or is_clear):
+        with suppress(NotFound):  # the send tells that, unless it is a repeat
+            _refuse_if_encrypted(client, UUID(bytes=signal.task_id) if signal.task_id else find())
+    return signal
 
 
 def _receiver(client: Client, word: str, queue: str | None, unique: str | None) -> UUID:
