@@ -12,7 +12,7 @@ from taskq.machine.steps import children, runs, signals, waking
 from taskq.messages.steps import StepResult
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.exchange import Exchange
-from taskq.workflows.runs.history import History
+from taskq.workflows.runs.history import LAST, History
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.waits import Choice, Waitable
 
@@ -112,5 +112,5 @@ def _result_first(stack: ExitStack) -> None:
         stack,
         Waitable,
         "is_cancelled",
-        lambda real, need, run: not need.number(run) and real(need, run),
+        lambda real, need, run: need.number(run) in (0, LAST) and real(need, run),
     )
