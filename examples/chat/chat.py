@@ -13,11 +13,12 @@ from pydantic_ai import (
     DeferredToolRequests,
     DeferredToolResults,
     ModelMessage,
+    ModelRequestContext,
     RunCancelled,
     RunContext,
     Tool,
 )
-from pydantic_ai.capabilities import HandleDeferredToolCalls
+from pydantic_ai.capabilities import HandleDeferredToolCalls, Hooks
 from scripted import scripted_model
 
 import taskq
@@ -53,21 +54,28 @@ async def conversation(chat: UUID) -> None:
     history: list[ModelMessage] = []
     turn = 0
     answering: asyncio.Task[None] | None = None
+    may_stop = asyncio.Event()  # clear from an approval until its tool has run
+    may_stop.set()
     async for signal, text in taskq.each(said, stopped, idle=timedelta(days=7)):
+        await may_stop.wait()
         if answering and answering.cancel():
             await asyncio.wait([answering])
             await show(f"stopped {turn}", "Stopped")
         if signal is said:
             turn += 1
             await show(f"user {turn}", text)
-            answering = asyncio.create_task(answer(turn, text, history))
+            answering = asyncio.create_task(answer(turn, text, history, may_stop))
 
 
-async def answer(turn: int, text: str, history: list[ModelMessage]) -> None:
+async def answer(
+    turn: int, text: str, history: list[ModelMessage], may_stop: asyncio.Event
+) -> None:
     """Runs the agent, which writes its text to the output, and adds the turn to the history."""
     busy.set(True)
     try:
-        result = await agent.run(text, message_history=history, run_id=f"turn {turn}")
+        result = await agent.run(
+            text, message_history=history, deps=may_stop, run_id=f"turn {turn}"
+        )
         history += result.new_messages()
     except asyncio.CancelledError as error:
         if interrupted := RunCancelled.from_cancellation(error):
@@ -80,6 +88,7 @@ async def answer(turn: int, text: str, history: list[ModelMessage]) -> None:
         await show(f"error {turn}", "Something went wrong. Please try again.")
     finally:
         busy.set(False)
+        may_stop.set()
 
 
 async def show(step: str, text: str) -> None:
@@ -87,7 +96,9 @@ async def show(step: str, text: str) -> None:
     await taskq.step_async(step, taskq.current_task().write_async, text)
 
 
-async def ask_user(_: RunContext[object], requests: DeferredToolRequests) -> DeferredToolResults:
+async def ask_user(
+    ctx: RunContext[asyncio.Event], requests: DeferredToolRequests
+) -> DeferredToolResults:
     """Shows each call on the page, and waits for the decision without holding a worker."""
     results = DeferredToolResults()
     try:
@@ -96,7 +107,16 @@ async def ask_user(_: RunContext[object], requests: DeferredToolRequests) -> Def
             results.approvals[call.tool_call_id] = await decided(call.tool_call_id).wait_async()
     finally:
         pending.set(None)
+    ctx.deps.clear()
     return results
+
+
+async def allow_stop(
+    ctx: RunContext[asyncio.Event], request: ModelRequestContext
+) -> ModelRequestContext:
+    """The results of all approved tools are in the history now."""
+    ctx.deps.set()
+    return request
 
 
 def refund(order: int) -> str:
@@ -108,7 +128,12 @@ def refund(order: int) -> str:
 agent = Agent(
     os.environ.get("CHAT_MODEL") or scripted_model,
     name="agent",
+    deps_type=asyncio.Event,
     instructions="You help the customers of a tea shop.",
     tools=[Tool(refund, requires_approval=True)],
-    capabilities=[TaskqDurability(), HandleDeferredToolCalls(ask_user)],
+    capabilities=[
+        TaskqDurability(),
+        HandleDeferredToolCalls(ask_user),
+        Hooks(before_model_request=allow_stop),
+    ],
 )

@@ -74,5 +74,15 @@ def test_a_conversation_outlasts_everything(example: Example) -> None:
         offer = "I can refund order 17 once you approve it."
         shows(*earlier, "Refund order 17.", offer, "Done. Your money is on its way.")
         expect(page.get_by_role("button")).to_have_text(["Send"], timeout=30_000)
-    assert re.findall(r"Refunding order (\d+)", worker.log) == ["17"]
-    assert "Traceback" not in worker.log + server.log
+
+        say("Refund order 18.")
+        page.get_by_text('refund {"order":18}').wait_for()
+        worker.kill()
+        with page.expect_response("**/decisions"):
+            page.get_by_role("button", name="Approve").click()
+        with page.expect_response("**/messages"):
+            say("Thanks.")
+        last = example.start(work)
+        expect(page.locator("#transcript p").last).to_have_text(WHOLE, timeout=30_000)
+    assert re.findall(r"Refunding order (\d+)", worker.log + last.log) == ["17", "18"]
+    assert "Traceback" not in worker.log + last.log + server.log
