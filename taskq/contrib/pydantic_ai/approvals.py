@@ -47,14 +47,16 @@ from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, unpacked, wait
 from taskq.errors import TaskqError
 from taskq.functions.hooks.around import is_coroutine
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, StepResult
 from taskq.results import FINAL_STATES
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
-from taskq.workflows.runs.history import CANCEL, OK, SIGNAL, STEP, TIMER, WAIT
+from taskq.workflows.runs.history import CANCEL, NOTE, OK, SIGNAL, STEP, TIMER, WAIT, note_of
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import opened_step
 
 _TIMED_OUT = "Nobody answered in time."
+# Noted for the calls whose wait the workflow's own code has cancelled.
+_WITHDRAWN = "withdrawn"
 _ASK = re.compile(r": ask \d+\.")
 
 
@@ -148,8 +150,14 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
                 notify = partial(_notify, run, ctx.agent, self.notify, call)
                 await step(names.name(f"notify {place}"), notify)
         results = DeferredToolResults()
-        for call_id, call in calls.items():
-            await _answer(results, call_id, call)
+        try:
+            for call_id, call in calls.items():
+                await _answer(results, call_id, call)
+        except asyncio.CancelledError:
+            for name in [note_of(call.signal_name, _WITHDRAWN) for call in calls.values()]:
+                if not (run.is_halted or name in run.history.steps):
+                    run.steps.note_if_going_on(StepResult(name, NOTE))
+            raise
         return results
 
     async def _ask(
@@ -232,7 +240,8 @@ def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[Pe
     answers: Counter[str] = Counter()
     for one in task.steps:
         signal, _, rest = one.name.partition(SEPARATOR)
-        if one.kind in (SIGNAL, WAIT, TIMER) and one.outcome == OK:
+        is_over = one.kind in (SIGNAL, WAIT, TIMER) or one.name == note_of(signal, _WITHDRAWN)
+        if is_over and one.outcome == OK:
             answers[signal] += 1
         elif rest.startswith("invalid "):  # a signal that the wait passes over
             answers[signal] -= 1

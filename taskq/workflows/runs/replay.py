@@ -236,7 +236,11 @@ class RunSteps:
         if name not in self._interrupted:
             self._interrupted.add(name)
             note = name + INTERRUPTED_SUFFIX
-            self._interruptions.append(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
+            self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
+
+    def note_if_going_on(self, note: StepResult) -> None:
+        """Stores a note with the code's next new step or its suspension."""
+        self._interruptions.append(note)
 
     def keep_interruptions(self, following: str = "") -> None:
         """The code has gone on without these steps, perhaps with the step `following`. So must

@@ -245,3 +245,19 @@ def test_hidden_calls_and_wrong_options(ai, app, broker):
         ai.Approvals(timeout=-1)
     with pytest.raises(TypeError, match="notify"):
         ai.Approvals(notify="ann@example.com")
+
+
+def test_calls_that_the_workflow_has_given_up_are_not_pending(ai, app, broker):
+    agent, stopped = refunding(ai, [], 1, 2), taskq.Signal("stopped")
+
+    @app.workflow
+    async def flow():
+        answering = asyncio.create_task(agent.run("go"))
+        async for _ in stopped.each():
+            answering.cancel()
+
+    handle = flow.submit()
+    for count in (2, 0, 0):
+        broker.run(app)
+        assert (len(ai.pending_calls(handle)), state_of(handle)) == (count, "SCHEDULED")
+        stopped.send(handle)
