@@ -4,7 +4,8 @@ The rule: a run closes its signal only in an entry that finds no signal newer th
 read. A send goes to the holder of the unique key unless that has closed, and otherwise to a
 successor, which the same entry makes. It leaves a receipt under the unique key, and an answer
 leaves one, too. A restart opens the signal again, and takes the successor's signals back. A
-workflow that leaves its loop and completes hands its unread signals on to the next one.
+workflow that leaves its loop and completes hands its unread signals on to the next one. While one
+that has died in its loop is a dead letter, sends are refused.
 
 State: the holder (its unread and read signals, those that its run has seen, whether it has closed),
 the successor's signals, the receipts, and how often each signal was booked. A run may be lost at
@@ -37,6 +38,7 @@ class Wording(StrEnum):
     ANSWER_ONLY_STEP = "an answer is kept only as a step, which a restart drops"
     SUCCESSOR_KEEPS = "a restart leaves the successor its signals"
     LEAVING_LOSES = "a workflow that leaves its loop keeps its unread signals"
+    DEATH_FREES = "a send starts a new workflow beside one that has died in its loop"
 
 
 class Holder(NamedTuple):
@@ -46,6 +48,7 @@ class Holder(NamedTuple):
     seen: tuple[int, ...] | None = None
     known: frozenset[int] = NONE
     is_closed: bool = False
+    is_dead: bool = False
 
 
 class State(NamedTuple):
@@ -64,7 +67,7 @@ class Model:
     """Senders beside the runs of one unique key."""
 
     milestones = frozenset(
-        {"send", "load", "book", "close", "leave", "end", "restart", "fetch", "lose"}
+        {"send", "load", "book", "close", "leave", "end", "restart", "fetch", "lose", "redrive"}
     )
 
     def __init__(self, wording: Wording, wider: int = 0) -> None:
@@ -92,10 +95,13 @@ class Model:
         if state.holder is not None:
             yield from self._run(state, state.holder)
 
-    def _sent(self, state: State, one: int) -> State:
+    def _sent(self, state: State, one: int) -> State | Broken:
         holder = state.holder or Holder()
         if one in state.receipts or one in holder.known or one in state.successor:
             return state
+        if holder.is_dead:
+            is_lost = self.wording is Wording.DEATH_FREES
+            return Broken(f"signal {one} is booked without those before it") if is_lost else state
         if self.wording is not Wording.KEYS_OF_TASK:
             state = state._replace(receipts=state.receipts | {one})
         if holder.is_closed and self.wording is not Wording.NO_SUCCESSOR:
@@ -103,6 +109,10 @@ class Model:
         return state._replace(holder=_given(holder, (one,)))
 
     def _run(self, state: State, holder: Holder) -> Iterator[Step[State]]:
+        if holder.is_dead:
+            alive = holder._replace(is_dead=False)
+            yield Step("redrive", "the holder", state._replace(holder=alive))
+            return
         if holder.seen is None:
             loaded = holder._replace(seen=holder.unread)
             yield Step("load", "the steps", state._replace(holder=loaded))
@@ -112,6 +122,8 @@ class Model:
         if holder.is_closed:
             yield self._restart(state, waiting) if state.restarts else _end(state, holder)
         elif holder.seen:
+            dead = waiting._replace(is_dead=True)
+            yield Step("die", "in the loop", state._replace(holder=dead), fault=True)
             yield (booking := _book(state, holder, holder.seen))
             if isinstance(booking.state, State) and not state.restarts:
                 yield self._leave(booking.state, holder.unread[1:])

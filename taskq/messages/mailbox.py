@@ -60,7 +60,8 @@ class Deliver(NamedTuple):
 
     With `start`, the signal goes to the task that has the unique key of `start`. If there is none,
     `start` is submitted in the same entry. If that task has closed the signal or is being
-    cancelled, `start` becomes its successor.
+    cancelled, `start` becomes its successor. If it has died without closing the signal, the
+    signal is refused.
 
     With `start` or `unique`, the same name and key count once for all tasks of the unique key,
     until the repeat window after their receiver's end.

@@ -158,7 +158,8 @@ class _NextSignal(Waitable):
         if name not in run.history.steps:
             run.mailbox.check_replayed([one.name for one in self._kinds])
         if run.steps.use(name, WAIT, True) is None:
-            run.mailbox.check(signal, kind, "each")
+            if run.codec.lack_of_key(signal, kind.schema):  # others that fail were passed over
+                run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
         run.mailbox.taken.add(signal.name)
         return signal, kind, signal_value(run, name, signal, kind.schema)

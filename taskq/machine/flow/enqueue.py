@@ -42,7 +42,16 @@ from taskq.machine.rules.submit import (
     why_held_back,
     why_invalid,
 )
-from taskq.machine.store.task import BY_ELAPSED, BY_WALL, NO_DUE, SCHEDULED, Draft, Task, shown
+from taskq.machine.store.task import (
+    BY_ELAPSED,
+    BY_WALL,
+    CANCELLED,
+    NO_DUE,
+    SCHEDULED,
+    Draft,
+    Task,
+    shown,
+)
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
 from taskq.messages.schedules import DUE_HEADER
 from taskq.results import BatchReply
@@ -60,6 +69,7 @@ from taskq.terms import (
 )
 
 _TERMS_AT: Final[int] = NewTask._fields.index("terms")
+_REPLACED_BY: Final = "replaced by "
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
@@ -288,9 +298,14 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
             if debounce.must_stay(state, old, new):
                 break
             debounce.take_over(state, hold, old, draft)
-        cancel_waiting(state, old, f"replaced by {shown(new.id)}")
+        cancel_waiting(state, old, _REPLACED_BY + shown(new.id))
         hold = find_hold(state, key)
     return hold
+
+
+def was_displaced(task: Task) -> bool:
+    """Whether a task was cancelled for a later submit of its unique key."""
+    return task.state == CANCELLED and task.reason.startswith(_REPLACED_BY)
 
 
 def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:

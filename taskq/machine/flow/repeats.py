@@ -27,7 +27,7 @@ from taskq.machine.store.task import COMPLETED, ENDED_STATES, RECORD_SIZE, Draft
 _RECEIPTS: Final = "/receipts"
 
 # The longest step: a joined id is known for at most this much longer than its task. Six hours.
-STEP_MS_MAX: Final = 21_600_000
+_STEP_MS_MAX: Final = 21_600_000
 # Follows the task's id in the note of a joined id that is known for one window only.
 _BRIEF: Final = b"-"
 _RECEIPT_SIZE: Final[int] = ID_SIZE + FINGERPRINT_SIZE
@@ -113,9 +113,14 @@ def keep_longer(state: State, task_id: bytes) -> bool:
         since = keys.u64(state.elapsed)
         state.tasks.forgotten_ids.change_note(task_id, note + since)
         records.joined_count += 1
-    step_ms = min(state.elapsed - keys.from_u64(since), STEP_MS_MAX)
-    state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms + 1), task_id)
+    look_again(state, task_id, keys.from_u64(since))
     return True
+
+
+def look_again(state: State, task_id: bytes, since_ms: int) -> None:
+    """Keeps an id for about as long again as it has been kept."""
+    step_ms = min(state.elapsed - since_ms, _STEP_MS_MAX)
+    state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms + 1), task_id)
 
 
 def _is_needed(state: State, joined: bytes) -> bool:

@@ -131,12 +131,15 @@ def _without_answer(state: State, task: Task, head: StepsHead, name: str, number
 
 
 def answered(state: State, task: Task, result: StoredStep) -> None:
-    """A run has stored a result of the kind `answer`."""
+    """A run has stored a result of the kind `answer`. If it has refused a signal without reading
+    it, no further workflow is started for that."""
     memory, number = state.memory(Workflows), _NUMBER.search(result.name)
     signal = memory.step_at(task.id, int(number[1])) if number else None
     if signal and signal.kind == SIGNAL and result.name == answer_name(signal.name, signal.made):
         keep_receipt(state, task.id, signal.name, task.queue, *_answer_in(task.id, result))
         note_outcome(state, task.id, signal)
+        if signal.start:
+            memory.change(state, memory.head_of(state, task), signal, start=b"")
 
 
 def note_outcome(state: State, task_id: bytes, signal: StoredStep) -> None:

@@ -99,21 +99,19 @@ def _by_run(state: State, command: Any, scope: KeyScope) -> Refusal | None:
     return None
 
 
-def _by_both_tasks(
-    state: State, message: steps.SendSignal | steps.FindReceiver, scope: KeyScope
-) -> Refusal | None:
-    """The key must cover the sender and the receiver."""
-    ids = [message.task_id]
-    if isinstance(message, steps.SendSignal):
-        ids.append(message.to)
-    for task_id in ids:
+def _by_both_tasks(state: State, message: Any, scope: KeyScope) -> Refusal | None:
+    """The key must cover the sender of a signal, and its receiver or that one's queue."""
+    ids = [getattr(message, field, None) for field in ("sender", "task_id", "to")]
+    for task_id in filter(None, ids):
         task = state.tasks.load(task_id)
         if task is None or not scope.covers(task.queue):
             return no_task(task_id)
-    if isinstance(message, steps.FindReceiver) and not scope.covers(message.queue):
-        text = f"the key is limited to the queues {scope.pattern}, which does not include"
-        return refuse(ErrorCode.PERMISSION_DENIED, f"{text} {message.queue}")
-    return None
+    has_start = isinstance(message, Deliver | DeliverFromRun)
+    queue = mailbox.address_of(message)[0] if has_start else getattr(message, "queue", "")
+    if not queue or scope.covers(queue):
+        return None
+    text = f"the key is limited to the queues {scope.pattern}, which does not include {queue}"
+    return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
 def _moved(state: State, task: Task, origin: int, to: int) -> None:
@@ -151,9 +149,9 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     head.wanted_told, head.note = 0, ""
+    mailbox.note_end(state, task, head)
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         task.steps |= ENDED_WITH_SIGNALS
-        mailbox.begin_handing_on(state, task, head)
         if not head.hands_on:
             count_unread(state, head)
     if task.state == CANCELLED:
@@ -236,8 +234,8 @@ STEPS = Feature(
         steps.Wait: _by_run,
         steps.SendSignal: _by_both_tasks,
         steps.FindReceiver: _by_both_tasks,
-        Deliver: mailbox.why_out_of_scope,
-        DeliverFromRun: mailbox.why_out_of_scope,
+        Deliver: _by_both_tasks,
+        DeliverFromRun: _by_both_tasks,
     },
     memory=Workflows,
     growing=(steps.Signal, steps.SendSignal, steps.RedriveFrom, Deliver, DeliverFromRun),

@@ -2,6 +2,8 @@
 
     the unique key is                           the signal goes to
     free                                        a new task
+    free, because a workflow has died           no task: a new one would lack that one's state, and
+      without closing the signal                prevent its redrive
     held by a task that takes the signal        that task
     held by one that has closed the signal,     its successor, which is made if there is none, and
       or is being cancelled                     starts when the holder has ended
@@ -17,12 +19,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Final
 
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.flow.enqueue import enqueue_one, was_displaced
 from taskq.machine.flow.lines.slots import why_no_slot
-from taskq.machine.flow.repeats import STEP_MS_MAX
+from taskq.machine.flow.repeats import look_again
 from taskq.machine.flow.unique import Hold, find_hold, key_in, living_hold, outlast
-from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.records.record import pack, unpack
@@ -40,14 +42,16 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.steps.runs import put_steps
 from taskq.machine.steps.signals import is_closed
-from taskq.machine.store.task import BEGUN, CANCELLED, COMPLETED, DEAD, Draft, Task, no_task, shown
+from taskq.machine.store.task import BEGUN, COMPLETED, DEAD, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
 from taskq.messages.steps import SEPARATOR, FindKey, PutSteps, Signal, Signalled, Timer
 from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 
-# In place of a signal's name, the receipt of the task that hands a unique key's signals on.
+# In place of a signal's name, the receipts of the task that hands a unique key's signals on, and of
+# the one that has died with that key.
 _HANDING: Final = ""
+_DIED: Final = SEPARATOR
 # A move costs as much as looking at so many steps.
 _MOVE_WORK: Final = 7
 _RETRY_AFTER_MS: Final = 10
@@ -61,7 +65,7 @@ def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refu
     signal = Signal(command.task_id or b"", command.name, command.key, command.value)
     if command.task_id is not None:
         return waking.signal(state, signal, asked=bool(command.ask))
-    queue, unique = _address(command)
+    queue, unique = address_of(command)
     if not (queue and unique):
         text = "start: the task needs a unique key" if command.start else "unique: requires queue"
         return refuse(ErrorCode.INVALID_REQUEST, text)
@@ -82,7 +86,7 @@ def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refu
     return reply
 
 
-def _address(command: Deliver | DeliverFromRun) -> tuple[str, str]:
+def address_of(command: Deliver | DeliverFromRun) -> tuple[str, str]:
     """The queue and the unique key that a signal is sent to; empty if it is sent to an id."""
     if command.start is None:
         return command.queue or "", command.unique
@@ -101,7 +105,7 @@ def _why_not_yet(state: State, key: bytes) -> Refusal | None:
 def _addressee(state: State, command: Deliver | DeliverFromRun) -> bytes | Refusal:
     if command.start is not None:
         return _receiver(state, NewTask(*command.start), command.name, needs_room=True)
-    holder = find_key(state, FindKey(*_address(command)), None)
+    holder = find_key(state, FindKey(*address_of(command)), None)
     return holder if isinstance(holder, Refusal) else holder.task_id
 
 
@@ -113,11 +117,26 @@ def _receiver(state: State, new: NewTask, signal: str, *, needs_room: bool) -> b
     if hold and task_id:
         outlast(state, key, hold, draft)
         return task_id
+    if hold is None and (refusal := _why_dead(state, key, signal)) is not None:
+        return refusal
     if new.id and state.tasks.knows(new.id):
         return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new.id)} already")
     terms = {name: one for name, one in new.terms.items() if name not in (PAST_CAPS, SUBMITTER)}
     made = enqueue_one(state, draft, terms, may_join=False, needs_room=needs_room)
     return made if isinstance(made, Refusal) else made.task_id
+
+
+def _why_dead(state: State, key: bytes, signal: str) -> Refusal | None:
+    died = answers.find_receipt(state, key, _DIED)
+    if not died or not _is_dead(state, died[0]) or is_closed(state, died[0], signal):
+        return None
+    text = f"task {shown(died[0])} has died with this unique key; a new one would lack its state"
+    return refuse(ErrorCode.WRONG_STATE, f"{text}: redrive it, or delete it to start anew")
+
+
+def _is_dead(state: State, task_id: bytes) -> bool:
+    task = state.tasks.load(task_id)
+    return task is not None and task.state == DEAD
 
 
 def _is_for_holder(state: State, hold: Hold, signal: str) -> bool:
@@ -168,14 +187,15 @@ def _still_counts(state: State, task_id: bytes, name: str, since_ms: int) -> boo
 
 
 def keep_longer(state: State, digest: bytes) -> bool:
-    """An id's time is over. Gives it more, in growing steps, if it is a receipt that counts."""
+    """An id's time is over. Gives it more if it is a receipt that counts."""
     match answers.fields_of(state, digest) if state.step_counts.is_used else []:
         case [bytes(task_id), str(name), int(since)] if _still_counts(state, task_id, name, since):
-            step_ms = min(state.elapsed - since, STEP_MS_MAX) + 1
-            state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms), digest)
-            return True
+            look_again(state, digest, since)
+        case [bytes(task_id), int(since)] if _is_dead(state, task_id):
+            look_again(state, digest, since)
         case _:
             return False
+    return True
 
 
 # --- from a workflow ------------------------------------------------------------------------------
@@ -214,7 +234,7 @@ def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any]
 
 def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
     """A workflow waits for its receiver as for a child."""
-    queue, unique = _address(command)
+    queue, unique = address_of(command)
     hold = find_hold(state, key_in(queue, unique)) if queue and unique else None
     task_id = hold.holder if hold else command.task_id
     if command.sender == task_id:
@@ -252,18 +272,6 @@ def _set_askers(state: State, task_id: bytes, name: str, askers: list[Any]) -> N
         memory.change(state, head, found[1], askers=askers)
 
 
-def why_out_of_scope(state: State, command: Any, scope: KeyScope) -> Refusal | None:
-    """A limited key must cover the sender and the receiver."""
-    for task_id in filter(None, (getattr(command, "sender", None), command.task_id)):
-        task = state.tasks.load(task_id)
-        if task is None or not scope.covers(task.queue):
-            return no_task(task_id)
-    if not (queue := _address(command)[0]) or scope.covers(queue):
-        return None
-    text = f"the key is limited to the queues {scope.pattern}, which does not include {queue}"
-    return refuse(ErrorCode.PERMISSION_DENIED, text)
-
-
 # --- moving signals -------------------------------------------------------------------------------
 
 
@@ -291,14 +299,30 @@ def take_back(state: State, head: StepsHead, successor: Task, signal: StoredStep
     return True
 
 
-def begin_handing_on(state: State, task: Task, head: StepsHead) -> None:
-    """A task has ended. The signal that has started it can start no other, because its id is
-    taken. So handing on comes to an end even if no task reads a signal."""
-    is_replaced = task.state == CANCELLED and task.reason.startswith("replaced by")
-    if head.start_count and task.terms and (task.state == COMPLETED or is_replaced):
+def note_end(state: State, task: Task, head: StepsHead) -> None:
+    """A task with steps has ended, and has given up its unique key, if it had one."""
+    if task.terms is None or not task.terms.unique or state.lacks(levels.MAILBOX):
+        return
+    key = key_in(task.queue, task.terms.unique)
+    if task.state == DEAD and not head.cancel:
+        answers.keep_receipt(state, key, _DIED, task.id, state.elapsed)
+    elif answers.find_receipt(state, key, _DIED):
+        answers.keep_receipt(state, key, _DIED)
+    if head.start_count and (task.state == COMPLETED or was_displaced(task)):
+        _begin_handing_on(state, key, task, head)
+
+
+def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> None:
+    """The signal that has started a task starts no other, so handing on comes to an end even if no
+    task reads a signal. What stays unread is known at once: the worker is about to be told."""
+    memory, hold = state.memory(Workflows), find_hold(state, key)
+    first = memory.step_at(head.id, 1) if task.state == COMPLETED and not hold else None
+    if first and first.start and NewTask(*unpack(first.start)).id == head.id:
+        memory.change(state, head, first, start=b"")
+    if head.start_count and not (hold and hold.kept_until):
         head.hands_on = True
-        answers.keep_receipt(state, key_in(task.queue, task.terms.unique), _HANDING, task.id)
-        state.memory(Workflows).add_chore(state, head)
+        answers.keep_receipt(state, key, _HANDING, head.id)
+        memory.add_chore(state, head)
 
 
 def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:

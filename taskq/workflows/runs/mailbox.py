@@ -24,11 +24,9 @@ from taskq.workflows.runs.cancel import Caller
 from taskq.workflows.runs.history import (
     ANSWER,
     MARK_ERROR,
-    NOTE,
     SIGNAL,
     WAIT,
     mark_of,
-    note_of,
     read_of,
 )
 from taskq.workflows.runs.values import Schema
@@ -151,17 +149,15 @@ class Mailbox:
             return bool(run.steps.problem_with(signal, schema))
         if not (signal.asked or in_loop) or run.codec.lack_of_key(signal, schema):
             return False
-        note, steps = note_of(kind.name, f"skipped {signal.number}"), self._history.steps
         if not (problem := run.steps.problem_with(signal, schema)):
             return False
-        if note not in steps:
+        if answer_name(signal.name, signal.number) not in self._history.steps:
             text = "Task %s %s passes over the signal %r, which it cannot decode: %s."
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)
-            run.exchange.pending.add_result(StepResult(note, NOTE))
         self._left.add(signal.name)
         if signal.asked:
             self.take(signal, mark_of(signal))
-            self._refuse(signal, f"it cannot decode the signal: {problem}")
+        self._refuse(signal, f"it cannot decode the signal: {problem}")
         return True
 
     def check(self, signal: Step, kind: SignalKind, wait: str) -> None:

@@ -133,6 +133,7 @@ class _Outline:
         self._signals: dict[str, Entry] = {}
         # By the number of a signal, the entry that shows it.
         self._by_number: dict[int, Entry] = {}
+        self._unread = unread = set(task.unread)
         # False if a wait does not say what has ended it: its value is hidden, or was cut.
         self._knows_winners = True
         # When the task last did something.
@@ -144,7 +145,6 @@ class _Outline:
             is_note = step.kind in (OUTLINE_KIND, NOTE, BACKOFF) or (retry and retry[1] == "0")
             if not (is_note or is_stale or self._merge(step)):
                 self._add(step)
-        unread = set(task.unread)
         for entry in self.entries:
             if entry.parts:
                 _sum_up(entry)
@@ -161,7 +161,10 @@ class _Outline:
                 return False
             self._moved = step.ended_at
             if step.kind == ANSWER:
-                signal.state = _ANSWERED if step.outcome == OK else _NOT_ANSWERED
+                if step.outcome == OK:
+                    signal.state = _ANSWERED
+                elif signal.number not in self._unread:
+                    signal.state = _NOT_ANSWERED
                 signal.answer = first_line(step.error) or value_text(step)
             else:  # it is shown among the steps that it has caused
                 self._by_number[signal.number] = read = replace(signal, state="read")

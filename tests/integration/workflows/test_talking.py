@@ -255,12 +255,43 @@ def test_a_workflow_that_leaves_its_loop_hands_its_signals_on(app, work):
     assert (last.result(0), first.status().unread_signals) == (52, 1)
 
 
-def test_a_signal_that_is_never_read_starts_only_one_workflow(app, work):
+def test_a_signal_that_is_never_read_starts_only_one_workflow(app, work, caplog):
     once = app.workflow(name="once", unique=True)(lambda: None)
     for _ in range(2):
         paid.send(once.spec(), start=True)
     work()
     assert [app.client.status(one.id).unread_signals for one in app.client.tasks()] == [1, 1]
+    assert caplog.text.count("has ended with 1 unread signal") == 2
+
+
+def test_an_invalid_signal_starts_no_further_workflow(app, cart, after):
+    added.send(cart.spec("ann"), 1, start=True)
+    taskq.Signal("added").send(cart.spec("ann"), "ten", start=True, key="a")
+    after(HOUR, 60)
+    assert [app.client.status(one.id).unread_signals for one in app.client.tasks()] == [1]
+    with pytest.raises(taskq.NotAnswered, match="cannot decode"):
+        ask(cart.spec("ann"), 0, "a")
+
+
+@pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
+def test_no_signal_starts_a_workflow_beside_a_dead_one(app, after, verb, balance):
+    divisors = {5: 0}
+
+    @app.workflow(unique=lambda total: "account", max_retries=0)
+    def account(total: int):
+        for item in added.each():
+            added.answer(Decimal(total := total + item // divisors.get(item, 1)))
+
+    handle = account.submit(100)
+    added.send(handle, 5)
+    after(HOUR, 20 * 24 * HOUR)
+    with pytest.raises(taskq.RequestRefused, match=f"{handle.id} has died .* redrive it"):
+        added.send(account.spec(0), 1, start=True, key="a")
+    divisors.clear()
+    getattr(app.client.actions, verb)([handle.id])
+    assert added.send(account.spec(0), 1, start=True, key="a")
+    after()
+    assert ask(account.spec(0), 0, "a") == balance
 
 
 def test_start_needs_the_spec_of_a_unique_workflow(app):

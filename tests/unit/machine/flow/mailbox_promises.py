@@ -25,7 +25,10 @@ class MailboxLife(SlotLife):
         others, command = self.of_key(submit), mailbox.Deliver("ask", key, start=submit.task)
         reply = self.twins.do(command)
         if isinstance(reply, Refusal):
-            assert any(one.term("unique_for_ms") for one in self.submits), reply
+            if "has died" in reply.message:
+                assert not others
+            else:
+                assert any(one.term("unique_for_ms") for one in self.submits), reply
             return
         assert self.twins.do(command) == reply._replace(known=True)
         if reply.task_id in others:

@@ -117,3 +117,15 @@ def test_a_dead_task_keeps_its_keys(runs):
     runs.now += 86_400_000
     runs.do(commands.Retain())
     assert runs.do(sending(runs, "first")) == (run.task_id, True)
+
+
+@pytest.mark.parametrize("how", ["closed", "followed"])
+def test_a_dead_task_that_would_not_get_the_signal_is_no_obstacle(runs, how):
+    run = looping(runs)
+    if how == "closed":
+        runs.put(run, closing(runs.load(run).last))
+    runs.do(commands.TaskResult(*run[:2], False, None, "no", False))
+    if how == "followed":
+        runs.put(following := runs.start(unique="k"), StepResult("step", "step"))
+        runs.finish(following)
+    assert runs.do(sending(runs, "1")).task_id != run.task_id
