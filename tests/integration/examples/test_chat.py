@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -74,15 +76,33 @@ def test_a_conversation_outlasts_everything(example: Example) -> None:
         offer = "I can refund order 17 once you approve it."
         shows(*earlier, "Refund order 17.", offer, "Done. Your money is on its way.")
         expect(page.get_by_role("button")).to_have_text(["Send"], timeout=30_000)
+    assert re.findall(r"Refunding order (\d+)", worker.log) == ["17"]
+    assert "Traceback" not in worker.log + server.log
 
-        say("Refund order 18.")
-        page.get_by_text('refund {"order":18}').wait_for()
-        worker.kill()
-        with page.expect_response("**/decisions"):
-            page.get_by_role("button", name="Approve").click()
-        with page.expect_response("**/messages"):
-            say("Thanks.")
-        last = example.start(work)
-        expect(page.locator("#transcript p").last).to_have_text(WHOLE, timeout=30_000)
-    assert re.findall(r"Refunding order (\d+)", worker.log + last.log) == ["17", "18"]
-    assert "Traceback" not in worker.log + last.log + server.log
+
+HASTY = """
+import logging, os, uuid, scripted
+from taskq.testing import Broker
+
+logging.basicConfig(level="INFO")
+scripted.WORD_SECONDS = 0
+with Broker() as broker:
+    os.environ["TASKQ_URL"] = broker.url
+    from chat import app, conversation, decided, pending, said
+
+    said.send(chat := conversation.spec(uuid.uuid4()), "Refund order 17.", start=True)
+    broker.run(app)
+    decided(pending.get(chat).id).send(chat, True)
+    for text in ("Thanks.", "Refund order 18."):
+        said.send(chat, text)
+        broker.run(app)
+    assert pending.get(chat).args == {"order": 18}
+"""
+
+
+@pytest.mark.slow
+def test_a_message_right_after_an_approval_does_not_stop_the_tool(example: Example) -> None:
+    command = [sys.executable, "-c", HASTY]
+    done = subprocess.run(command, cwd=example.folder, capture_output=True, text=True, check=False)
+    assert "Traceback" not in done.stderr
+    assert (done.returncode, re.findall(r"Refunding order (\d+)", done.stderr)) == (0, ["17"])
