@@ -105,7 +105,7 @@ class _Player:
         self._read_value("end")
         for text in [one.what for one in self.shop.trace if one.kind == "wish" and one.value]:
             answer = None
-            with suppress(taskq.NotAnswered, TimeoutError):
+            with suppress(taskq.NotAnswered, taskq.OutcomeUnknown, TimeoutError):
                 answer = wished.ask(
                     self._client.task(self._id), text, key=text, timeout=0, app=self._app
                 )

@@ -276,6 +276,7 @@ class Signal(Generic[Sent, Reply]):
 
         Raises what `send` raises, and NotAnswered if the workflow ends or goes on without
         answering. After `timeout` it raises TimeoutError; the workflow still has the signal.
+        So does one that has died: a program gets OutcomeUnknown, and a workflow waits on.
         """
         ask = _Ask(self._sending(to, value, key, start, queue, app), self._answer_type, timeout)
         answer: Reply

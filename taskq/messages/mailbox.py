@@ -23,6 +23,8 @@ from taskq.results import NAME, Flag, MaybeData, TaskId, Token, Word, Words
 
 # Workflows that wait for the answer to one signal. There are several only if they share its key.
 ASKER_COUNT_MAX: Final = 16
+# The outcome of a signal while its receiver is a dead letter. It is not final.
+RECEIVER_DEAD: Final = "dead"
 
 SignalKey = Annotated[str, Text(NAME_SIZE_MAX, 1), "tells a repeat from a further signal"]
 Receiver = Annotated[MaybeId, "id of the task that gets the signal; nil with a unique key"]
@@ -39,9 +41,11 @@ class Answer(NamedTuple):
     """What has become of a signal."""
 
     task_id: Annotated[TaskId, "id of the task that has the signal"]
-    outcome: Annotated[Word, "ok; failed: there will be no answer; empty: there is none yet"] = ""
+    outcome: Annotated[
+        Word, "ok; failed: there will be no answer; dead: only after a redrive; empty: none yet"
+    ] = ""
     value: Annotated[MaybeData, "the answer, as JSON unless the app encrypts it"] = None
-    error: Annotated[Words, "why there will be no answer"] = ""
+    error: Annotated[Words, "why there is no answer"] = ""
     step: Annotated[MaybeName, "name of the answer's step, which its encryption is bound to"] = ""
 
 
@@ -89,7 +93,7 @@ class Deliver(NamedTuple):
 class DeliverFromRun(NamedTuple):
     """Deliver, for a running task. Its token must be valid, and the key must cover both tasks.
 
-    With `ask`, the sender gets that timer. An `Answer` ends it early: the step then has the
+    With `ask`, the sender gets that timer. A final `Answer` ends it: the step then has the
     answer's `outcome`, `value` and `error`, its `task_id` in `child_id`, and its `step` without
     the signal's name in `child_name`.
     """

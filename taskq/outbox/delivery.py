@@ -255,6 +255,8 @@ class Delivery:
             if row.age > self._max_age:
                 return RowOutcome(Fate.REFUSED, _TOO_OLD)
             answer = await _ask(channel, Deliver(name, key, value, start=task))
-        if isinstance(answer, RequestRefused) and answer.code == ErrorCode.UNKNOWN_MESSAGE:
-            return RowOutcome(Fate.WAITS, str(answer))  # until the cluster is upgraded
+        if isinstance(answer, RequestRefused) and (
+            answer.code == ErrorCode.UNKNOWN_MESSAGE or answer.retry_after
+        ):
+            return RowOutcome(Fate.WAITS, str(answer))  # for an upgrade, or the receiver's redrive
         return _outcome_of(answer)

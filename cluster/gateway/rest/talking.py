@@ -11,9 +11,10 @@ from starlette.requests import Request
 from cluster.gateway.http.caller import prefix_of
 from cluster.gateway.http.problem import Problem
 from taskq.client.features.talking import not_answered
+from taskq.errors import ErrorCode
 from taskq.fields import Duration, Maybe, Text
 from taskq.limits import WAIT_MS_MAX
-from taskq.messages.mailbox import Answer, ReadAnswer, Receiver, Start
+from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer, Receiver, Start
 from taskq.messages.steps import NAME_SIZE_MAX, SignalName, SignalValue, StepOutcome
 
 # The type of a problem. On the wire it is an outcome, and no refusal.
@@ -39,7 +40,10 @@ class NewSignal(NamedTuple):
 
 
 def status_of(answer: Answer, signal: str) -> int:
-    """202 if there is no answer yet. Raises Problem if there will be none."""
+    """202 if there is no answer yet. Raises Problem if none can come now."""
+    if answer.outcome == RECEIVER_DEAD:
+        text = f"task {UUID(bytes=answer.task_id)} has the signal {signal!r}, but {answer.error}"
+        raise Problem(409, ErrorCode.WRONG_STATE, text, unknown=True)
     if answer.outcome and answer.outcome != StepOutcome.OK:
         raise Problem(409, NOT_ANSWERED, str(not_answered(answer.task_id, signal, answer.error)))
     return 200 if answer.outcome else 202

@@ -15,7 +15,7 @@ from taskq.client.output import WAIT_SECONDS
 from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
 from taskq.commands import QueryStatus
 from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, TaskqError, Unavailable
-from taskq.messages.mailbox import Answer, ReadAnswer
+from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepOutcome
 from taskq.results import TaskState
@@ -52,7 +52,7 @@ class TimeLimit:
 
 async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) -> Answer:
     """Raises NotAnswered, TimeoutError and NotFound. The signal has been sent, so it raises
-    OutcomeUnknown if the cluster is lost before the time is over."""
+    OutcomeUnknown if the receiver is dead, or the cluster is lost before the time is over."""
     if (run := current_run.get(None)) is None or not limit.seconds:
         return await _read_answer(core, question, limit, None)
 
@@ -81,6 +81,11 @@ async def _read_answer(
             answer = Answer(question.task_id)
         if answer.outcome == StepOutcome.OK:
             return answer
+        if answer.outcome == RECEIVER_DEAD:
+            raise OutcomeUnknown(
+                f"task {UUID(bytes=answer.task_id)} has died before answering the signal "
+                f"{question.name!r} with the key {question.key!r}, and may answer after a redrive"
+            )
         if answer.outcome:
             raise not_answered(answer.task_id, question.name, answer.error)
         if not limit.left and answer.task_id == question.task_id:

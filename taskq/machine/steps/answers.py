@@ -5,6 +5,7 @@ restart may drop it in the next entry, so it also leaves a *receipt* for the rep
 
 A program waits with `ReadAnswer`. A workflow waits with a timer, which is noted in the signal
 (`StoredStep.askers`). That timer gets the answer as its result, or the reason why there is none.
+It goes on waiting while the receiver is dead: an undo would be wrong after that one's redrive.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import SIGNAL, StepsHead, StoredStep, name_key, timer_rest
 from taskq.machine.steps.signals import is_unread, was_dropped
 from taskq.machine.steps.waking import wake_if_reached
-from taskq.machine.store.task import COMPLETED, Task, no_task, shown
+from taskq.machine.store.task import COMPLETED, DEAD, Task, no_task, shown
 from taskq.messages import steps
-from taskq.messages.mailbox import Answer, ReadAnswer
+from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState
 
@@ -114,6 +115,11 @@ def _own_answer(
     return refuse(ErrorCode.NOT_FOUND, f'task {shown(task_id)} has no signal "{name}"')
 
 
+def is_final(answer: Answer) -> bool:
+    """Whether the signal has its answer, or will never get one."""
+    return answer.outcome not in ("", RECEIVER_DEAD)
+
+
 def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
     return Answer(task_id, step.outcome, step.value, step.error, step.name)
 
@@ -122,6 +128,8 @@ def _without_answer(state: State, task: Task, head: StepsHead, name: str, number
     leaving = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
     if task.state < COMPLETED or (leaving and leaving.start):
         return Answer(task.id)
+    if task.state == DEAD:
+        return Answer(task.id, RECEIVER_DEAD, error="it has died, and may answer after a redrive")
     missed = "reading the signal" if is_unread(state, head, name) else "answering"
     text = f"it has ended as {TaskState(task.state).name.lower()} without {missed}"
     return Answer(task.id, FAILED, error=text)
@@ -166,7 +174,7 @@ def tell_askers(state: State) -> None:
         answer = find_answer(state, task_id, name)
         if isinstance(answer, Refusal):
             answer = Answer(task_id, FAILED, error="it was deleted")
-        if answer.outcome and (head := memory.find_head(state, asker[0])):
+        if is_final(answer) and (head := memory.find_head(state, asker[0])):
             memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
             memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
             head.told += 1

@@ -43,7 +43,7 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.steps.signals import mark_read
 from taskq.machine.steps.waking import wake
-from taskq.machine.store.task import OPEN
+from taskq.machine.store.task import DEAD_LETTER, OPEN
 from taskq.messages.steps import (
     READ_NAME_COUNT_MAX,
     SEPARATOR,
@@ -76,6 +76,8 @@ def erase(state: State) -> None:
         head.kept_to = 0
         for position, step in _next_steps(memory, head):
             memory.remove(state, head, position, step)
+            if step.askers:
+                answers.note_outcome(state, head.id, step)
         for _ in range(min(head.key_high - head.key_low, max(memory.work_left, 1))):
             signals.delete_oldest(state, head)
             memory.work_left -= 1
@@ -218,7 +220,7 @@ def _hand_on(state: State, head: StepsHead) -> bool:
 def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
-    if head.reads == KNOWN and not head.has_askers:
+    if head.reads == KNOWN and (head.phase == DEAD_LETTER or not head.has_askers):
         state.step_counts.unread_signals += head.signal_count - head.read_count
         return
     head.reads, head.cursor = SEARCHING, 0
@@ -240,7 +242,7 @@ def _search(state: State, head: StepsHead) -> bool:
         return False
     head.reads = KNOWN
     if head.phase != OPEN:  # else it was redriven meanwhile
-        head.has_askers = False
+        head.has_askers &= head.phase == DEAD_LETTER
         count_unread(state, head)
     return True
 

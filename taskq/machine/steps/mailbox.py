@@ -55,6 +55,8 @@ _DIED: Final = SEPARATOR
 # A move costs as much as looking at so many steps.
 _MOVE_WORK: Final = 7
 _RETRY_AFTER_MS: Final = 10
+# Any hint tells the outbox that its row should wait.
+_DEAD_RETRY_AFTER_MS: Final = 60_000
 
 
 def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
@@ -131,7 +133,8 @@ def _why_dead(state: State, key: bytes, signal: str) -> Refusal | None:
     if not died or not _is_dead(state, died[0]) or is_closed(state, died[0], signal):
         return None
     text = f"task {shown(died[0])} has died with this unique key; a new one would lack its state"
-    return refuse(ErrorCode.WRONG_STATE, f"{text}: redrive it, or delete it to start anew")
+    advice = "redrive it, or delete it to start anew"
+    return refuse(ErrorCode.WRONG_STATE, f"{text}: {advice}", _DEAD_RETRY_AFTER_MS)
 
 
 def _is_dead(state: State, task_id: bytes) -> bool:
@@ -250,7 +253,7 @@ def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
 
 def _note_asker(state: State, task_id: bytes, name: str, asker: list[Any]) -> Refusal | None:
     memory, answer = state.memory(Workflows), answers.find_answer(state, task_id, name)
-    if isinstance(answer, Refusal) or answer.outcome:
+    if isinstance(answer, Refusal) or answers.is_final(answer):
         memory.asks.append((task_id, name, asker))
         return None
     found = memory.find(answer.task_id, name_key(answer.task_id, name, SIGNAL))

@@ -98,3 +98,22 @@ def test_an_encrypted_row(shop, db, url):
         assert shop.drain(url) == 1
         shop.broker.run(app)
         assert added.ask(ann, 0, key="click", timeout=0) == 987654321
+
+
+def test_rows_wait_in_order_while_their_workflow_is_dead(shop, db, url):
+    divisors, booked = [1, 1, 1, 0], []
+
+    @shop.app.workflow(unique=True, max_retries=0)
+    def account():
+        for item in added.each():
+            taskq.step(str(item), lambda one: booked.append(one // divisors.pop()), item)
+
+    added.send(handle := account.submit(), 1)
+    shop.run()
+    add(db, added.spec(account.spec(), 2, start=True))
+    assert (shop.drain(url), states(url)) == (0, [WAITING])
+    shop.app.client.redrive([handle.id])
+    add(db, added.spec(account.spec(), 3, start=True))
+    assert shop.drain(url) == 2
+    shop.run()
+    assert booked == [1, 2, 3]

@@ -273,15 +273,46 @@ def test_an_invalid_signal_starts_no_further_workflow(app, cart, after):
         ask(cart.spec("ann"), 0, "a")
 
 
-@pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
-def test_no_signal_starts_a_workflow_beside_a_dead_one(app, after, verb, balance):
-    divisors = {5: 0}
+@pytest.fixture
+def divisors():
+    """Until this is cleared, the account dies of a 5."""
+    return {5: 0}
 
+
+@pytest.fixture
+def account(app, divisors):
     @app.workflow(unique=lambda total: "account", max_retries=0)
     def account(total: int):
         for item in added.each():
             added.answer(Decimal(total := total + item // divisors.get(item, 1)))
 
+    return account
+
+
+@pytest.mark.parametrize(("verb", "result"), [("redrive", "105"), ("delete", "refund")])
+def test_a_death_is_no_final_answer(app, account, divisors, after, verb, result):
+    @app.workflow
+    def transfer():
+        account.submit(100)  # a child, whose parent has not ended
+        try:
+            return str(added.ask(account.spec(0), 5, key="a"))
+        except taskq.NotAnswered:
+            return "refund"
+
+    handle = transfer.submit()
+    after(HOUR)
+    with pytest.raises(taskq.OutcomeUnknown, match="may answer after a redrive"):
+        ask(account.spec(0), 5, "a")
+    divisors.clear()
+    getattr(app.client.actions, verb)([one.id for one in app.client.dead()])
+    after(1)
+    assert handle.result(0) == result
+
+
+@pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
+def test_no_signal_starts_a_workflow_beside_a_dead_one(
+    app, account, divisors, after, verb, balance
+):
     handle = account.submit(100)
     added.send(handle, 5)
     after(HOUR, 20 * 24 * HOUR)

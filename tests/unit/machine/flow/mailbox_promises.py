@@ -84,6 +84,6 @@ class MailboxLife(SlotLife):
         super().settle()
         for key, task_id in list(self.asks.items()):
             outcome = getattr(self.answer_to(key), "outcome", "failed")
-            assert outcome == ("" if task_id in self.works else "failed")
+            assert outcome in ([""] if task_id in self.works else ["failed", "dead"])
             if outcome:
                 del self.asks[key]
