@@ -12,7 +12,7 @@ from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import KNOWN, signal_read_by
 from taskq.machine.steps.signals import is_unread
 from taskq.machine.steps.waking import is_backing_off, is_reached
-from taskq.machine.store.task import COMPLETED, SUSPENDED
+from taskq.machine.store.task import COMPLETED, DEAD, SUSPENDED
 from taskq.messages import flow, mailbox, output, steps
 from taskq.messages.actions import ActOnIds
 from taskq.results import Claimed
@@ -167,7 +167,8 @@ class Lives(Runs):
             for position, step in workflows.steps_after(head, 0) if head else ():
                 state = self.machine.state
                 if not head.has_chore and any(open_ask(state, one) for one in step.askers):
-                    assert not find_answer(state, task.id, step.name).outcome, "it waits in vain"
+                    wanted = "dead" if task.state == DEAD else ""
+                    assert find_answer(state, task.id, step.name).outcome == wanted, "in vain"
                 if head.drop_from or head.is_dropped(step):
                     continue
                 if step.start:  # it may move, and come again
