@@ -74,6 +74,8 @@ def as_in_code(step: Step) -> Step | None:
     """The step that a call in the workflow's code stands for, if this is one or its retry."""
     if step.kind == TIMER and (retry := RETRY_TIMER.search(step.name)):
         return step._replace(name=step.name[: retry.start()], kind=STEP, number=0, outcome="")
+    if step.kind == ANSWER:  # the run itself stores those that fail
+        return step if step.outcome == OK else None
     return step if step.kind in _OF_CODE and not _MARK.search(step.name) else None
 
 

@@ -597,3 +597,24 @@ def test_asks_cannot_change_their_order(app, cart, broker):
     handle = flow.submit()
     broker.run(app)
     assert "changed their order" in error_of(handle)
+
+
+def test_a_handler_that_has_answered_is_past_a_new_patch(app, work):
+    sent, charged = [], []
+
+    async def handle_one(item):
+        if len(sent) > 2 and taskq.patched(f"fee {item}"):
+            await taskq.step_async(f"charge {item}", charged.append, item)
+        added.answer(Decimal(item))
+
+    @app.workflow
+    async def flow():
+        async with asyncio.TaskGroup() as group:
+            async for item in added.each():
+                group.create_task(handle_one(item))
+
+    handle = flow.submit()
+    for item in (1, 2, 3, 4):
+        sent.append(added.send(handle, item))
+        work()
+    assert charged == [3, 4]
