@@ -14,7 +14,6 @@ from pydantic_ai import (
     DeferredToolResults,
     ModelMessage,
     ModelRequestContext,
-    RunCancelled,
     RunContext,
     Tool,
 )
@@ -48,39 +47,37 @@ def decided(call_id: str) -> taskq.Signal[bool]:
     return taskq.Signal(f"decided {call_id}", bool)
 
 
+class Memory:
+    """What the turns of a conversation share."""
+
+    def __init__(self) -> None:
+        self.history: list[ModelMessage] = []
+        self.may_stop = asyncio.Event()  # clear from an approval until its tool has run
+        self.may_stop.set()
+
+
 @app.workflow(unique=["chat"])
 async def conversation(chat: UUID) -> None:
     """Answers in the background, so that Stop or the next message can interrupt the answer."""
-    history: list[ModelMessage] = []
-    turn = 0
+    memory, turn = Memory(), 0
     answering: asyncio.Task[None] | None = None
-    may_stop = asyncio.Event()  # clear from an approval until its tool has run
-    may_stop.set()
     async for signal, text in taskq.each(said, stopped, idle=timedelta(days=7)):
-        await may_stop.wait()
+        await memory.may_stop.wait()
         if answering and answering.cancel():
             await asyncio.wait([answering])
             await show(f"stopped {turn}", "Stopped")
         if signal is said:
             turn += 1
             await show(f"user {turn}", text)
-            answering = asyncio.create_task(answer(turn, text, history, may_stop))
+            answering = asyncio.create_task(answer(turn, text, memory))
 
 
-async def answer(
-    turn: int, text: str, history: list[ModelMessage], may_stop: asyncio.Event
-) -> None:
+async def answer(turn: int, text: str, memory: Memory) -> None:
     """Runs the agent, which writes its text to the output, and adds the turn to the history."""
     busy.set(True)
     try:
-        result = await agent.run(
-            text, message_history=history, deps=may_stop, run_id=f"turn {turn}"
-        )
-        history += result.new_messages()
-    except asyncio.CancelledError as error:
-        if interrupted := RunCancelled.from_cancellation(error):
-            history += interrupted.new_messages()
-        raise
+        run = agent.run(text, message_history=memory.history, deps=memory, run_id=f"turn {turn}")
+        memory.history = (await run).all_messages()
     except taskq.CancelRequested:
         raise
     except Exception:
@@ -88,7 +85,7 @@ async def answer(
         await show(f"error {turn}", "Something went wrong. Please try again.")
     finally:
         busy.set(False)
-        may_stop.set()
+        memory.may_stop.set()
 
 
 async def show(step: str, text: str) -> None:
@@ -96,26 +93,24 @@ async def show(step: str, text: str) -> None:
     await taskq.step_async(step, taskq.current_task().write_async, text)
 
 
-async def ask_user(
-    ctx: RunContext[asyncio.Event], requests: DeferredToolRequests
-) -> DeferredToolResults:
+async def ask_user(ctx: RunContext[Memory], requests: DeferredToolRequests) -> DeferredToolResults:
     """Shows each call on the page, and waits for the decision without holding a worker."""
     results = DeferredToolResults()
     try:
         for call in requests.approvals:
-            pending.set(Call(call.tool_call_id, call.tool_name, call.args_as_dict()))
-            results.approvals[call.tool_call_id] = await decided(call.tool_call_id).wait_async()
+            own_id = f"{ctx.run_id} {ctx.run_step} {call.tool_call_id}"  # models repeat theirs
+            pending.set(Call(own_id, call.tool_name, call.args_as_dict()))
+            results.approvals[call.tool_call_id] = await decided(own_id).wait_async()
     finally:
         pending.set(None)
-    ctx.deps.clear()
+    ctx.deps.may_stop.clear()
     return results
 
 
-async def allow_stop(
-    ctx: RunContext[asyncio.Event], request: ModelRequestContext
-) -> ModelRequestContext:
-    """The results of all approved tools are in the history now."""
-    ctx.deps.set()
+async def remember(ctx: RunContext[Memory], request: ModelRequestContext) -> ModelRequestContext:
+    """Keeps the results of tools, in case the rest of the turn is stopped or fails."""
+    ctx.deps.history = list(request.messages)
+    ctx.deps.may_stop.set()
     return request
 
 
@@ -128,12 +123,12 @@ def refund(order: int) -> str:
 agent = Agent(
     os.environ.get("CHAT_MODEL") or scripted_model,
     name="agent",
-    deps_type=asyncio.Event,
+    deps_type=Memory,
     instructions="You help the customers of a tea shop.",
     tools=[Tool(refund, requires_approval=True)],
     capabilities=[
         TaskqDurability(),
         HandleDeferredToolCalls(ask_user),
-        Hooks(before_model_request=allow_stop),
+        Hooks(before_model_request=remember),
     ],
 )

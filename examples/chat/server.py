@@ -45,7 +45,7 @@ async def stop(chat: UUID) -> None:
 @api.post("/chats/{chat}/decisions")
 async def decide(
     chat: UUID,
-    call: Annotated[str, Body(pattern=r"^[\w.:-]{1,100}$")],
+    call: Annotated[str, Body(pattern=r"^[\w.: -]{1,150}$")],
     approved: Annotated[bool, Body()],
 ) -> None:
     """Only the first decision about a call counts."""
