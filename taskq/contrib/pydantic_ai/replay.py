@@ -179,7 +179,7 @@ class CallReplay(Companion):
                 note_shown(self.agent, ctx, call_id, deferral["args"])
             # Another handler has approved it, and may have changed its mind.
             is_made = stored and stored.last and not (stored.was_asked or own.has_tokens)
-            if is_made and part in requests.approvals:
+            if stored and is_made and part in requests.approvals and not _has_steps_before(stored):
                 results.approvals[call_id] = True
             else:
                 are_asked.append(stored is not None and stored.was_asked)
@@ -188,6 +188,16 @@ class CallReplay(Companion):
             assert left is not None
             results.update(await asker.handle_deferred_tool_calls(ctx, requests=left) or results)
         return results
+
+
+def _has_steps_before(call: StoredCall) -> bool:
+    """Whether steps of the workflow's own lie between here and the call. A handler that has made
+    them must pass them again, or its wait for a later call would find this approval."""
+    run, runs = agent_runs()
+    steps, position = run.history.steps, run.steps.position
+    end = steps[call.last].made if call.last in steps else 0
+    between = [one.name for one in run.steps.unreached() if position < one.made < end]
+    return not all(map(runs.owns, between))
 
 
 def _find(agent: str, ctx: RunContext[Any]) -> tuple[AgentRun | None, StoredCall | None]:

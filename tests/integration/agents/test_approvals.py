@@ -261,3 +261,31 @@ def test_calls_that_the_workflow_has_given_up_are_not_pending(ai, app, broker):
         broker.run(app)
         assert (len(ai.pending_calls(handle)), state_of(handle)) == (count, "SCHEDULED")
         stopped.send(handle)
+
+
+def test_a_handler_that_waits_for_signals_gets_one_for_each_call(ai, app, broker):
+    refunds, approved = [], taskq.Signal("approved", bool)
+
+    @app.workflow
+    async def flow():
+        numbers = iter(range(9))
+
+        async def decide(_, requests):
+            answer = await approved.wait_async(name=f"approval {next(numbers)}")
+            return requests.build_results(approvals={requests.approvals[0].tool_call_id: answer})
+
+        model = ai.Script([("refund", {"amount": 1})], [("refund", {"amount": 2})], "{}")
+        agent = ai.agent(model, ai.capabilities.HandleDeferredToolCalls(decide), stream=False)
+
+        @agent.tool_plain(requires_approval=True)
+        def refund(amount: int) -> None:
+            refunds.append(amount)
+
+        await agent.run("go")
+
+    handle = flow.submit()
+    for answer in (True, False):
+        broker.run(app)
+        approved.send(handle, answer)
+    broker.run(app)
+    assert (state_of(handle), refunds) == ("COMPLETED", [1])
