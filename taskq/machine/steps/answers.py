@@ -6,6 +6,7 @@ restart may drop it in the next entry, so it also leaves a *receipt* for the rep
 A program waits with `ReadAnswer`. A workflow waits with a timer, which is noted in the signal
 (`StoredStep.askers`). That timer gets the answer as its result, or the reason why there is none.
 It goes on waiting while the receiver is dead: an undo would be wrong after that one's redrive.
+Only the death of a child is final, as it is for its parent.
 """
 
 from __future__ import annotations
@@ -124,11 +125,17 @@ def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
     return Answer(task_id, step.outcome, step.value, step.error, step.name)
 
 
+def stands_alone(state: State, task: Task) -> bool:
+    """Whether no parent will ever take the task's outcome. A dead parent may be redriven."""
+    parent = state.tasks.load(task.parent) if task.parent else None
+    return parent is None or parent.state == COMPLETED
+
+
 def _without_answer(state: State, task: Task, head: StepsHead, name: str, number: int) -> Answer:
     leaving = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
     if task.state < COMPLETED or (leaving and leaving.start):
         return Answer(task.id)
-    if task.state == DEAD:
+    if task.state == DEAD and stands_alone(state, task):
         return Answer(task.id, RECEIVER_DEAD, error="it has died, and may answer after a redrive")
     missed = "reading the signal" if is_unread(state, head, name) else "answering"
     text = f"it has ended as {TaskState(task.state).name.lower()} without {missed}"

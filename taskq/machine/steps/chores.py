@@ -220,7 +220,7 @@ def _hand_on(state: State, head: StepsHead) -> bool:
 def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
-    if head.reads == KNOWN and (head.phase == DEAD_LETTER or not head.has_askers):
+    if head.reads == KNOWN and not head.has_askers:
         state.step_counts.unread_signals += head.signal_count - head.read_count
         return
     head.reads, head.cursor = SEARCHING, 0
@@ -242,8 +242,8 @@ def _search(state: State, head: StepsHead) -> bool:
         return False
     head.reads = KNOWN
     if head.phase != OPEN:  # else it was redriven meanwhile
-        head.has_askers &= head.phase == DEAD_LETTER
-        count_unread(state, head)
+        head.has_askers &= head.phase == DEAD_LETTER  # they may wait for its redrive
+        state.step_counts.unread_signals += head.signal_count - head.read_count
     return True
 
 

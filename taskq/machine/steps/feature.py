@@ -191,9 +191,6 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
         return None
-    head = state.memory(Workflows).read_head(task.id)
-    if head is not None and head.is_shared and parent.state != DEAD:
-        return None  # others wait for it, and its parent may never end
     advice = "redrive that instead" if parent.state == DEAD else "it has not ended"
     text = f"task {shown(task.id)} is a child of task {shown(parent.id)}: {advice}"
     return refuse(ErrorCode.WRONG_STATE, text)
@@ -209,8 +206,7 @@ def _can_wait(state: State, task: Task) -> bool:
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
     if head is not None and head.phase != EARLY:
         return False
-    parent = state.tasks.load(task.parent) if task.parent else None
-    return parent is None or parent.state == COMPLETED
+    return answers.stands_alone(state, task)
 
 
 STEPS = Feature(

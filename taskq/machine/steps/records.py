@@ -165,8 +165,6 @@ class StepsHead:
         self.hands_on = False
         # Whether `chores.py` is telling its children that a redrive has replaced an ancestor.
         self.is_replaced = False
-        # Whether it has been asked, or got a signal with `start`: it serves not only its parent.
-        self.is_shared = False
 
     @property
     def whole_size(self) -> int:
@@ -177,7 +175,6 @@ class StepsHead:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
         latest: list[Any] = [self.has_askers, self.start_count, self.is_replaced, self.hands_on]
-        latest += [True] if self.is_shared else []
         if self.reads or self.read_count or self.key_high or any(latest):
             later += [self.read_count, self.reads, self.key_low, self.key_high]
             later += latest if any(latest) else []
@@ -219,7 +216,6 @@ class StepsHead:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         if len(later) > 9:
             head.has_askers, head.start_count, head.is_replaced, head.hands_on = later[9:13]
-            head.is_shared = len(later) > 13
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

@@ -162,7 +162,6 @@ def signal(
         head.reads = KNOWN
     memory.add(state, head, step)
     head.told += 1
-    head.is_shared |= asked or bool(start)
     state.step_counts.signals += 1
     wake_if_reached(state, head)
     return Signalled(task.id, known=False)

@@ -293,9 +293,8 @@ def account(app, divisors):
 def test_a_death_is_no_final_answer(app, account, divisors, after, verb, result):
     @app.workflow
     def transfer():
-        account.submit(100)  # a child, whose parent has not ended
         try:
-            return str(added.ask(account.spec(0), 5, key="a"))
+            return str(added.ask(account.spec(100), 5, key="a", start=True))
         except taskq.NotAnswered:
             return "refund"
 
@@ -307,6 +306,12 @@ def test_a_death_is_no_final_answer(app, account, divisors, after, verb, result)
     getattr(app.client.actions, verb)([one.id for one in app.client.dead()])
     after(1)
     assert handle.result(0) == result
+
+
+def test_a_parent_does_not_wait_for_the_answer_of_its_dead_child(app, account, work):
+    handle = app.workflow(name="flow")(lambda: added.ask(account.submit(0), 5)).submit()
+    work()
+    assert "ended as dead without answering" in error_of(handle)
 
 
 @pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
