@@ -53,7 +53,8 @@ def redrive(state: State, task: Task) -> Refusal | None:
     task.retries = task.expiries = task.unknown_releases = 0
     task.cancel_requested = False
     task.ended_wall = task.ended_ms = 0
-    task.place, task.reason = b"", ""
+    task.reason = ""
+    task.give_up_place()
     make_ready(state, task)
     start_ttl(state, task)
     state.tasks.save(task)

@@ -114,7 +114,7 @@ def fail_run(
         finish(state, task, DEAD, last_line(error) or outcome)
     elif not cancel_if_replaced(state, task):
         task.retries += 1
-        task.place = b""  # at the end of its priority when it comes back
+        task.give_up_place()
         state.counters.retried += 1
         if delay_ms is None:
             delay_ms = retry_delay_ms(task)

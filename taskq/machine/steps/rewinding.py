@@ -125,5 +125,5 @@ def _begin_drop(state: State, task: Task, head: StepsHead, first: int) -> None:
     state.memory(Workflows).add_chore(state, head)
     if task.has_output:
         state.output.rewound(state, task)
-    task.place = b""  # a workflow that restarts again and again must not keep others waiting
+    task.give_up_place()  # a workflow that restarts again and again must not keep others waiting
     suspend(state, task)

@@ -72,7 +72,7 @@ def back_off(state: State, task: Task, timer: StoredStep, pause_ms: int) -> None
     clock, due_ms = timer.due_clock, timer.due_ms
     if 0 < pause_ms < due_ms - (state.wall if clock == BY_WALL else state.elapsed):
         clock, due_ms = BY_ELAPSED, state.elapsed + pause_ms
-    task.place = b""  # at the end of its priority when it comes back, as after a failed run
+    task.give_up_place()  # as after a failed run
     wait_until(state, task, RETRYING, clock, due_ms)
 
 

@@ -192,6 +192,13 @@ class Task:
             self.ttl_left = max(self.ttl_deadline - elapsed, 0)
             self.ttl_deadline = 0
 
+    def give_up_place(self) -> None:
+        """It goes to the end of its priority when it is ready again. In an ordered lane it keeps
+        its place, so that tasks run in their order however they are redriven."""
+        terms = self.terms
+        if terms is None or not terms.until_end or terms.lane_concurrency != 1:
+            self.place = b""
+
     def encode(self) -> bytes:
         """The head record; must list the fields in the order of `decode`."""
         # fmt: off

@@ -116,13 +116,17 @@ def test_the_cancel_of_the_first_task_wakes_claims(runs):
     assert runs.payloads() == b"2"
 
 
-def test_delayed_and_redriven_tasks_queue_when_they_become_ready(runs):
+def test_delayed_tasks_queue_when_they_are_due_and_redriven_ones_in_their_places(runs):
     runs.submit(b"2", delay_ms=100, **ORDERED)
-    runs.bury(dead := runs.start(b"3", **ORDERED))
+    dead = [runs.submit(one, max_retries=1, **ORDERED).task_id for one in (b"a", b"b")]
+    runs.do(flow.RetryAfter(*runs.run()[:2], "later", 0))
+    runs.wait(1)
+    for _ in dead:
+        runs.bury(runs.run())
     runs.submit(b"1", **ORDERED)
     runs.wait(100)
-    runs.do(c.RedriveDead([dead.task_id]))
-    for payload in (b"1", b"2", b"3"):
+    runs.do(c.RedriveDead(dead[::-1]))
+    for payload in (b"a", b"b", b"1", b"2"):
         (run,) = runs.claim()
         assert run.payload == payload
         runs.complete(run)
