@@ -277,7 +277,10 @@ for _former, _moved in _FORMER_MODULES.items():
         _one.__module__ = _former
 
 
-for _one in (QueueStatus, StepStatus, TaskStatus, TaskSteps, WaitReason):
+for _one in (
+    *(Failure, QueueStatus, StepStatus, TaskAttempt),
+    *(TaskStatus, TaskSteps, WaitReason, WorkerStatus),
+):
     _one.__setstate__ = _set_state  # type: ignore[union-attr]
 
 

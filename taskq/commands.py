@@ -401,6 +401,10 @@ class ExplainQueues(NamedTuple):
     stale: Stale = False
 
 
+# The rest of a frame is for the headers and attempts.
+DESCRIBED_SIZE_MAX = limits.FRAME_SIZE_MAX // 2
+
+
 @route("GET /v1/tasks/{task_id}/details", "Show why a task waits")
 @message(0x26, Sort.READ, role=Role.PRODUCER, reply=TaskDetails, scope=By.TASK)
 class DescribeTask(NamedTuple):
@@ -408,7 +412,7 @@ class DescribeTask(NamedTuple):
     payload. It costs more than QueryStatus."""
 
     task_id: TaskId
-    payload_size_max: Annotated[int, Int(0, limits.FRAME_SIZE_MAX // 2), "most bytes to return"] = 0
+    payload_size_max: Annotated[int, Int(0, DESCRIBED_SIZE_MAX), "most bytes to return"] = 0
     stale: Stale = False
 
 

@@ -144,6 +144,8 @@ INTERRUPTED_OUTPUT = 4
 VALUES = 4
 # A dead child cannot be redriven once a redrive of its parent has dropped its step.
 REPLACED_CHILDREN = 4
+# Workers have a release, and their names are kept after they have gone.
+FORMER_WORKERS = 4
 
 
 class Build(NamedTuple):

@@ -244,6 +244,9 @@ class CancelReply(NamedTuple):
     requested: Annotated[Flag, "true: it is still running, and was asked to stop"]
 
 
+Release = Annotated[Short, "version of the worker's app, or a hash of its code; empty: unknown"]
+
+
 class Attempt(NamedTuple):
     """One run of a task."""
 
@@ -256,6 +259,8 @@ class Attempt(NamedTuple):
         "running, completed, failed, timeout, lease_expired, worker_dead, unknown_task, cancelled",
     ]
     error: Annotated[Words, "error message; at most 64 KiB are kept"]
+    worker_name: Annotated[Short, "display name of the worker; empty: unknown"] = ""
+    release: Release = ""
 
 
 Suspended = Annotated[Flag, "true: it is a scheduled workflow that waits for a result"]
@@ -466,6 +471,7 @@ class WorkerView(NamedTuple):
     queue_count: Annotated[Count, "how many queues the worker serves"] = 0
     tasks: Annotated[list[WorkerTask], ListOf(Record(WorkerTask), WORKER_TASKS_SHOWN)] = []
     stopping: Annotated[Flag, "true: it was asked to stop, and gets no more tasks"] = False
+    release: Release = ""
 
 
 class WorkerPage(NamedTuple):

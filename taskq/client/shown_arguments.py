@@ -13,24 +13,26 @@ ARGS_LENGTH_MAX = 1_000
 _CUT = "..."
 
 
-def shown_arguments(payload: bytes, size: int, headers: Mapping[str, str]) -> str:
+def shown_arguments(
+    payload: bytes, size: int, headers: Mapping[str, str], length_max: int | None = ARGS_LENGTH_MAX
+) -> str:
     """The arguments in a payload of `size` bytes, of which `payload` is the beginning. What is no
     call of a function is shown as it is: text, or else bytes."""
     if sealed.is_encrypted(headers) and (mark := sealed.shown(payload)):
         return mark
     if CELERY_ID_HEADER in headers and (call := celery_call(payload)) is not None:
-        return _cut(call[0], whole=call[1])
+        return _cut(call[0], length_max, whole=call[1])
     if len(payload) == size:
         text = _call(payload, headers)
         if text is not None:
-            return _cut(text, whole=True)
+            return _cut(text, length_max, whole=True)
     try:
         text = payload.decode()
     except UnicodeDecodeError as error:
         # The cut may go through a character.
         is_text = len(payload) < size and error.start >= len(payload) - 3
         text = payload[: error.start].decode() if is_text else repr(payload)
-    return _cut(text, whole=len(payload) == size)
+    return _cut(text, length_max, whole=len(payload) == size)
 
 
 def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
@@ -47,7 +49,7 @@ def _call(payload: bytes, headers: Mapping[str, str]) -> str | None:
     return written_call(body)
 
 
-def _cut(text: str, *, whole: bool) -> str:
-    if whole and len(text) <= ARGS_LENGTH_MAX:
+def _cut(text: str, length_max: int | None, *, whole: bool) -> str:
+    if whole and (length_max is None or len(text) <= length_max):
         return text
-    return text[: ARGS_LENGTH_MAX - len(_CUT)] + _CUT
+    return (text if length_max is None else text[: length_max - len(_CUT)]) + _CUT

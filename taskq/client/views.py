@@ -32,7 +32,8 @@ Status = TypeVar("Status")
 
 @dataclass(frozen=True, slots=True)
 class TaskAttempt:
-    """One run of a task that has ended."""
+    """One run of a task. `worker` is the id of its worker. `release` is the `version` of that
+    worker's app, or else a hash of its code. It and `worker_name` are empty if they are unknown."""
 
     number: int
     worker: str
@@ -40,6 +41,8 @@ class TaskAttempt:
     ended_at: datetime | None
     outcome: str
     error: str
+    worker_name: str = ""
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,7 +167,7 @@ class WorkerStatus:
     """A worker. `seen`: seconds since its last contact. `cpu`: in percent. `queues`: the first 10
     of the `queue_count` queues that it serves, none until the leader has heard it claim. `tasks`:
     the first 3 of the `leased` ones. Nodes of older versions say neither. `stopping`: it was
-    asked to stop, and gets no more tasks."""
+    asked to stop, and gets no more tasks. `release`: as in `TaskAttempt`."""
 
     id: str
     name: str
@@ -178,6 +181,7 @@ class WorkerStatus:
     queue_count: int = 0
     tasks: tuple[RunningTask, ...] = ()
     stopping: bool = False
+    release: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,10 @@ The last line says it all once more: the cluster keeps it as the reason of a dea
 
 from __future__ import annotations
 
+import ast
+import re
 import traceback
+from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
@@ -39,6 +42,8 @@ _LINE_LENGTH_MAX = 1_000
 _RELATED_MAX = 10
 # A message of one line, for the log. Characters.
 _HEADLINE_LENGTH_MAX = 250
+# The note that a workflow adds to the exception of a step.
+_IN_STEP = re.compile(r"""step ('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")\)""")
 
 
 def describe(error: BaseException) -> str:
@@ -79,6 +84,14 @@ def first_line(error: str) -> str:
     message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
     line = " ".join(message.split())
     return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."
+
+
+def failed_step(error: str) -> str:
+    """The name of the step in which an error was raised; empty if it names none."""
+    if found := _IN_STEP.match(error.rpartition("\n")[2].rpartition("(in the ")[2]):
+        with suppress(SyntaxError, ValueError):
+            return str(ast.literal_eval(found[1])).encode(errors="replace").decode()
+    return ""
 
 
 def _headline(error: BaseException) -> str:

@@ -19,8 +19,10 @@ from taskq.client.calls.moment import datetime_of
 from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.client.notation import PAGE, converted
 from taskq.client.output import read_log
-from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
-from taskq.commands import DescribeTask, ExplainTasks, QueryStatus
+from taskq.client.shown_arguments import shown_arguments
+from taskq.client.views import task_status
+from taskq.commands import DESCRIBED_SIZE_MAX, DescribeTask, ExplainTasks, QueryStatus
+from taskq.functions.failure import failed_step
 from taskq.limits import EXPLAIN_COUNT_MAX, KIB
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
@@ -34,11 +36,12 @@ from taskq.workflows.shown.outline import (
     awaited_signals,
     counts_text,
     outline,
+    retried_steps,
     value_text,
 )
 from taskq.workflows.shown.values import read_values, shown_value
 
-# How much of a payload and of a result is shown. Bytes.
+# How much of a payload and of a result is shown at first. Bytes.
 SHOWN_SIZE_MAX = 65_536
 # Of each value that the task has published.
 PUBLISHED_LENGTH_MAX = 4_000
@@ -59,16 +62,16 @@ OPEN_COUNT = 5
 
 
 async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
-    """The task with this `id`."""
+    """The task with this `id`. With `whole`, its arguments and result are not cut."""
     task_id = id_of(asked.get("id", ""))
-    details = await asker.ask(DescribeTask(task_id, SHOWN_SIZE_MAX))
+    size_max = DESCRIBED_SIZE_MAX if "whole" in asked else SHOWN_SIZE_MAX
+    details = await asker.ask(DescribeTask(task_id, size_max))
     view = details.tasks[0]
     cause = details.causes[0]
     arguments, cut = None, False
     if details.payload is not None:
-        arguments = shown_arguments(details.payload, view.size, view.headers)
-        cut = len(arguments) == ARGS_LENGTH_MAX or len(details.payload) < view.size
-        cut = cut and not sealed.is_shown(arguments)
+        arguments = shown_arguments(details.payload, view.size, view.headers, None)
+        cut = len(details.payload) < view.size and not sealed.is_shown(arguments)
     result = (await asker.ask(QueryStatus(task_id))).result if view.has_result else None
     found = {
         **converted(view, PAGE),
@@ -83,8 +86,8 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         "why": why_text(cause, details.wall_ms),
         "why_level": level_of(cause),
         "worker_name": cause.worker_name,
-        "result": None if result is None else sealed.shown(result) or _result_text(result),
-        "result_cut": len(result or b"") > SHOWN_SIZE_MAX and not sealed.shown(result),
+        "result": None if result is None else sealed.shown(result) or _text(result, size_max),
+        "result_cut": len(result or b"") > size_max and not sealed.shown(result),
         "result_size": len(result or b""),
         "values": [
             {"name": one.name, "text": shown_value(one.value, PUBLISHED_LENGTH_MAX)}
@@ -93,7 +96,9 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
         "has_output": details.has_output,
         "log": await _log(asker, view) if details.has_log else None,
     }
-    steps = await _workflow(asker, details, asked) if details.has_steps else None
+    is_retried = view.retries and any(failed_step(one.error) for one in view.attempts)
+    has_rows = details.has_steps or (is_retried and view.state not in FINAL_STATES)
+    steps = await _workflow(asker, details, asked) if has_rows else None
     return {"task": found, "workflow": steps, "now": details.wall_ms}
 
 
@@ -103,9 +108,9 @@ def attempt(one: Attempt) -> dict[str, Any]:
     return converted(one, PAGE) | {"error": cut + one.error[-ERROR_LENGTH_MAX:]}
 
 
-def _result_text(result: bytes) -> str:
-    shown = result[:SHOWN_SIZE_MAX].decode("utf-8", "backslashreplace")
-    return shown if len(result) <= SHOWN_SIZE_MAX else f"{shown}..."
+def _text(result: bytes, size_max: int) -> str:
+    shown = result[:size_max].decode("utf-8", "backslashreplace")
+    return shown if len(result) <= size_max else f"{shown}..."
 
 
 async def _log(asker: Asker, view: TaskView) -> dict[str, Any]:
@@ -137,6 +142,7 @@ async def _workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[st
         question = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
         task = await read_pages(asker.ask, question)
         entries = outline(task, datetime_of(view.submitted_wall_ms), note)
+        entries += retried_steps(task_status(view), entries)
         values = await _latest_values(asker, task) if awaited_signals(note) else {}
         found = await _time_line(asker, entries, asked, values)
         graph = None if "page" in asked else await _graph(asker, task, entries)
@@ -148,7 +154,8 @@ async def _workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[st
         name = view.task_id, head.origin, head.generation, view.state in FINAL_STATES
         shown = await asker.now_and_then((*name, asked.get("page")), make)
     about = {"step_count": head.count, "size": head.size, "hidden": head.hidden}
-    return {**shown, **about, "signals": awaited_signals(note)}
+    signals = sorted(awaited_signals(note), key=lambda name: name != asked.get("signal"))
+    return {**shown, **about, "signals": signals}
 
 
 async def _latest_values(asker: Asker, task: TaskSteps) -> dict[int, str]:

@@ -306,6 +306,7 @@ def _worker(one: WorkerView) -> dict[str, Any]:
     return {
         "id": one.worker_id.hex(),
         "name": one.name,
+        "release": one.release,
         "concurrency": one.concurrency,
         "seen": one.seen_ms,
         "leased": one.leased,

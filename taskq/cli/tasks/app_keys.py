@@ -15,9 +15,9 @@ from taskq.client import Client
 from taskq.client.core import finish
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.output import plain_text
-from taskq.client.shown_arguments import shown_arguments
+from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.client.views import TaskStatus
-from taskq.commands import DescribeTask
+from taskq.commands import DESCRIBED_SIZE_MAX, DescribeTask
 from taskq.functions.encryption import (
     DecryptionError,
     Encrypted,
@@ -50,18 +50,19 @@ class AppKeys:
             return data
         return opened(self._encryption, data, sealed.RESULT, task_id.bytes)
 
-    def arguments(self, client: Client, status: TaskStatus) -> str | None:
-        """`status.args`, in the clear if the keys allow it. Raises DecryptionError."""
-        payload, headers = status.payload, status.headers
-        if self._encryption is None or payload is None or not sealed.is_encrypted(headers):
-            return status.args
-        if len(payload) < status.size:  # only a whole value can be decrypted
-            payload = client.call(DescribeTask(status.id.bytes, status.size)).payload
+    def arguments(self, client: Client, status: TaskStatus, *, whole: bool) -> str | None:
+        """`status.args`, in the clear if the keys allow it. With `whole` they are not cut. Raises
+        DecryptionError."""
+        payload, size, headers = status.payload, status.size, status.headers
+        decrypts = self._encryption is not None and sealed.is_encrypted(headers)
+        if payload is not None and len(payload) < size and (whole or decrypts):
+            payload = client.call(DescribeTask(status.id.bytes, DESCRIBED_SIZE_MAX)).payload
         if payload is None:
             return None
-        clear = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
-        clear_type = {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
-        return shown_arguments(clear, len(clear), clear_type)
+        if decrypts:
+            payload = decrypted(self._encryption, payload, *place_of_payload(status.name, headers))
+            size, headers = len(payload), {CONTENT_TYPE_HEADER: sealed.clear_type(headers) or ""}
+        return shown_arguments(payload, size, headers, None if whole else ARGS_LENGTH_MAX)
 
     def values(self, client: Client, task_id: UUID) -> dict[str, bytes | None]:
         """The values of a task, in the clear as far as the keys allow it. A hidden one is None."""

@@ -41,10 +41,11 @@ from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_t
 from taskq.client import Client
 from taskq.client.core import finish, through_call
 from taskq.client.output import TaskLog, read_log
-from taskq.client.views import TaskStatus, outcome_of
+from taskq.client.shown_arguments import ARGS_LENGTH_MAX
+from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
 from taskq.commands import QueryStatus
 from taskq.errors import TaskError
-from taskq.functions.failure import first_line
+from taskq.functions.failure import failed_step, first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState
 from taskq.text.duration import duration_text
@@ -65,7 +66,7 @@ _VALUE_LENGTH = 300
     "--all",
     "every",
     is_flag=True,
-    help="Show every step, also of children, and whole values and logs.",
+    help="Show every step, also of children, and whole arguments, values and logs.",
 )
 @app_option
 @cluster_options
@@ -128,13 +129,13 @@ def report_task(
 ) -> None:
     """Prints a task with its values, its steps and its log."""
     steps: Any = {} if as_json else []
-    if status.has_steps:
+    if status.has_steps or (not as_json and status.retries and failed_step(status.error)):
         from taskq.cli.tasks.tree import StepReader, steps_document, steps_table
 
         with status_line() as tell:
             reader = StepReader(client, keys, tell, whole=every, values=values)
             steps = (steps_document if as_json else steps_table)(reader, status)
-    args = keys.arguments(client, status)
+    args = keys.arguments(client, status, whole=every)
     published = keys.values(client, status.id) if values else {}
     log = None
     if status.has_log and values:
@@ -158,6 +159,8 @@ def report_task(
         length = None if every else _VALUE_LENGTH
         rows = [(visible_line(name), shown_value(one, length)) for name, one in published.items()]
         _show_status(status, args, rows, steps, _log_parts(log, whole=every) if log else ())
+        if not every and len(args or "") == ARGS_LENGTH_MAX:
+            note(f"For the whole arguments: taskq status --all {status.id}")
 
 
 def _values_document(values: dict[str, bytes | None]) -> dict[str, Any]:
@@ -240,7 +243,7 @@ def _attempts_table(status: TaskStatus) -> Any:
             duration_text((attempt.ended_at - attempt.started_at).total_seconds())
             if attempt.ended_at and attempt.started_at
             else "",
-            attempt.worker,
+            _worker_text(attempt),
             first_line(attempt.error),
         )
         for attempt in status.attempts
@@ -249,6 +252,11 @@ def _attempts_table(status: TaskStatus) -> Any:
     is_part = len(rows) >= ATTEMPT_HISTORY_MAX and status.attempts[0].number > 1
     title = f"The last {len(rows)} attempts" if is_part else "Attempts"
     return table(title, columns, rows, numbers=("#", "started", "ran for"))
+
+
+def _worker_text(attempt: TaskAttempt) -> str:
+    name = attempt.worker_name or attempt.worker
+    return f"{name}, release {attempt.release}" if attempt.release else name
 
 
 def _tier_text(priority: int) -> str:

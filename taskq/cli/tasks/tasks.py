@@ -44,7 +44,7 @@ _ID_SIZE = 36
 # Width of the columns that are always there, but for queue and name; and of those that a pipe
 # has as well.
 _FIRM_SIZE = 75
-_SPARE_SIZE = 31
+_SPARE_SIZE = 36
 
 _Task = TaskStatus | FoundTask
 

@@ -24,7 +24,7 @@ from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 from taskq.typed.codec import codec_of
-from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline
+from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline, retried_steps
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 
 # Without --all, the steps of so many children are read, and so many of their steps in all.
@@ -143,7 +143,8 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
     is_suspended = status.waits is not None and status.waits.code == WaitCode.SUSPENDED
     note = status.waits.note if status.waits and is_suspended else ""
     tree = _Tree(reader)
-    rows = list(tree.rows(reader.entries(task, status.submitted_at, note), "", _TOP_COUNT))
+    entries = reader.entries(task, status.submitted_at, note)
+    rows = list(tree.rows(entries + retried_steps(status, entries), "", _TOP_COUNT))
     if not rows:
         return []
     why = _reasons(reader, [row.entry for row in rows])

@@ -45,8 +45,8 @@ def date_text(moment: datetime | None, now: datetime | None = None) -> str:
 
 
 def moment_text(moment: datetime | None) -> str:
-    """Local time to the second; empty for None."""
-    return "" if moment is None else moment.astimezone().strftime("%Y-%m-%d %H:%M:%S")
+    """Local time to the second, with its zone; empty for None."""
+    return "" if moment is None else moment.astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
 
 
 def age_text(moment: datetime | None, now: datetime | None = None) -> str:

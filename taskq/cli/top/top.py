@@ -110,7 +110,7 @@ def _drawn(sample: Sample, rates: Rates, interval_secs: float, width: int, heigh
 
     from taskq.cli.top.frame import FrameContent, frame
 
-    now = datetime.now().astimezone().strftime("%H:%M:%S")
+    now = datetime.now().astimezone().strftime("%H:%M:%S %Z")
     content = FrameContent(sample, rates, now, duration_text(interval_secs))
     return Group(*frame(content, width, height))
 

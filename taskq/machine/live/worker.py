@@ -33,6 +33,7 @@ from taskq.limits import (
 from taskq.machine.records import keys
 from taskq.machine.records.due import DeadlineHeap
 from taskq.machine.records.view import View
+from taskq.machine.store import former_workers
 from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import shown
 from taskq.messages.actions import Stopping, StopWorker
@@ -77,6 +78,16 @@ class Workers:
     def find(self, worker_id: bytes) -> Worker | None:
         """The worker, or None."""
         return self.by_id.get(worker_id)
+
+    def identify(self, worker_id: bytes, scope: KeyScope | None) -> tuple[str, str]:
+        """The name and release of a worker, also of one that has gone. Both are empty if the asker
+        may not know of it."""
+        if scope is not None and not scope.holds(worker_id):
+            return "", ""
+        worker = self.by_id.get(worker_id)
+        if worker is None:
+            return former_workers.recall(self._view, worker_id)
+        return worker.name, worker.release
 
     def ids(self) -> list[bytes]:
         """All ids, sorted. Not to be changed."""
@@ -141,6 +152,8 @@ class Workers:
         self.serving.forget(worker.id)
         self._changed.pop(worker.id, None)
         self._view.delete(keys.WORKER + worker.id)
+        if worker.name and state.runs(levels.FORMER_WORKERS):
+            former_workers.remember(self._view, worker)
 
     def expire(self, state: State, worker: Worker) -> None:
         """Forgets a worker that died, or has left, but for what a dead one had registered."""
@@ -220,6 +233,8 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
     if isinstance(worker, Refusal):
         return worker
     worker.name = command.name
+    # A worker that was taken for dead does not declare its release again.
+    worker.release = worker.release or former_workers.recall(state.view, worker.id)[1]
     worker.concurrency = command.concurrency
     worker.interval_ms = command.heartbeat_interval_ms
     worker.is_script = (
@@ -234,6 +249,14 @@ def register_worker(state: State, command: RegisterWorker) -> Registered | Refus
     state.workers.changed(worker)
     dead_after_ms = DEAD_WORKER_INTERVALS * worker.interval_ms
     return Registered(state.settings.lease_ms, worker.interval_ms, dead_after_ms)
+
+
+def note_release(state: State, worker_id: bytes, release: str) -> None:
+    """A worker has declared which release of its app it runs."""
+    worker = state.workers.find(worker_id)
+    if worker is not None and state.runs(levels.FORMER_WORKERS):
+        worker.release = release
+        state.workers.changed(worker)
 
 
 def heartbeat(state: State, command: Heartbeat) -> HeartbeatReply | Refusal:

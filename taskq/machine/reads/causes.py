@@ -221,14 +221,12 @@ def _of_task(look: _Look, task: Task) -> Cause:
 
 
 def _running(look: _Look, task: Task) -> Cause:
-    worker = look.state.workers.find(task.worker)
-    named = worker is not None and (look.scope is None or look.scope.holds(task.worker))
     return Cause(
         WaitCode.RUNNING.value,
         task.queue,
         since_wall_ms=task.started_wall,
         worker=task.worker.hex(),
-        worker_name=worker.name if worker is not None and named else "",
+        worker_name=look.state.workers.identify(task.worker, look.scope)[0],
     )
 
 

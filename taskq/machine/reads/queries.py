@@ -95,7 +95,7 @@ def query_status(
     if task is None or not covers(scope, task.queue):
         return no_task(command.task_id)
     has_result = command.with_result and task.result_size >= 0
-    return _view(state, task, state.tasks.result_of(task) if has_result else None)
+    return _view(state, task, state.tasks.result_of(task) if has_result else None, scope)
 
 
 def describe_task(
@@ -112,7 +112,7 @@ def describe_task(
     terms = task.terms or NO_TERMS
     if hidden and terms.unique:  # it may be made of the arguments
         terms = terms._replace(unique="(hidden)")
-    view = _view(state, task, None)
+    view = _view(state, task, None, scope)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
     links = task.parent or None, task.steps > 0, output.has_output, output.has_log
     return TaskDetails([view], causes, state.wall, payload, hidden, write_terms(terms), *links)
@@ -125,7 +125,7 @@ def shown_payload(state: State, task: Task) -> bytes | None:
     return state.tasks.payload_of(task)
 
 
-def _view(state: State, task: Task, result: bytes | None) -> TaskView:
+def _view(state: State, task: Task, result: bytes | None, scope: KeyScope | None) -> TaskView:
     due = due_wall_ms(state, task)
     output = state.output.status(state, task) if task.has_output else _NO_OUTPUT
     # In the order of `TaskView`: with keywords a read costs a third more.
@@ -151,7 +151,7 @@ def _view(state: State, task: Task, result: bytes | None) -> TaskView:
         task.reason,
         task.result_size >= 0,
         result,
-        _attempts(state, task),
+        _attempts(state, task, scope),
         bool(task.steps & SUSPENDED),
         output.progress,
         output.progress_of,
@@ -178,14 +178,16 @@ def ended_attempts(state: State, task: Task) -> list[Attempt]:
     return attempts
 
 
-def _attempts(state: State, task: Task) -> list[Attempt]:
-    attempts = ended_attempts(state, task)
-    if task.state == COMPLETED and task.outcome == DID_COMPLETE:
-        times = (task.started_wall, task.ended_wall)
-        attempts.append(Attempt(task.attempt, task.worker.hex(), *times, "completed", ""))
-    elif task.state == LEASED:
-        run = (task.attempt, task.worker.hex(), task.started_wall, 0, "running", "")
-        attempts.append(Attempt(*run))
+def _attempts(state: State, task: Task, scope: KeyScope | None) -> list[Attempt]:
+    """The kept runs, with the names of their workers."""
+    attempts, identify = ended_attempts(state, task), state.workers.identify
+    for at, one in enumerate(attempts):
+        name, release = identify(bytes.fromhex(one.worker), scope)
+        attempts[at] = one._replace(worker_name=name, release=release)
+    if task.state == LEASED or (task.state == COMPLETED and task.outcome == DID_COMPLETE):
+        end = (0, "running") if task.state == LEASED else (task.ended_wall, "completed")
+        run = task.attempt, task.worker.hex(), task.started_wall
+        attempts.append(Attempt(*run, *end, "", *identify(task.worker, scope)))
     return attempts
 
 
@@ -202,7 +204,7 @@ def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) 
         found = index.find_back(wanted, after)
     else:
         found = index.find(wanted, after)
-    page = _Page(state, command.limit)
+    page = _Page(state, command.limit, scope)
     room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
     for task_id in found:
         if state.tasks.rules_out(wanted, task_id):
@@ -262,7 +264,7 @@ def _look_through(
     state: State, command: ListTasks, wanted: Wanted, scope: KeyScope | None
 ) -> TaskPage:
     """Lists tasks by looking at all of them, while there is no complete index."""
-    page, after, room = _Page(state, command.limit), command.after, _SCAN_SIZE_MAX
+    page, after, room = _Page(state, command.limit, scope), command.after, _SCAN_SIZE_MAX
     for _ in range(LIST_SCAN_MAX // _SCAN_COUNT):
         count = 0
         for task, size in state.tasks.scan(after, _SCAN_COUNT, back=command.newest):
@@ -281,7 +283,8 @@ def _look_through(
 class _Page:
     """Tasks that are shown together: as many as were asked for, and as fit a frame."""
 
-    def __init__(self, state: State, count_max: int) -> None:
+    def __init__(self, state: State, count_max: int, scope: KeyScope | None) -> None:
+        self._scope = scope
         self.tasks: list[TaskView] = []
         self._state = state
         self._count_max = count_max
@@ -289,7 +292,7 @@ class _Page:
 
     def add(self, task: Task) -> None:
         """Shows a task; the page may be full then."""
-        self.tasks.append(_view(self._state, task, None))
+        self.tasks.append(_view(self._state, task, None, self._scope))
         self._room -= task.head_size + task.history_size + _VIEW_SIZE
 
     @property
@@ -303,7 +306,7 @@ def list_dead(state: State, command: ListDead, scope: KeyScope | None = None) ->
     name = asked_queue(command.queue, scope)
     if name is not None and not has_dead(state, name):
         return TaskPage([], None)
-    page = _Page(state, command.limit)
+    page = _Page(state, command.limit, scope)
     room = _SCAN_SIZE_MAX
     for count, place in enumerate(_dead_after(state, command.after or b"", command.limit), 1):
         task = state.tasks.load(place[-ID_SIZE:])
@@ -374,6 +377,7 @@ def list_workers(state: State, command: ListWorkers, scope: KeyScope | None = No
             queue_count=len(queues),
             tasks=_tasks_of(state, worker),
             stopping=worker.stopping,
+            release=worker.release,
         )
         views.append(view)
     more = len(ids) > command.limit

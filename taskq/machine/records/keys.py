@@ -13,6 +13,7 @@ w <due 8> <seq 8>                  due in wall time -> id
 u <queue> 00 <id>                  waits for its time       what a purge finds
 x <deadline 8> <id>                end of the TTL
 k <worker>                         worker
+8 ...                              names of workers that have gone (`former_workers.py`)
 c <worker> <claim number 8>        claim: its leases; while it has any, or may be repeated
 f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id>    dead (`age_time`)
 i <set 9> <place>                  ids of tasks by state, queue and name (`id_sets.py`)
@@ -53,6 +54,7 @@ DUE_WALL: Final = b"w"
 WAITING: Final = b"u"
 TTL: Final = b"x"
 WORKER: Final = b"k"
+FORMER_WORKER: Final = b"8"
 CLAIM: Final = b"c"
 FINISHED: Final = b"f"
 DEAD: Final = b"d"

@@ -14,6 +14,7 @@ from itertools import accumulate
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
 from taskq.machine.live.state import State
+from taskq.machine.live.worker import note_release
 from taskq.machine.schedules.changes import changed, store, why_not
 from taskq.machine.schedules.memory import Schedule, Schedules
 from taskq.machine.schedules.programs import (
@@ -76,6 +77,7 @@ def declare_release(state: State, command: DeclareRelease) -> Declared | Refusal
     """Refused as a put, and with WRONG_STATE if there are too many apps or schedules."""
     if command.probe:
         return Declared(False, command.version, [], [], [])
+    note_release(state, command.worker_id, command.version or command.fingerprint[:4].hex())
     known = load_app(state, command.app)
     if len(command.modules) != len(command.schedules):
         return refuse(ErrorCode.INVALID_REQUEST, "modules: give one for each schedule")

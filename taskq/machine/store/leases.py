@@ -39,12 +39,13 @@ class Worker:
     __slots__ = (
         *("id", "name", "concurrency", "interval_ms", "seen_ms", "claim_floor"),
         *("cpu_permille", "memory_size", "registered_wall", "leaving", "stopping"),
-        *("claims", "holding", "leased", "is_script"),
+        *("claims", "holding", "leased", "is_script", "release"),
     )
 
     def __init__(self, worker_id: bytes, elapsed: int, wall: int) -> None:
         self.id = worker_id
         self.name = ""
+        self.release = ""  # of its app, from feature level 4 on
         self.concurrency = 1
         self.interval_ms = HEARTBEAT_INTERVAL_MS_DEFAULT
         self.seen_ms = elapsed
@@ -86,7 +87,8 @@ class Worker:
         fields = self.name, self.concurrency, self.interval_ms, self.seen_ms, self.claim_floor
         usage = self.cpu_permille, self.memory_size
         # From feature level 3 on.
-        newer = [self.stopping, self.is_script] if self.stopping or self.is_script else []
+        newer: list[object] = [self.stopping, self.is_script, self.release]
+        del newer[3 if self.release else 2 if self.stopping or self.is_script else 0 :]
         return pack(*fields, *usage, self.registered_wall, self.leaving, *newer)
 
     def decode(self, record: bytes) -> Worker:
@@ -95,7 +97,8 @@ class Worker:
         self.name, self.concurrency, self.interval_ms, self.seen_ms = fields[:4]
         self.claim_floor, self.cpu_permille, self.memory_size = fields[4:7]
         self.registered_wall, self.leaving = fields[7:9]
-        self.stopping, self.is_script = fields[9:] or (False, False)
+        self.stopping, self.is_script = fields[9:11] or (False, False)
+        self.release = fields[11] if len(fields) > 11 else ""
         return self
 
 

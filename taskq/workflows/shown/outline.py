@@ -17,7 +17,8 @@ from typing import NamedTuple
 
 from taskq import sealed
 from taskq.client.features.steps import StepStatus, TaskSteps
-from taskq.functions.failure import first_line
+from taskq.client.views import TaskStatus
+from taskq.functions.failure import failed_step, first_line
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
@@ -115,10 +116,31 @@ def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> l
         wait.name = awaited.get(wait.name, wait.name)
     if awaited and not waits:
         # A wait without a time-out has no record until it ends.
-        made = max((max(one.made, one.number) for one in entries), default=0) + 1
+        made = _next_number(entries)
         began = max(filter(None, [submitted_at, *map(_moved, entries)]), default=None)
         entries += [Entry(name, WAIT, WAITING, made, 0, began, None) for name in awaited.values()]
     return entries
+
+
+def retried_steps(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
+    """Entries for the steps that have failed and are tried again. Such a step has no record yet,
+    but the errors of the task's attempts name it."""
+    failed = [(failed_step(one.error), one) for one in status.attempts if one.error]
+    # A stored result resets `retries`. A step with retries of its own has timers instead.
+    names = [one.name for one in entries if one.kind == BACKOFF]
+    names += [name for name, _ in failed[-1:] if name and status.retries]
+    ended = {one.name for one in entries if one.kind == STEP}
+    made, found = _next_number(entries), []
+    for name in () if status.finished else dict.fromkeys(names):
+        runs = [one for step, one in failed if step == name]
+        if runs and name not in ended:
+            text = first_line(runs[-1].error).removesuffix(f" (in the step {name!r})")
+            found.append(Entry(name, STEP, "retrying", made, 0, runs[0].ended_at, None, text))
+    return found
+
+
+def _next_number(entries: Sequence[Entry]) -> int:
+    return max((max(one.made, one.number) for one in entries), default=0) + 1
 
 
 def awaited_signals(note: str) -> list[str]:

@@ -6,7 +6,7 @@
 import { act, scan } from "./ask.js";
 import { h, own } from "./dom.js";
 import { examined } from "./scan.js";
-import { causeOf, count, counted, listed, STATES, taskName, upper } from "./words.js";
+import { causeOf, count, counted, dateText, listed, STATES, taskName, upper } from "./words.js";
 
 export const ACTIONS = {
   redrive: { yes: "Retry", states: ["dead", "cancelled", "expired"], will: "will be queued again, with the retry count reset", done: "queued again" },
@@ -20,13 +20,11 @@ const NEEDS_ARGUMENTS = " Cancelled and expired tasks run again only if they hav
 const needsArguments = (action, { state }) => action === "redrive" && ["cancelled", "expired"].includes(state);
 const INEXACT = "An answer of the cluster was lost. More tasks may have been changed, also among the skipped ones.";
 
-const when = (text) => new Date(text).toLocaleString("en-GB");
-
 // The conditions of a filter but its state: " of shop.send in queue mail".
 export function conditions({ queue, name, unnamed, tag, since, until, error, message, text }) {
   return [
     name && ` of ${own(name)}`, unnamed && " without a name", queue && ` in queue ${queue}`, tag && ` tagged “${own(tag)}”`,
-    since && ` submitted since ${when(since)}`, until && ` submitted before ${when(until)}`,
+    since && ` submitted since ${dateText(since)}`, until && ` submitted before ${dateText(until)}`,
     (error ?? message) !== undefined && ` that failed with “${causeOf({ error, message })}”`, text && ` containing “${own(text)}”`,
   ].filter(Boolean).join("");
 }

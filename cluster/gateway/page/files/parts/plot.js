@@ -1,7 +1,7 @@
 // Curves over time. A plot says in words what it shows, for those who do not see it.
 
 import { h } from "./dom.js";
-import { rate } from "./words.js";
+import { rate, zone } from "./words.js";
 
 const HEIGHT = 120, FOOT = 20;
 const minutes = new Intl.DateTimeFormat("en-GB", { timeStyle: "short" });
@@ -32,7 +32,7 @@ export function plot(label, series, { now, gap, unit = rate }) {
     steps.map((value) => h("text", { class: "tick", x: 0, y: y(value) + 12 }, unit(value))),
     ticks.map((part) => h("text", {
       class: "tick", x: part * width, y: HEIGHT + 16, "text-anchor": part === 0 ? "start" : part === 1 ? "end" : "middle",
-    }, part === 1 ? "now" : clock.format(new Date(from + part * (to - from))))));
+    }, part === 1 ? "now" : `${clock.format(new Date(from + part * (to - from)))}${part ? "" : ` ${zone()}`}`)));
 }
 
 function stretches(points, gap) {

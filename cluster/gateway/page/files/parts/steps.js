@@ -26,7 +26,7 @@ export function signalButton(page, task, awaited) {
       return known ? "The first attempt had already arrived, with the value that it had." : `The signal ${own(typed.name)} is sent.`;
     });
   };
-  return h("button", { key: "signal", type: "button", class: awaited.length > 0 && "main", onclick }, "Send signal");
+  return h("button", { key: "signal", id: "signal", type: "button", class: awaited.length > 0 && "main", onclick }, "Send signal");
 }
 
 function againButton(page, task, { name, step }) {

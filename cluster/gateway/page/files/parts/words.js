@@ -5,9 +5,10 @@ import { h, own } from "./dom.js";
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const fine = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
 const exact = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
-const clock = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const day = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
-const year = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium", timeStyle: "short" });
+const zoned = (parts) => new Intl.DateTimeFormat("en-GB", { ...parts, hour: "2-digit", minute: "2-digit", timeZoneName: "short" });
+const clock = zoned({ second: "2-digit" });
+const day = zoned({ day: "numeric", month: "short" });
+const year = zoned({ day: "numeric", month: "short", year: "numeric" });
 const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
 
 export const count = (value) => whole.format(value);
@@ -104,6 +105,11 @@ export function moment(ms, now) {
   const text = (days < 0.5 ? clock : days < 180 ? day : year).format(date);
   return h("time", { datetime: date.toISOString(), title: date.toString() }, text);
 }
+
+export const dateText = (when) => new Date(when).toLocaleString("en-GB", { timeZoneName: "short" });
+
+// The reader's time zone, such as "CET".
+export const zone = () => clock.formatToParts().find(({ type }) => type === "timeZoneName").value;
 
 export const ago = (ms, now) => (ms ? `${brief(Math.max(0, now - ms))} ago` : "–");
 

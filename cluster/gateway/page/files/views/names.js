@@ -3,7 +3,7 @@
 import { at } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
 import { countLink, empty, findField, link, note, numbered, table, upgradeNotice } from "../parts/pieces.js";
-import { count, counted, duration, figure, least, short } from "../parts/words.js";
+import { count, counted, dateText, duration, figure, least, short } from "../parts/words.js";
 
 const COLUMNS = [
   ["Name", "name", ""], ["Waiting", "ready", "num"], ["Scheduled", "scheduled", "num widest"], ["Running", "leased", "num wide"], ["Retrying", "retrying", "num wide"], ["Dead", "dead", "num"],
@@ -28,7 +28,7 @@ function row(page, one) {
     h("td", { class: "num wide" }, tasks("leased")),
     h("td", { class: "num wide warn" }, tasks("retrying")),
     h("td", { class: "num err" }, tasks("dead")),
-    h("td", { class: "num wide first", title: `Since ${new Date(one.since).toLocaleString("en-GB")}` }, figure(one.completed_runs)),
+    h("td", { class: "num wide first", title: `Since ${dateText(one.since)}` }, figure(one.completed_runs)),
     h("td", { class: "num wide" }, figure(one.failed_runs), failures(one)),
     h("td", { class: "num wide" }, time(one.p50)),
     h("td", { class: "num wide" }, time(one.p95)),

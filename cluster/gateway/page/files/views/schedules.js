@@ -4,13 +4,13 @@ import { at, queueAt, taskAt } from "../parts/address.js";
 import { actButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
 import { nothing, pager } from "../parts/pieces.js";
-import { count, duration, moment, short, STATES, upper } from "../parts/words.js";
+import { count, dateText, duration, moment, short, STATES, upper } from "../parts/words.js";
 
 // Outcomes differ by sign as well as by colour.
 const SIGNS = { completed: "✓", dead: "✕", retrying: "!", leased: "▸", cancelled: "–", expired: "∅", ready: "…", scheduled: "…" };
 
 function run({ id, due, state }) {
-  const text = `${new Date(due).toLocaleString("en-GB")}: ${STATES[state] ?? "no longer kept"}`;
+  const text = `${dateText(due)}: ${STATES[state] ?? "no longer kept"}`;
   const named = { title: text, "aria-label": text };
   return state ? h("a", { key: id, class: state, href: taskAt(id), ...named }, SIGNS[state] ?? "·") : h("span", { key: id, role: "img", ...named }, "?");
 }

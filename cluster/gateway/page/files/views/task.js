@@ -43,12 +43,12 @@ function story(task, now) {
   const step = (key, when, look, ...text) => h("li", { key, class: look }, h("span", { class: "soft" }, when ? moment(when, now) : "now"), h("i", {}), h("div", {}, text));
   const attempt = (one) => {
     const [look, words] = outcomeOf(one);
-    const worker = one.outcome === "running" && task.worker_name ? own(task.worker_name) : one.worker.slice(0, 12);
+    const worker = own(one.worker_name || (one.outcome === "running" ? task.worker_name : "")) || one.worker.slice(0, 12);
     return step(one.number, one.started, look,
       `Attempt ${one.number} ${words} ${one.ended ? "after" : "for"} ${duration((one.ended || now) - one.started)}`,
       one.error && h("small", { class: "bad clamp" }, own(one.line)),
       (one.error.trim().includes("\n") || one.error.length > 200) && h("details", { key: "error" }, h("summary", {}, "Traceback"), h("pre", { tabindex: 0 }, one.error)),
-      worker && h("small", { title: one.worker }, `Worker ${worker}`),
+      worker && h("small", { title: one.worker }, `Worker ${worker}`, one.release && `, release ${own(one.release)}`),
       log?.attempts[one.number] && logOf(log.attempts[one.number], "Log", one === task.attempts.at(-1)));
   };
   const missing = task.attempt - task.attempts.length;
@@ -107,8 +107,9 @@ function term(name, value) {
   return [value].flat().map((find, index) => [index > 0 && ", ", link(at("limits", { find }), own(find))]);
 }
 
-function block(title, text, none, cut) {
-  return h("section", { key: title, class: "w6" }, h("h2", {}, title, cut && h("span", {}, `the beginning of ${size(cut)}`)),
+function block({ asked }, title, text, none, cut) {
+  const all = cut && !asked.whole && link(at(`tasks/${asked.id}`, { whole: 1 }), "Show all");
+  return h("section", { key: title, class: "w6" }, h("h2", {}, title, cut && h("span", {}, `the beginning of ${size(cut)}`), all),
     text ? h("pre", { tabindex: 0 }, text) : empty(none));
 }
 
@@ -118,13 +119,25 @@ function summary(one) {
   return h("p", { key: "why", class: `notice ${level}` }, taskPill(one), one.why || own(one.reason) || took, one.cancel_requested && " Cancellation was requested.");
 }
 
+// A list of waiting workflows links here with `signal`. That opens the dialog, once.
+function offerSignal(page) {
+  const isAwaited = page.data.workflow?.signals.includes(page.asked.signal);
+  delete page.asked.signal;
+  history.replaceState(null, "", taskAt(page.asked.id));
+  page.draw();
+  if (isAwaited) document.getElementById("signal")?.click();
+}
+
 export const task = {
   tab: "tasks",
   title: (page) => (page.data ? taskName(page.data.task) : own(page.asked.id)),
   acts: (page) => page.data && acts(page),
   open: () => new Output(),
   close: (page) => page.local.close(),
-  refresh: (page) => page.local.follow(page),
+  refresh(page) {
+    page.local.follow(page);
+    if (page.asked.signal) offerSignal(page);
+  },
   draw(page) {
     const { task: one, workflow, now } = page.data;
     const ended = ENDED.includes(one.state);
@@ -147,8 +160,8 @@ export const task = {
         (one.log || one.attempts.some((run) => run.error)) && h("section", { key: "attempts" }, h("h2", {}, "Attempts"), story(one, now)),
       ],
       !workflow && h("section", { key: "timeline" }, h("h2", {}, "Timeline", h("span", {}, duration((ended ? one.ended : now) - one.submitted))), line(one, now), story(one, now)),
-      block("Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),
-      block("Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ended ? "None." : "None yet.", one.result_cut && one.result_size),
+      block(page, "Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),
+      block(page, "Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ended ? "None." : "None yet.", one.result_cut && one.result_size),
       h("section", { key: "details" }, h("h2", {}, "Details"), facts(details, "words")),
     ];
   },

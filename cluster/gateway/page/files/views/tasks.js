@@ -9,7 +9,7 @@ import { h } from "../parts/dom.js";
 import { empty, pager, upgradeNotice } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
-import { causeOf, count, least, moment, STATES, upper } from "../parts/words.js";
+import { causeOf, count, least, moment, STATES, upper, zone } from "../parts/words.js";
 
 const FILTER = ["queue", "state", "name", "unnamed", "tag", "since", "until", "error", "message", "text"];
 
@@ -89,7 +89,7 @@ function filters(page) {
     go(to(typed(filter)));
   };
   const field = (label, name, more = {}) => h("label", { class: [more.type, !filter[name] && name !== "tag" && !page.local.unfolded && "wide"].filter(Boolean).join(" ") }, label, h("input", { name, value: filter[name] ?? "", dir: "auto", autocomplete: "off", spellcheck: "false", ...more }));
-  const time = (label, name) => field(label, name, { type: "datetime-local", value: localTime(filter[name]), max: "9999-12-31T23:59" });
+  const time = (label, name) => field(`${label} (${zone()})`, name, { type: "datetime-local", value: localTime(filter[name]), max: "9999-12-31T23:59" });
   const unfold = () => {
     page.local.unfolded = true;
     page.draw();

@@ -28,7 +28,7 @@ function row(page, one, stops) {
   const queues = `${one.queues.join(", ")}${more > 0 ? ` and ${count(more)} more` : ""}`;
   return h("tr", { key: one.id },
     h("th", { scope: "row" }, short(one.name, 40) || one.id, " ", one.stopping && h("span", { class: "pill stopping" }, "stopping"),
-      h("small", { class: "clamp", title: one.id }, [one.name && one.id.slice(0, 12), queues].filter(Boolean).join(" · ")),
+      h("small", { class: "clamp", title: one.id }, [one.name && one.id.slice(0, 12), one.release && `release ${own(one.release)}`, queues].filter(Boolean).join(" · ")),
       one.failed > 0 && h("small", { class: "narrow warn" }, `${least(one.failed, page.data.complete)} failed`),
       one.leased > 0 && h("small", { class: "narrow" }, running(one, now))),
     h("td", { class: "wide" }, running(one, now)),
