@@ -30,7 +30,8 @@ FEATURES = {
     " stopping workers, and counts by task name; rates of lanes; workflows; output, progress and"
     " kept logs",
     4: "caps of queues and lanes; a bound of their own for delayed tasks; new workflows wait at"
-    " steps_max_bytes; short tasks with lanes or limits are claimed ahead; a restart keeps unread"
+    " steps_max_bytes; names and releases of former workers; workflows by what they wait for;"
+    " short tasks with lanes or limits are claimed ahead; a restart keeps unread"
     " signals in place; a repeated change of a map may have another TTL; shielded children;"
     " a workflow goes on while one of its steps awaits a retry; a restart keeps earlier"
     " output, and encrypts the workflow; encrypted output is limited by its clear size; unread"
@@ -146,6 +147,10 @@ VALUES = 4
 REPLACED_CHILDREN = 4
 # Workers have a release, and their names are kept after they have gone.
 FORMER_WORKERS = 4
+# The reason of a dead task has the message of a stack of Node.js, and not its last frame.
+STACK_REASONS = 4
+# Suspended workflows are indexed by what they wait for.
+WAIT_INDEX = 4
 
 
 class Build(NamedTuple):

@@ -399,17 +399,28 @@ class TaskPage(NamedTuple):
     after: Cursor
 
 
+# Of the workers and releases on which a group has failed, it names so many.
+FAILURE_WORKERS_SHOWN = 10
+_Names = Annotated[list[str], ListOf(Text(200), FAILURE_WORKERS_SHOWN)]
+
+
 class FailureGroup(NamedTuple):
-    """Tasks of one name that failed with the same `error` and `message`."""
+    """Tasks of one name that failed with the same `error` at the same `place`, or without a place
+    with the same `message`. As a filter, `name`, `error` and `message` select them."""
 
     name: TaskName
     error: Annotated[Words, "type of the exception; empty if the error names none"]
-    message: Annotated[Words, "last line, with `#` for numbers, ids and addresses"]
+    message: Annotated[Words, "last line, with `#` for numbers and ids; `* (PLACE)` if they differ"]
     dead: Annotated[Count, "how many are dead"]
     retrying: Annotated[Count, "how many will be retried"]
     first_wall_ms: Annotated[WallMs, "when the first of them failed"]
     last_wall_ms: Annotated[WallMs, "when the last of them failed"]
     task_id: Annotated[TaskId, "the one that failed last"]
+    place: Annotated[Words, "file and function in which it was raised; empty: unknown"] = ""
+    example: Annotated[Words, "the error of `task_id`, in one line"] = ""
+    began_wall_ms: Annotated[WallMs, "when the first kept attempt of them failed in this way"] = 0
+    workers: Annotated[_Names, "names of up to 10 workers that ran their last attempts"] = []
+    releases: Annotated[_Names, "up to 10 releases of those workers"] = []
 
 
 class FailurePage(NamedTuple):
@@ -437,6 +448,11 @@ class QueueView(NamedTuple):
     suspended: Annotated[Count, "workflows among `scheduled` that wait for a result"] = 0
     max_waiting: Annotated[Count, "most tasks that may wait in the queue; 0: no cap"] = 0
     lane_max_waiting: Annotated[Count, "the same for each of its lanes"] = 0
+    oldest_ready_ms: Annotated[
+        int | None,
+        Maybe(Duration(0, U63)),
+        "how long its oldest ready task has been ready; 0: it has none; nil: unknown",
+    ] = None
 
 
 class QueuePage(NamedTuple):

@@ -1,6 +1,6 @@
 """Records what goes on in the queues, minute by minute, from this node's applied state.
 
-    every 10 s    notes how far the state's sequence is: it tells how long a task has been ready
+    every 10 s    notes whether the node is catching up
     every minute  looks at all queues, some in each round of the loop, then how old the busiest are
 
 Leader or not, each node records for itself: the next leader knows the past as well. A minute in
@@ -10,8 +10,6 @@ which the node caught up with others, or was given another state, is left out.
 from __future__ import annotations
 
 import asyncio
-from bisect import bisect_left
-from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from heapq import nlargest
 from typing import Protocol
@@ -20,7 +18,6 @@ import structlog
 
 from cluster.history.series import (
     QUEUE_COUNT_MAX,
-    SLOT_COUNT,
     SLOT_SECS,
     TOTAL,
     Point,
@@ -80,8 +77,6 @@ class Recorder:
         self._save = save
         self._on_failure = on_failure
         self._timer: asyncio.TimerHandle | None = None
-        # (sequence of the state, wall time in ms), both rising.
-        self._sequences: deque[tuple[int, int]] = deque(maxlen=SLOT_COUNT * SLOT_SECS // TICK_SECS)
         self._machine: Machine | None = None  # whose counts `_before` has
         self._before: dict[str, Activity] = {}
         self._applied_index = 0
@@ -90,9 +85,7 @@ class Recorder:
         self._rounds: Iterator[None] | None = None
 
     def start(self) -> None:
-        """Begins. What was recorded before tells how old waiting tasks are."""
-        for slot in self._series.slots:
-            self._note(slot.sequence, slot.wall_ms)
+        """Begins."""
         self._tick()
 
     def stop(self) -> None:
@@ -110,7 +103,6 @@ class Recorder:
             return
         machine = self._replica.machine
         wall_ms = int(self._wall() * 1000)
-        self._note(machine.sequence, wall_ms)
         before, self._applied_index = self._applied_index, self._replica.applied_index
         if before != self._applied_index and machine.wall_ms < wall_ms - _BEHIND_MS:
             self._caught_up = True
@@ -175,7 +167,7 @@ class Recorder:
         points: dict[str, bytes] = {}
         oldest_secs = 0
         for count, (_, name, point) in enumerate(busiest, 1):
-            secs = self._age_secs(machine.oldest_sequence(name))
+            secs = machine.oldest_ready_ms(name) // 1000
             oldest_secs = max(secs, oldest_secs)
             points[name] = point._replace(oldest_secs=secs).pack()
             if count % AGES_PER_ROUND == 0:
@@ -185,23 +177,6 @@ class Recorder:
         points[TOTAL] = whole._replace(oldest_secs=oldest_secs).pack()
         self._series.add(Slot(int(self._wall() * 1000), machine.sequence, points))
         self._save(list(self._series.slots))
-
-    # --- ages -------------------------------------------------------------------------------------
-
-    def _note(self, sequence: int, wall_ms: int) -> None:
-        known = self._sequences
-        if known and (sequence < known[-1][0] or wall_ms < known[-1][1]):
-            known.clear()  # an older state, or a clock that was set
-        known.append((sequence, wall_ms))
-
-    def _age_secs(self, sequence: int | None) -> int:
-        """How long ago a task became ready that was given this number then, at least."""
-        if sequence is None:
-            return 0
-        place = bisect_left(self._sequences, sequence, key=lambda one: one[0])
-        if place == len(self._sequences):
-            return 0
-        return max(int(self._wall() - self._sequences[place][1] / 1000), 0)
 
 
 def _point_between(before: Activity, now: Activity) -> Point:

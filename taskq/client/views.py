@@ -14,6 +14,7 @@ from taskq.client.notation import FILTER_WORDS, PYTHON, converted
 from taskq.client.output import Progress
 from taskq.client.shown_arguments import shown_arguments
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
+from taskq.failure_groups import FailureGroups
 from taskq.results import (
     FINAL_STATES,
     Cause,
@@ -129,7 +130,8 @@ class TaskStatus:
 class QueueStatus:
     """A queue: its settings in seconds (`ageing` 0: off) and the counts of its tasks.
     `suspended` workflows are among the `scheduled` ones. `max_waiting` and `lane_max_waiting` are
-    its caps (0: none)."""
+    its caps (0: none). `oldest_ready` is how far it is behind: the seconds for which its oldest
+    ready task has been ready, or 0. It is None if a node of an older version answered."""
 
     name: str
     paused: bool
@@ -145,6 +147,7 @@ class QueueStatus:
     suspended: int = 0
     max_waiting: int = 0
     lane_max_waiting: int = 0
+    oldest_ready: float | None = field(default=None, compare=False)
 
     @property
     def ready(self) -> int:
@@ -331,9 +334,16 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Tasks of one name that failed alike: with the same `error` (type of the exception) and the
-    same `message`, in which numbers, ids and addresses are `#`. `dead` of them failed for good,
-    `retrying` are tried again. `task_id` is the one that failed last."""
+    """Tasks of one name that failed with the same `error` (type of the exception) at the same
+    `place` (file and function). If an error names no place, its `message` decides instead.
+
+    - `message`: numbers, ids and addresses in it are `#`. It is `* (PLACE)` if the messages still
+      differ. With `name` and `error` it selects the group in `Client.search`.
+    - `dead` of the tasks failed for good, and `retrying` are tried again.
+    - `first_at`, `last_at`: the range of their last attempts. `began_at` counts earlier ones, too.
+    - `task_id` is the task that failed last, and `example` its error.
+    - `workers`, `releases`: up to 10 of those that ran the last attempts.
+    """
 
     name: str
     error: str
@@ -343,6 +353,11 @@ class Failure:
     first_at: datetime | None
     last_at: datetime | None
     task_id: UUID
+    place: str = ""
+    example: str = ""
+    began_at: datetime | None = None
+    workers: tuple[str, ...] = ()
+    releases: tuple[str, ...] = ()
 
     @property
     def count(self) -> int:
@@ -362,20 +377,10 @@ class Failures:
 
 def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
     """The groups of several pages as one list, the largest first."""
-    known: dict[tuple[str, str, str], FailureGroup] = {}
+    known = FailureGroups()
     for group in pages:
-        key = (group.name, group.error, group.message)
-        other = known.get(key)
-        if other is None:
-            known[key] = group
-            continue
-        last = max(group, other, key=lambda one: one.last_wall_ms)
-        known[key] = last._replace(
-            dead=group.dead + other.dead,
-            retrying=group.retrying + other.retrying,
-            first_wall_ms=min(group.first_wall_ms, other.first_wall_ms),
-        )
-    ordered = sorted(known.values(), key=lambda one: (-one.dead - one.retrying, one[:3]))
+        known.add(group)
+    ordered = sorted(known.all(), key=lambda one: (-one.dead - one.retrying, one[:3]))
     return tuple(
         status_of(
             Failure,
@@ -383,6 +388,11 @@ def added_up(pages: Iterable[FailureGroup]) -> tuple[Failure, ...]:
             first_at=datetime_of(group.first_wall_ms),
             last_at=datetime_of(group.last_wall_ms),
             task_id=UUID(bytes=group.task_id),
+            # Nodes of older versions send neither.
+            example=group.example or f"{group.error}: {group.message}".strip(": "),
+            began_at=datetime_of(group.began_wall_ms or group.first_wall_ms),
+            workers=tuple(group.workers),
+            releases=tuple(group.releases),
         )
         for group in ordered
     )

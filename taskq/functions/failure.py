@@ -26,6 +26,7 @@ from types import TracebackType
 
 from taskq.errors import TaskFailed
 from taskq.limits import ERROR_SIZE_MAX
+from taskq.text.error_text import stack_summary
 
 # Frames of these folders say nothing about the user's function.
 _OURS = tuple(
@@ -61,7 +62,7 @@ def describe(error: BaseException) -> str:
 
 def _summary(headline: str, error: BaseException) -> str:
     """The first line, and the notes that name a step or child: a long message would hide them."""
-    line = first_line(headline)
+    line = _one_line(headline.strip())
     places = [note for note in _notes(error) if note.startswith("(in the ") and note not in line]
     return " ".join([line, *map(first_line, places)])
 
@@ -81,6 +82,10 @@ def first_line(error: str) -> str:
     text = error.strip()
     if text.startswith(_TRACEBACK.partition(" ")[0]):
         return text.rpartition("\n")[2]
+    return stack_summary(text) or _one_line(text)
+
+
+def _one_line(text: str) -> str:
     message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
     line = " ".join(message.split())
     return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."

@@ -36,6 +36,7 @@ from taskq.machine.store.task import (
     Task,
 )
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD, has_payload_record
+from taskq.machine.store.wait_index import balance_of
 from taskq.results import TaskState
 
 # Families whose records belong to tasks, and what to call them.
@@ -51,6 +52,7 @@ _OWNED = {
     keys.FINISHED: "ended tasks",
     keys.DEAD: "dead letters",
     keys.TAGGED: "tags",
+    keys.WAITS: "waits of workflows",
     keys.FORGOTTEN: "ids of removed tasks",
 }
 # State -> position in a queue's counts, where ready tasks stand by tier in the first three.
@@ -119,6 +121,8 @@ class Account:
         elif family == keys.WORKER:
             self.workers += 1
             self._claimants.discard(key[1:])
+        elif family == keys.WAITS:
+            self._left[family] += balance_of(key, record)
         elif family == keys.QUEUE:
             self.queues[key[1:].decode()] = unpack(record)[3]
         elif family == keys.NAME:

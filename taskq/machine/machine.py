@@ -30,7 +30,7 @@ from taskq.machine.live.state import (
 )
 from taskq.machine.live.worker import by_own_worker, heartbeat, register_worker, stop_worker
 from taskq.machine.reads import queries
-from taskq.machine.reads.activity import Activity, activity_of, oldest_sequence
+from taskq.machine.reads.activity import Activity, activity_of, oldest_ready_ms
 from taskq.machine.reads.causes import explain_queues, explain_tasks
 from taskq.machine.reads.failures import list_failures
 from taskq.machine.reads.search.walk import count_tasks, search_tasks
@@ -98,6 +98,7 @@ QUESTIONS: dict[type, Callable[[State, Any, KeyScope | None], Any]] = {
     actions.ListTaskNames: list_task_names,
     search.SearchTasks: search_tasks,
     search.CountTasks: count_tasks,
+    search.ListWaits: queries.list_waits,
 }
 
 SCOPE_RULES: dict[type, Callable[[State, Any, KeyScope], Refusal | None]] = {
@@ -242,11 +243,10 @@ class Machine:
         found = self._state.queues.find(queue)
         return None if found is None else activity_of(found)
 
-    def oldest_sequence(self, queue: str) -> int | None:
-        """The `sequence` at which the oldest ready task of a queue became ready; None without
-        one."""
+    def oldest_ready_ms(self, queue: str) -> int:
+        """How long the oldest ready task of a queue has been ready; 0 without one."""
         found = self._state.queues.find(queue)
-        return None if found is None else oldest_sequence(self._state, found)
+        return 0 if found is None else oldest_ready_ms(self._state, found)
 
     @property
     def sequence(self) -> int:

@@ -135,4 +135,4 @@ class TaskSelection:
         command = self._command
         conditions = (command.state, command.if_state, command.error, command.message, command.text)
         is_repeatable = command.action in (Action.CANCEL, Action.DELETE)
-        return not is_repeatable or any(one is not None for one in conditions)
+        return not is_repeatable or any(one is not None for one in (*conditions, command.waits_for))

@@ -16,6 +16,7 @@ from taskq.messages.search import (
     OfQueue,
     OfTag,
     OfText,
+    OfWait,
     Seen,
     Since,
     Until,
@@ -115,6 +116,7 @@ class Acted(NamedTuple):
     reply=Acted,
     scope=By.QUEUE,
     since=LEVEL,
+    field_count=15,
     weight=ACT_COUNT_MAX,
 )
 class ActOnTasks(NamedTuple):
@@ -153,6 +155,7 @@ class ActOnTasks(NamedTuple):
         Maybe(STATE),
         "with `task_ids`: skip tasks in another state, or in this one only since `as_of`",
     ] = None
+    waits_for: OfWait = None
 
 
 @message(0x65, Sort.INTERNAL, since=LEVEL, weight=count_of("task_ids"))

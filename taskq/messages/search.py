@@ -46,6 +46,11 @@ Until = Annotated[WallMs, "only tasks submitted before this time; 0: any"]
 OfError = Annotated[_Part, "only dead and retrying tasks whose failure group has this `error`"]
 OfMessage = Annotated[_Part, "only dead and retrying tasks whose failure group has this `message`"]
 OfText = Annotated[_Part, "only tasks with this text, in any case, in tags, arguments or errors"]
+OfWait = Annotated[
+    str | None,
+    Maybe(Text(TEXT_SIZE_MAX, 1, "(?:signal:[^/]{1,490}|child|sleep|answer|other)")),
+    "only suspended workflows that wait for `signal:NAME`, `child`, `sleep`, `answer` or `other`",
+]
 
 Seen = Annotated[Count, "number of tasks examined for this page"]
 Estimate = Annotated[MaybeCount, "about how many tasks all pages examine; nil: unknown"]
@@ -65,6 +70,7 @@ class Filter(NamedTuple):
     error: OfError = None
     message: OfMessage = None
     text: OfText = None
+    waits_for: OfWait = None
 
 
 def filter_of(request: Any) -> Filter:
@@ -121,7 +127,15 @@ class CountPage(NamedTuple):
 
 
 @route("GET /v1/search", "Search tasks, the newest first")
-@message(0x55, Sort.READ, role=Role.PRODUCER, reply=SearchPage, scope=By.QUEUE, listing=True)
+@message(
+    0x55,
+    Sort.READ,
+    role=Role.PRODUCER,
+    reply=SearchPage,
+    field_count=13,
+    scope=By.QUEUE,
+    listing=True,
+)
 class SearchTasks(NamedTuple):
     """The tasks that match a filter, the newest first. The work for one page is bounded: repeat the
     request with `after` until that is nil."""
@@ -141,10 +155,19 @@ class SearchTasks(NamedTuple):
         int, Int(0, ROW_PAYLOAD_SIZE_MAX), "most bytes of each payload to return"
     ] = limits.KIB
     stale: Stale = False
+    waits_for: OfWait = None
 
 
 @route("GET /v1/count", "Count tasks")
-@message(0x56, Sort.READ, role=Role.PRODUCER, reply=CountPage, scope=By.QUEUE, listing=True)
+@message(
+    0x56,
+    Sort.READ,
+    role=Role.PRODUCER,
+    reply=CountPage,
+    field_count=11,
+    scope=By.QUEUE,
+    listing=True,
+)
 class CountTasks(NamedTuple):
     """Counts the tasks that match a filter. The work for one page is bounded: repeat the request
     with `after` until that is nil, and add up the counts."""
@@ -159,4 +182,33 @@ class CountTasks(NamedTuple):
     message: OfMessage = None
     text: OfText = None
     after: Cursor = None
+    stale: Stale = False
+    waits_for: OfWait = None
+
+
+class WaitCount(NamedTuple):
+    """Suspended workflows of one queue and name that wait for the same thing."""
+
+    queue: QueueName
+    name: TaskName
+    waits_for: Annotated[Words, "`signal:NAME`, `child`, `sleep`, `answer` or `other`"]
+    workflows: Annotated[Count, "how many; one that waits for several things counts for each"]
+
+
+class WaitPage(NamedTuple):
+    """Counts in the order of their queues."""
+
+    waits: Annotated[list[WaitCount], ListOf(Record(WaitCount), limits.LIST_LIMIT_MAX)]
+    after: Cursor
+    complete: Annotated[Flag, "false below feature level 4, and shortly after the upgrade to it"]
+
+
+@route("GET /v1/waits", "Count suspended workflows by what they wait for")
+@message(0x69, Sort.READ, role=Role.PRODUCER, reply=WaitPage, scope=By.QUEUE, listing=True)
+class ListWaits(NamedTuple):
+    """What suspended workflows wait for. `waits_for` of SearchTasks lists those of one row."""
+
+    queue: OfQueue = None
+    after: Cursor = None
+    limit: ListLimit = 100
     stale: Stale = False

@@ -20,10 +20,10 @@ from cluster.gateway.page.rows import wall_ms_of
 from cluster.gateway.page.survey import Survey
 from taskq.client.views import Failure, added_up
 from taskq.commands import GetStats, ListDead, ListFailures, ListTasks
+from taskq.failure_groups import group_of_one
 from taskq.limits import FAILURE_SCAN_MAX
-from taskq.machine.reads.failures import split_error
-from taskq.machine.rules.ending import last_line
 from taskq.results import FailureGroup, TaskState, TaskView
+from taskq.text.error_text import ErrorCause, any_message, cause_of
 
 # Failed tasks that the view groups, and groups that it shows.
 SEEN_MAX = 5_000
@@ -32,6 +32,8 @@ GROUP_COUNT = 100
 LISTED_MAX = 500
 # Dead tasks that one request looks at, and acts on.
 PIECE_COUNT = 500
+# A group has stopped occurring if its last failure is so much older than the last of all.
+RECENT_MS = 3_600_000
 
 # Groups, the largest first, and whether they are of all failed tasks.
 Grouped = tuple[tuple[Failure, ...], bool]
@@ -54,11 +56,13 @@ async def failures(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]
 async def failure_groups(
     asker: Asker, queue: str | None, seen_max: int, shown_count: int
 ) -> dict[str, Any]:
-    """The largest groups among about `seen_max` tasks."""
+    """The groups among about `seen_max` tasks: first those that still occur, and then by size."""
     make = partial(_grouped, asker, queue, seen_max)
     groups, complete = await asker.now_and_then(("failures", queue, seen_max), make)
+    latest = max((wall_ms_of(one.last_at) for one in groups), default=0)
+    ordered = sorted(groups, key=lambda one: wall_ms_of(one.last_at) < latest - RECENT_MS)
     return {
-        "groups": [_group(one) for one in groups[:shown_count]],
+        "groups": [_group(one) for one in ordered[:shown_count]],
         "count": len(groups),
         "seen": _task_count(groups),
         "complete": complete,
@@ -93,13 +97,18 @@ async def _listed(asker: Asker, queue: str) -> Grouped:
 
 def _alone(view: TaskView) -> FailureGroup:
     """A group of one task, as the node would make it."""
-    dead = view.state == TaskState.DEAD
-    when, line = view.ended_wall_ms, view.reason
-    if not dead and view.attempts:
-        last = view.attempts[-1]
-        when, line = last.ended_wall_ms, last_line(last.error) or last.outcome
-    counts = (int(dead), int(not dead))
-    return FailureGroup(view.name, *split_error(line), *counts, when, when, view.task_id)
+    cause, runs = _cause(view), view.attempts
+    when = view.ended_wall_ms or (runs[-1].ended_wall_ms if runs else 0)
+    alike = (one.ended_wall_ms for one in runs if cause_of(one.error).group == cause.group)
+    worker = (runs[-1].worker_name, runs[-1].release) if runs else ("", "")
+    return group_of_one(
+        view.task_id, view.name, view.state, cause, (next(alike, when), when), worker
+    )
+
+
+def _cause(view: TaskView) -> ErrorCause:
+    errors = [one.error or one.outcome for one in view.attempts] or [""]
+    return cause_of(errors[-1], view.reason)
 
 
 async def _latest(asker: Asker, queue: str | None, seen_max: int) -> Grouped:
@@ -120,10 +129,14 @@ def _group(one: Failure) -> dict[str, Any]:
     return {
         "name": one.name,
         "error": one.error,
-        "message": one.message,
+        # Tasks that were not examined may have other messages.
+        "message": any_message(one.place) or one.message,
+        "example": one.example,
+        "workers": one.workers,
+        "releases": one.releases,
         "dead": one.dead,
         "retrying": one.retrying,
-        "first": wall_ms_of(one.first_at),
+        "first": wall_ms_of(one.began_at),
         "last": wall_ms_of(one.last_at),
         "task": str(one.task_id),
     }
@@ -161,6 +174,10 @@ async def _group_page(
     be redriven for ever."""
     page = await asker.act(ListDead(queue_of(asked), cursor_of(asked.get("after")), PIECE_COUNT))
     views = [one for one in page.tasks if one.ended_wall_ms <= until]
-    chosen = [one.task_id for one in views if [one.name, *split_error(one.reason)] == group]
+    chosen = [
+        one.task_id
+        for one in views
+        if one.name == group[0] and _cause(one).matches(str(group[1]), str(group[2]))
+    ]
     over = len(views) < len(page.tasks)
     return GroupPage(chosen, len(views), None if over else cursor_text(page.after))

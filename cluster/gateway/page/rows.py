@@ -10,6 +10,7 @@ from taskq.client.shown_arguments import shown_arguments
 from taskq.messages.search import TaskRow
 from taskq.results import Attempt, Cause, TaskDetails, TaskView
 from taskq.terms import read_tags
+from taskq.text.error_text import stack_summary
 from taskq.text.waiting_text import waiting_text, waiting_words
 
 LINE_LENGTH_MAX = 500
@@ -30,8 +31,8 @@ def brief(view: TaskView) -> dict[str, Any]:
 
 
 def error_line(run: Attempt) -> str:
-    """The last line of a run's error."""
-    return _line(run.error.rstrip().rpartition("\n")[2])
+    """A run's error in one line."""
+    return _line(stack_summary(run.error) or run.error.rstrip().rpartition("\n")[2])
 
 
 def search_row(row: TaskRow, wall_ms: int) -> dict[str, Any]:

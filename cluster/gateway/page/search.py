@@ -15,15 +15,16 @@ from uuid import UUID
 from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.page.asking import PAGE_COUNT, Asked, Asker, cursor_of, cursor_text, number_of
 from cluster.gateway.page.failures import count_group
-from cluster.gateway.page.rows import described_row, search_row
+from cluster.gateway.page.rows import described_row, search_row, why_text
 from cluster.gateway.page.survey import Survey
 from cluster.gateway.rest.fields import fields_of
-from taskq.commands import DescribeTask, FindTasks
+from taskq.commands import DescribeTask, ExplainTasks, FindTasks
 from taskq.errors import NotFound
 from taskq.limits import KIB, TASK_NAME_SIZE_MAX
 from taskq.messages.actions import LEVEL
 from taskq.messages.search import CountPage, CountTasks, Filter, SearchPage, SearchTasks
 from taskq.text.tag import ANY_LABEL, has_value, short_tag
+from taskq.text.waiting_text import awaited_signals
 
 QUEUE_COUNT = 10
 # Tasks that are shown for each tag.
@@ -45,7 +46,12 @@ async def tasks(asker: Asker, asked: Asked) -> dict[str, Any]:
     limit = min(number_of(asked.get("limit"), PAGE_COUNT), PAGE_COUNT)
     wanted = filter_from(asked)._asdict()
     page = await asker.ask(SearchTasks(**wanted, after=cursor_of(asked.get("after")), limit=limit))
-    return {"tasks": [search_row(row, page.wall_ms) for row in page.tasks], **_progress(page)}
+    rows = {row.task_id: search_row(row, page.wall_ms) for row in page.tasks}
+    if ids := [row.task_id for row in page.tasks if row.suspended]:
+        causes, now = await asker.ask(ExplainTasks(ids))
+        for task_id, cause in zip(ids, causes, strict=True):
+            rows[task_id] |= {"why": why_text(cause, now), "signals": awaited_signals(cause.note)}
+    return {"tasks": list(rows.values()), **_progress(page)}
 
 
 async def count(asker: Asker, asked: Asked) -> dict[str, Any]:

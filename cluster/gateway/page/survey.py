@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from cluster.gateway.page.asking import Asker
+from cluster.gateway.page.asking import MINUTE_MS, Asker
 from taskq.cli.members.status import hiding_a_leader, verdict
 from taskq.commands import ExplainQueues, GetStats, ListQueues
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
@@ -23,6 +23,8 @@ NAMED_COUNT = 3
 PAST_HOURS = 6
 # For so long the headline mentions failed runs, also if their tasks are gone or have recovered.
 FAILED_MINUTES = 5
+# A queue that is this far behind needs attention. The alert TaskqQueueBehind has the same bound.
+BEHIND_MS = 300_000
 
 GOOD, WARN, BAD = "good", "warn", "bad"
 _SHOUTED = re.compile("^[A-Z ]+:")
@@ -35,7 +37,7 @@ class Survey:
     status: ClusterStatus
     stats: Stats
     queues: Sequence[QueueView]
-    # The queues whose tasks need attention: name -> why.
+    # The queues that need attention, the farthest behind first: name -> why their tasks wait.
     stuck: dict[str, Cause]
     # Nobody leads, so this is only what the node that was asked knows.
     stale: bool
@@ -72,7 +74,7 @@ class Survey:
             ),
             "level": BAD if not status.leader else GOOD if whole else WARN,
             "needs": [
-                {"queue": name, "level": level_of(cause), "code": cause.code}
+                {"queue": name, "level": level_of(cause, BEHIND_MS), "code": cause.code}
                 for name, cause in list(self.stuck.items())[:NAMED_COUNT]
             ],
             "need_count": len(self.stuck),
@@ -90,13 +92,18 @@ class Survey:
         return sum(value for ended, value in steps if ended > since)
 
 
-def level_of(cause: Cause) -> str:
+def level_of(cause: Cause, behind_ms: int = 0) -> str:
     """How much a queue needs attention."""
-    if cause.code == WaitCode.NO_WORKER:
-        return GOOD if cause.unheard else BAD
+    if cause.code == WaitCode.NO_WORKER and not cause.unheard:
+        return BAD
     if cause.code in (WaitCode.PAUSED, WaitCode.DISK_FULL, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED):
         return WARN
-    return GOOD
+    return WARN if behind_ms >= BEHIND_MS else GOOD
+
+
+def behind(queue: QueueView) -> int:
+    """For how many milliseconds its oldest task has been ready."""
+    return queue.oldest_ready_ms or 0
 
 
 def ready(queue: QueueView) -> int:
@@ -110,9 +117,9 @@ async def survey(asker: Asker) -> Survey:
     stats: Stats = await asker.ask(GetStats())
     queues = await _queues(asker)
     suspects = _suspects(queues)
-    causes = await causes_of(asker, suspects[:EXPLAIN_COUNT_MAX])
+    causes = await causes_of(asker, list(suspects)[:EXPLAIN_COUNT_MAX])
     past = await asker.history([], stats.wall_ms, PAST_HOURS)
-    stuck = {name: cause for name, cause in causes.items() if level_of(cause) != GOOD}
+    stuck = {name: one for name, one in causes.items() if level_of(one, suspects[name]) != GOOD}
     complete = len(causes) == len(suspects)
     return Survey(status, stats, queues, stuck, asker.stale, await asker.rights(), past, complete)
 
@@ -129,11 +136,16 @@ async def _queues(asker: Asker) -> list[QueueView]:
         command = command._replace(after=after)
 
 
-def _suspects(queues: Sequence[QueueView]) -> list[str]:
-    """Queues with ready tasks of which none runs, those with most tasks first."""
-    still = [one for one in queues if ready(one) and (one.paused or not one.leased)]
-    still.sort(key=ready, reverse=True)
-    return [one.name for one in still]
+def _suspects(queues: Sequence[QueueView]) -> dict[str, int]:
+    """Queues that are behind, or have ready tasks of which none runs: name -> how far behind."""
+    waiting = sorted(filter(ready, queues), key=backlog)
+    found = (one for one in waiting if one.paused or not one.leased or behind(one) >= BEHIND_MS)
+    return {one.name: behind(one) for one in found}
+
+
+def backlog(queue: QueueView) -> tuple[int, int]:
+    """Sorts queues by how far they are behind. Seconds would reorder them at each look."""
+    return -(behind(queue) // MINUTE_MS), -ready(queue)
 
 
 async def causes_of(asker: Asker, names: Sequence[str]) -> dict[str, Cause]:

@@ -27,13 +27,13 @@ from taskq.limits import EXPLAIN_COUNT_MAX, KIB
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode
+from taskq.text.waiting_text import awaited_signals
 from taskq.workflows.shown import picture
 from taskq.workflows.shown.outline import (
     ASK,
     Entry,
     Gap,
     abridged,
-    awaited_signals,
     counts_text,
     outline,
     retried_steps,

@@ -27,15 +27,26 @@ from cluster.gateway.page.asking import (
 from cluster.gateway.page.failures import failure_groups, failures
 from cluster.gateway.page.rows import brief, why_text, why_words
 from cluster.gateway.page.search import lookup
-from cluster.gateway.page.survey import GOOD, PAST_HOURS, Survey, causes_of, level_of, ready
+from cluster.gateway.page.survey import (
+    GOOD,
+    PAST_HOURS,
+    Survey,
+    backlog,
+    behind,
+    causes_of,
+    level_of,
+    ready,
+)
 from cluster.gateway.page.task import task
 from taskq.client.notation import FILTER_WORDS, PAGE, converted
 from taskq.commands import ExplainTasks, ListTasks, ListWorkers
 from taskq.errors import ErrorCode
+from taskq.levels import WAIT_INDEX
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.messages.actions import LEVEL, ListTaskNames, TaskNameView
 from taskq.messages.flow import ListBlocks, ListLanes, ListLimits
 from taskq.messages.schedules import ListSchedules, ScheduleRun
+from taskq.messages.search import ListWaits, WaitCount
 from taskq.results import (
     FINAL_STATES,
     Cause,
@@ -63,6 +74,7 @@ BLAMED_COUNT = 250
 _QUEUE_ORDERS: dict[str, Order] = {
     "name": lambda queue: (queue.name,),
     "waiting": lambda queue: (-ready(queue), queue.name),
+    "behind": lambda queue: (-behind(queue), queue.name),
     "later": lambda queue: (-queue.scheduled, queue.name),
     "running": lambda queue: (-queue.leased, queue.name),
     "retrying": lambda queue: (-queue.retrying, queue.name),
@@ -84,14 +96,37 @@ async def head(_asker: Asker, _survey: Survey, _asked: Asked) -> dict[str, Any]:
 
 
 async def overview(asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any]:
-    """The queues with most to do, what fails, and the members."""
+    """The queues that need attention or have most to do, what fails, and what waits."""
     chosen = sorted(survey.queues, key=_urgency(survey))[:SHOWN_COUNT]
     return {
         "past": _past_of(survey.past),
         "queues": await _queue_rows(asker, survey, chosen),
         "failures": await failure_groups(asker, None, FAILURES_SEEN_MAX, SHOWN_COUNT),
+        "waits": await _waits(asker, survey, {}, SHOWN_COUNT),
         **await cluster(asker, survey, {}),
     }
+
+
+async def workflows(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
+    """A `page` of what suspended workflows wait for, in rows that contain `find`."""
+    return {"waits": await _waits(asker, survey, asked, PAGE_COUNT)}
+
+
+async def _waits(asker: Asker, survey: Survey, asked: Asked, count: int) -> dict[str, Any]:
+    """Signals come first, because a person may have to send them."""
+    found: list[WaitCount] = []
+    question, complete = ListWaits(limit=LIST_LIMIT_MAX), not survey.stats.suspended
+    for _ in range(0 if complete or survey.status.level < WAIT_INDEX else SEARCHED_PAGES_MAX):
+        rows, after, has_all = await asker.ask(question)
+        found += [row for row in rows if _has(row, asked.get("find", "").lower())]
+        if after is None:
+            complete = has_all
+            break
+        question = question._replace(after=after)
+    found.sort(key=lambda one: (not one.waits_for.startswith("signal:"), -one.workflows, one))
+    shown, pages = page_of(found, asked)
+    about = {"complete": complete, "suspended": survey.stats.suspended}
+    return {"rows": [one._asdict() for one in shown[:count]], **pages, **about}
 
 
 async def cluster(_asker: Asker, survey: Survey, _asked: Asked) -> dict[str, Any]:
@@ -129,11 +164,11 @@ async def queue(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
 
 
 def _urgency(survey: Survey) -> Order:
-    """Those that need attention first, then those with failures, then those with most to do."""
+    """Those that need attention first, then those with a backlog, then those with failures."""
 
     def key(queue: QueueView) -> tuple[Any, ...]:
-        calm = (queue.name not in survey.stuck, not queue.dead + queue.retrying)
-        return (*calm, -ready(queue), -queue.leased, -queue.scheduled - queue.retrying, queue.name)
+        urgent = queue.name not in survey.stuck, *backlog(queue), not queue.dead + queue.retrying
+        return (*urgent, -queue.leased, -queue.scheduled - queue.retrying, queue.name)
 
     return key
 
@@ -195,9 +230,9 @@ def _queue_row(one: QueueView, cause: Cause, hour: HistorySeries) -> dict[str, A
         "dead": one.dead,
         "completed": hour.completed,
         "failed": sum(hour.failed),
-        "oldest": cause.since_wall_ms if waits else 0,
+        "behind": behind(one),
         "why": words[:1].upper() + words[1:],
-        "level": level_of(cause) if waits else GOOD,
+        "level": level_of(cause, behind(one)) if waits else GOOD,
     }
 
 
@@ -329,6 +364,7 @@ VIEWS: dict[str, View] = {
     "queue": queue,
     "names": names,
     "failures": failures,
+    "workflows": workflows,
     "task": task,
     "schedules": schedules,
     "limits": limits,

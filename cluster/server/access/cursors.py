@@ -19,13 +19,13 @@ from taskq import commands
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
-from taskq.messages.search import CountTasks, SearchTasks
+from taskq.messages.search import CountTasks, ListWaits, SearchTasks
 
-# Listings whose cursors are ids of tasks. The cursors of other listings are names or ids that the
+# Listings whose cursors may be of other queues. Those of other listings are names or ids that the
 # client has just been shown.
 SEALED = frozenset(
     {commands.ListTasks, commands.ListDead, commands.ListFailures, SearchTasks, CountTasks}
-)
+) | {ListWaits}
 _MARK_SIZE = 16
 _DIGEST_SIZE = 32
 

@@ -46,10 +46,11 @@ _OUTCOMES = (
 # Leases are checked now and then, so one may be a little over its deadline.
 OVER_AGE_MS = 15_000
 # Queues of one page of `queue_depths`: some milliseconds.
-PAGE_COUNT = 500
+PAGE_COUNT = 200
 
 _BOUNDS = tuple(bound / 1000 for bound in DURATION_BUCKETS_MS)
 _DEPTH = "tq_broker_queue_depth"
+_OLDEST = "tq_queue_oldest_ready_seconds"
 
 
 class TaskMetrics:
@@ -59,7 +60,7 @@ class TaskMetrics:
         self._replica = replica
 
     def collect(self) -> Iterator[Metric]:
-        """All families except the depths of queues (`queue_depths`)."""
+        """All families except those by queue (`queue_depths`)."""
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
             return
@@ -114,19 +115,23 @@ class TaskMetrics:
         return machine.overdue_leases(until_ms)
 
     def queue_depths(self) -> Iterator[bytes]:
-        """`tq_broker_queue_depth` as text, in pieces: there may be 10,000 queues, and the library
+        """The families by queue as text, in pieces: there may be 10,000 queues, and the library
         takes 5 µs for each line. Names need no escapes: their pattern allows nothing special."""
         replica = self._replica
         if not replica.is_leader() or replica.unavailable() is not None:
             return
         head = f"# HELP {_DEPTH} Ready tasks by queue and tier.\n# TYPE {_DEPTH} gauge\n"
+        about = "How long the oldest ready task of a queue has been ready."
+        ages = [f"# HELP {_OLDEST} {about}\n# TYPE {_OLDEST} gauge\n"]
         after: bytes | None = None
         while True:
             page = replica.machine.ask(ListQueues(after, PAGE_COUNT))
             yield (head + "".join(map(_depth, page.queues))).encode()
+            ages += map(_oldest, page.queues)
             head, after = "", page.after
             if after is None or replica.unavailable() is not None:
-                return
+                break
+        yield "".join(ages).encode()
 
 
 def _tasks(stats: Stats) -> Iterator[Metric]:
@@ -149,6 +154,10 @@ def _tasks(stats: Stats) -> Iterator[Metric]:
         if name not in _OUTCOMES and name not in _STEP_TOTALS:
             about = f"Total count of {name.replace('_', ' ')}."
             yield CounterMetricFamily(f"tq_{name}", about, value=count)
+
+
+def _oldest(queue: QueueView) -> str:
+    return f'{_OLDEST}{{queue="{queue.name}"}} {(queue.oldest_ready_ms or 0) / 1000}\n'
 
 
 def _depth(queue: QueueView) -> str:

@@ -22,10 +22,10 @@ from taskq.limits import MIB
 from taskq.machine.selection import TaskSelection
 from taskq.messages.actions import Acted, Action, ActOnIds
 from taskq.primitives.packing import pack_array
-from taskq.results import BatchReply, TaskPage
+from taskq.results import BatchReply, QueuePage, TaskPage
 
 PIECE_COUNT = 200
-PAGED = (commands.ListTasks, commands.ListDead)
+PAGED = (commands.ListTasks, commands.ListDead, commands.ListQueues)
 _BATCHED = (commands.DeleteDead, commands.RedriveDead)
 # A page gets no further piece that would make it larger. It is far below the size of a frame.
 _PAGE_SIZE_MAX = 4 * MIB
@@ -60,26 +60,27 @@ def propose_allowed(
 
 
 class PagedRead:
-    """A page of tasks that is being read. `question` asks for its next piece."""
+    """A page of tasks or queues that is being read. `question` asks for its next piece."""
 
     def __init__(self, question: Any) -> None:
         self._wanted = question.limit
-        self._page = TaskPage([], None)
+        self._rows: list[Any] = []
         self._size = 0
         self.question = question._replace(limit=PIECE_COUNT)
 
-    def add(self, piece: TaskPage | Refusal) -> TaskPage | Refusal | None:
+    def add(self, piece: TaskPage | QueuePage | Refusal) -> TaskPage | QueuePage | Refusal | None:
         """Takes the answer to `question`. Returns the page, or None if it needs another piece."""
         if isinstance(piece, Refusal):
             return piece
-        self._size += len(pack_array(piece.tasks))
-        if self._page.tasks and self._size > _PAGE_SIZE_MAX:
-            return self._page
-        page = self._page = TaskPage(self._page.tasks + piece.tasks, piece.after)
-        left = self._wanted - len(page.tasks)
-        if not left or page.after is None or len(piece.tasks) < self.question.limit:
-            return page
-        self.question = self.question._replace(after=page.after, limit=min(left, PIECE_COUNT))
+        rows, after = piece
+        self._size += len(pack_array(rows))
+        if self._rows and self._size > _PAGE_SIZE_MAX:
+            return type(piece)(self._rows, self.question.after)
+        self._rows += rows
+        left = self._wanted - len(self._rows)
+        if not left or after is None or len(rows) < self.question.limit:
+            return type(piece)(self._rows, after)
+        self.question = self.question._replace(after=after, limit=min(left, PIECE_COUNT))
         return None
 
 

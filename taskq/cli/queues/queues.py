@@ -35,6 +35,7 @@ def queue_rows(
         (
             queue.name,
             _why(queue, reasons),
+            behind_text(queue),
             *(
                 count_text(count)
                 for count in (
@@ -58,9 +59,15 @@ def queue_rows(
         )
         for queue in queues
     ]
-    columns = ("queue", "waiting for", *counted, *capped, "lease", "ageing")
+    columns = ("queue", "waiting for", "behind", *counted, *capped, "lease", "ageing")
     spare = ("ageing", "lease", "retrying", "scheduled", "low", "high", *suspended, *capped)
     return table(title, columns, rows, numbers=columns[2:], spare=spare)
+
+
+def behind_text(queue: QueueStatus) -> str:
+    """How long its oldest ready task has been ready; empty below a second."""
+    secs = int(queue.oldest_ready or 0)
+    return duration_text(secs) if secs else ""
 
 
 def _why(queue: QueueStatus, reasons: Mapping[str, WaitReason]) -> str:
@@ -77,7 +84,10 @@ def queues_command() -> None:
 @queues_command.command("list")
 @pass_client
 def list_queues(client: Client, as_json: bool) -> None:
-    """Show all queues with their depth by tier."""
+    """Show all queues with their depth by tier.
+
+    "behind" is how long the oldest ready task of a queue has been ready.
+    """
     queues = client.queues()
     reasons = _reasons_of(client, queues)
     if as_json:

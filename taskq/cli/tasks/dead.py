@@ -28,12 +28,12 @@ from taskq.cli.tasks.task_id import TASK_ID, Given, all_whole, whole
 from taskq.cli.tasks.verbs import Outcome, Selection
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
-from taskq.cli.terminal.quantity import age_text, count_text, counted, moment_text
+from taskq.cli.terminal.quantity import age_text, count_text, counted, date_text, moment_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
-from taskq.machine.reads.failures import split_error
-from taskq.results import TaskState
+from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
+from taskq.text.error_text import cause_of
 
 
 @click.group("dead", cls=CommandGroup)
@@ -112,7 +112,7 @@ def _show_by_error(tasks: Iterable[TaskStatus], *, complete: bool) -> None:
     `complete`: these are all dead tasks."""
     groups: dict[tuple[str, str, str], list[TaskStatus]] = {}
     for task in tasks:
-        groups.setdefault((task.name, *split_error(task.reason)), []).append(task)
+        groups.setdefault((task.name, *cause_of(task.error, task.reason).group), []).append(task)
     for group in sorted(groups.values(), key=len, reverse=True):
         last = group[-1]
         lines = [
@@ -160,7 +160,12 @@ def _show_failures(
         numbers = {"dead": group.dead, "retrying": group.retrying}
         counts = ", ".join(f"{least}{count_text(n)} {word}" for word, n in numbers.items() if n)
         latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
-        _show_group(group.name, counts, f"{group.error}: {group.message}".strip(": "), [latest])
+        lines = [latest, f"began: {date_text(group.began_at)}" + " or earlier" * bool(least)]
+        for title, names in (("releases", group.releases), ("workers", group.workers)):
+            if names:
+                others = ", and maybe others" * (len(names) == FAILURE_WORKERS_SHOWN)
+                lines.append(f"{title}: {', '.join(names)}{others}")
+        _show_group(group.name, counts, group.example, lines)
         flags = as_flags(queue=queue, name=group.name, error=group.error, message=group.message)
         print_text(f"  taskq tasks {flags}\n")  # in one line, so that it can be copied
     if rest := len(found.groups) - len(groups):

@@ -66,6 +66,9 @@ _FLAGS: dict[str, dict[str, Any]] = {
     "error": {"help": "Only dead and retrying tasks with this type of error."},
     "message": {"help": "The same for the message, as `taskq dead list --group` shows it."},
     "text": {"help": "Only tasks with this text in their tags, arguments or errors."},
+    "waits_for": {
+        "help": "Only workflows that wait for: signal:NAME, child, sleep, answer, other."
+    },
 }
 assert _FLAGS.keys() == TaskFilter.__annotations__.keys()
 
@@ -80,13 +83,19 @@ def filter_flags(function: Callable[..., None]) -> Callable[..., None]:
         function(*arguments, where=where, **others)
 
     for name, how in reversed(_FLAGS.items()):
-        click.option(f"--{name}", multiple=True, callback=_once, **how)(run)
+        click.option(_flag(name), multiple=True, callback=_once, **how)(run)
     return run
 
 
 def as_flags(**where: str | None) -> str:
     """Conditions as they are typed into a shell."""
-    return " ".join(f"--{name} {_quoted(text)}" for name, text in where.items() if text is not None)
+    return " ".join(
+        f"{_flag(name)} {_quoted(text)}" for name, text in where.items() if text is not None
+    )
+
+
+def _flag(name: str) -> str:
+    return "--" + name.replace("_", "-")
 
 
 def _quoted(text: str) -> str:

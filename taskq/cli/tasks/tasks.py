@@ -28,7 +28,7 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import age_text, moment_text
 from taskq.client import Client
 from taskq.client.features.search import FoundTask
-from taskq.client.views import TaskStatus
+from taskq.client.views import TaskStatus, WaitReason
 from taskq.errors import InvalidRequest
 from taskq.functions.failure import first_line
 from taskq.text.tag import ANY_LABEL, has_value
@@ -88,7 +88,9 @@ def tasks_command(client: Client, where: dict[str, Any], newest: bool, **how: An
     if how["as_json"]:
         print_json({"tasks": [task_document(task) for task in found], "more": more})
         return
-    _show(found, where, limit if more else None, f"{'newest' if newest else 'oldest'} first")
+    _show(
+        client, found, where, limit if more else None, f"{'newest' if newest else 'oldest'} first"
+    )
     if more and not newest:
         note("These have the lowest ids (with UUIDv7, the oldest); --newest shows the highest.")
 
@@ -144,7 +146,7 @@ def _search(
     elif as_json:
         print_json({"tasks": _documents(client, found), "more": more or interrupted})
     elif found or not interrupted:
-        _show(found, where, limit if more else None, "newest first")
+        _show(client, found, where, limit if more else None, "newest first")
         if not found and "tag" in where:
             _suggest_tags(client, where["tag"])
     note_partly_searched(partly)
@@ -164,10 +166,14 @@ def _suggest_tags(client: Client, value: str) -> None:
             note(f"There is a tag with this value: taskq search {as_flags(tag=tag)}")
 
 
-def _show(found: Sequence[_Task], where: dict[str, Any], limit: int | None, order: str) -> None:
+def _show(
+    client: Client, found: Sequence[_Task], where: dict[str, Any], limit: int | None, order: str
+) -> None:
     """`limit`: only if there are more tasks."""
     if found:
-        _show_tasks(f"Tasks, {order}", found)
+        ids = [task.id for task in found if task.suspended]
+        waits = dict(zip(ids, client.explain(ids), strict=True)) if ids else {}
+        _show_tasks(f"Tasks, {order}", found, [_details(one, waits.get(one.id)) for one in found])
     else:
         hints = {
             "name": "--name takes the full name, such as shop.add.",
@@ -191,11 +197,10 @@ def _documents(client: Client, found: Sequence[FoundTask]) -> list[dict[str, Any
     ]
 
 
-def _show_tasks(title: str, tasks: Sequence[_Task]) -> None:
+def _show_tasks(title: str, tasks: Sequence[_Task], details: Sequence[dict[str, str]]) -> None:
     """Shows each task with its whole id and name: in a table if there is room for the arguments,
     and otherwise on several lines."""
     width = console().width
-    details = [_details(task) for task in tasks]
     filled = [name for name in details[0] if any(one[name] for one in details)]
     if filled and width < _WIDE_MIN:
         _show_lines(title, tasks, details, width)
@@ -203,11 +208,12 @@ def _show_tasks(title: str, tasks: Sequence[_Task]) -> None:
         _show_table(title, tasks, [{name: one[name] for name in filled} for one in details], width)
 
 
-def _details(task: _Task) -> dict[str, str]:
+def _details(task: _Task, wait: WaitReason | None) -> dict[str, str]:
     return {
         "tags": ", ".join(task.tags),
         "arguments": "(hidden)" if task.payload_hidden else task.args or "",
         "reason": first_line(task.reason),
+        "waits for": wait.note if wait else "",
     }
 
 
@@ -274,5 +280,6 @@ def _show_lines(
             call = f" {call}"
         below = [(name + call, ""), (_cut(more["tags"], width - 2), "cyan")]
         below.append((_cut(more["reason"], width - 2), "red"))
+        below.append((more["waits for"] and _cut(f"waits for {more['waits for']}", width - 2), ""))
         lines += [Text(f"  {text}", style=style) for text, style in below if text]
     show(Text("\n").join(lines))

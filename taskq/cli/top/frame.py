@@ -18,10 +18,11 @@ from typing import NamedTuple
 from rich.text import Text
 
 from taskq.cli.members.status import known_text, leader_text, verdict
+from taskq.cli.queues.queues import behind_text
 from taskq.cli.queues.stats import by_state
 from taskq.cli.terminal.quantity import count_text, size_text
-from taskq.cli.top.sample import RATES, Rates, Sample
-from taskq.client.views import QueueStatus, WorkerStatus
+from taskq.cli.top.sample import RATES, Rates, Sample, depth, urgency
+from taskq.client.views import WorkerStatus
 from taskq.quorum import voters
 from taskq.results import ClusterStatus, MemberRole, Stats, WaitCode
 from taskq.text.duration import duration_text
@@ -34,6 +35,8 @@ SENTENCE_LINES_MAX = 3
 MEMBERS_WIDTH_MAX = 100
 # From this width on, the queues have room for a column of suspended workflows.
 _SUSPENDED_WIDTH_MIN = 76
+# And from this one on, for a column for each priority.
+_TIERS_WIDTH_MIN = 100
 
 STATES = ("ready", "scheduled", "retrying", "leased", "dead")
 _LABELS = {"leased": "running", "leases_lost": "leases lost"}
@@ -186,35 +189,33 @@ def _brief(secs: float) -> str:
     return " ".join(duration_text(round(secs, 1) if secs > 1 else secs).split()[:2])
 
 
-def _depth(queue: QueueStatus) -> int:
-    """The number of tasks in a queue that wait for a worker or for their time."""
-    return queue.ready + queue.scheduled - queue.suspended + queue.retrying
-
-
 def _queues(sample: Sample, width: int, room: int) -> list[Text]:
-    """The queues, the deepest first. In place of the bar stands why the tasks wait, unless the
+    """The queues, the most urgent first. In place of the bar stands why the tasks wait, unless the
     workers are just busy."""
     queues = sample.queues
     if not queues:
         return [Text("  queue", style="bold"), Text("  none yet", style="dim")]
     has_room = width >= _SUSPENDED_WIDTH_MIN
     suspended = ("susp.",) if has_room and any(queue.suspended for queue in queues) else ()
-    names = ("high", "normal", "low", "sched.", *suspended, "running", "dead")
+    tiers = ("high", "normal", "low") if width >= _TIERS_WIDTH_MIN else ()
+    names = (*(tiers or ["ready"]), "sched.", *suspended, "running", "dead")
     columns = [_Column("queue", 0, left=True), _Column("waiting", BAR_SIZE, left=True)]
     columns += [_Column(name, max(6, len(name))) for name in names]
-    ordered = nsmallest(room, queues, key=lambda queue: (-_depth(queue), -queue.leased, queue.name))
-    deepest = max(_depth(ordered[0]), 1)
+    ordered = nsmallest(room, queues, key=urgency)
+    columns.insert(2, _Column("behind", max(6, *(len(behind_text(one)) for one in ordered))))
+    deepest = max(1, *map(depth, ordered))
     rows: list[Sequence[Cell]] = []
     for queue in ordered:
         name = Text().append("paused " if queue.paused else "", style="yellow").append(queue.name)
-        waiting = Text(bar(_depth(queue) / deepest), style="blue")
+        waiting = Text(bar(depth(queue) / deepest), style="blue")
         if not queue.paused and sample.reasons.get(queue.name) in _REASONS:
             waiting = Text(_REASONS[sample.reasons[queue.name]], style="red")
-        later = [_depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
-        counts = (queue.ready_high, queue.ready_normal, queue.ready_low, *later, queue.leased)
+        later = [depth(queue) - queue.ready, *(queue.suspended for _ in suspended)]
+        ready = (queue.ready_high, queue.ready_normal, queue.ready_low) if tiers else (queue.ready,)
+        counts = (*ready, *later, queue.leased)
         cells = [Text(short(count), style="" if count else "dim") for count in counts]
         dead = Text(short(queue.dead), style="red" if queue.dead else "dim")
-        rows.append((name, waiting, *cells, dead))
+        rows.append((name, waiting, behind_text(queue), *cells, dead))
     return _rows_of(columns, rows, width, room, len(queues))
 
 

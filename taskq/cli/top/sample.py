@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from heapq import nlargest
+from heapq import nsmallest
 from typing import Any
 
 from taskq.cli.command import sentence
@@ -18,7 +18,7 @@ from taskq.client.views import QueueStatus, WorkerStatus, queue_status, worker_s
 from taskq.commands import ExplainQueues, GetStats, ListQueues, ListWorkers
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
-from taskq.results import ClusterStatus, QueueView, Stats
+from taskq.results import ClusterStatus, Stats
 
 # Rates that are shown, each the sum of these totals of `Stats`.
 RATES: dict[str, tuple[str, ...]] = {
@@ -53,7 +53,8 @@ def take_sample(client: Client, at: float) -> Sample:
         status = ask(client)
         stale = not status.leader
         stats: Stats = client.call(GetStats(stale=stale))
-        queues = _all(client, ListQueues(limit=LIST_LIMIT_MAX, stale=stale))
+        views = _all(client, ListQueues(limit=LIST_LIMIT_MAX, stale=stale))
+        queues = [queue_status(view) for view in views]
         workers = _all(client, ListWorkers(limit=LIST_LIMIT_MAX, stale=stale))
         reasons = _reasons(client, queues, stale=stale)
     except TaskqError as error:
@@ -62,19 +63,26 @@ def take_sample(client: Client, at: float) -> Sample:
         at=at,
         status=status,
         stats=stats,
-        queues=[queue_status(view) for view in queues],
+        queues=queues,
         workers=[worker_status(view) for view in workers],
         reasons=reasons,
     )
 
 
-def _reasons(client: Client, queues: list[QueueView], *, stale: bool) -> dict[str, str]:
-    """Why the next tasks of the deepest queues wait: as many as a screen could show."""
-    depths = {
-        view.name: view.ready_high + view.ready_normal + view.ready_low + view.scheduled
-        for view in queues
-    }
-    names = nlargest(EXPLAIN_COUNT_MAX, filter(depths.get, depths), key=depths.__getitem__)
+def depth(queue: QueueStatus) -> int:
+    """The number of tasks in a queue that wait for a worker or for their time."""
+    return queue.ready + queue.scheduled - queue.suspended + queue.retrying
+
+
+def urgency(queue: QueueStatus) -> tuple[Any, ...]:
+    """Sorts queues by the whole minutes that they are behind, and then by their depth."""
+    return -((queue.oldest_ready or 0) // 60), -depth(queue), -queue.leased, queue.name
+
+
+def _reasons(client: Client, queues: list[QueueStatus], *, stale: bool) -> dict[str, str]:
+    """Why the next tasks of the most urgent queues wait: as many as a screen could show."""
+    waiting = (queue for queue in queues if queue.ready or queue.scheduled)
+    names = [queue.name for queue in nsmallest(EXPLAIN_COUNT_MAX, waiting, key=urgency)]
     if not names:
         return {}
     try:

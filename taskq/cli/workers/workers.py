@@ -104,6 +104,7 @@ def worker_rows(workers: Iterable[WorkerStatus]) -> Any:
         (
             f"{worker.name} (stopping)".lstrip() if worker.stopping else worker.name,
             worker.id,
+            worker.release,
             worker.concurrency,
             worker.leased,
             _some(worker.queues, worker.queue_count),
@@ -116,9 +117,9 @@ def worker_rows(workers: Iterable[WorkerStatus]) -> Any:
         )
         for worker in workers
     ]
-    columns = ("worker", "id", "slots", "running", "queues", "tasks", *_LOAD)
+    columns = ("worker", "id", "release", "slots", "running", "queues", "tasks", *_LOAD)
     numbers = ("slots", "running", *_LOAD)
-    spare = ("registered", "id", "memory", "CPU", "slots", "seen")
+    spare = ("registered", "id", "memory", "CPU", "slots", "seen", "release")
     return table("Workers", columns, rows, numbers=numbers, keep=("id",), spare=spare)
 
 

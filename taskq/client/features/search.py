@@ -36,6 +36,7 @@ class TaskFilter(TypedDict, total=False):
     error: str | None
     message: str | None
     text: str | int | None
+    waits_for: str | None
 
 
 def filter_fields(where: TaskFilter) -> dict[str, Any]:
@@ -145,6 +146,8 @@ async def search(
     - `error`, `message`: only dead and retrying tasks of this group of `failures`.
     - `text`: only tasks with this text in their tags, arguments or errors, in upper or lower case.
       Hidden arguments are not searched.
+    - `waits_for`: only suspended workflows that wait for "signal:NAME", "child", "sleep", "answer"
+      or "other".
 
     The cluster examines the tasks page by page. `progress` is called after each page, and `timeout`
     is for each page. `args=False` leaves out the arguments.

@@ -158,7 +158,7 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     task.backoff_ms, task.backoff_max_ms = new.backoff_ms, new.backoff_max_ms
     task.keep_result = task.keep_result or new.keep_result
     task.retries = task.expiries = task.unknown_releases = 0
-    task.moved_wall = state.wall
+    task.moved_wall, state.queues.of(task).oldest_wall = state.wall, 0
     set_ttl(state, task, new.ttl_left, is_running=task.state == READY)
     hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:

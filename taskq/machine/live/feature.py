@@ -20,6 +20,9 @@ if TYPE_CHECKING:
     from taskq.machine.live.queue import Queue
     from taskq.machine.live.state import State
 
+# Lines of a queue that `FlowHooks.fronts` looks at.
+FRONT_COUNT_MAX = 200
+
 # The fields of `Feature` that `State.ask` calls.
 Asked = Literal["redrive", "keeps_id", "cause"]
 
@@ -168,6 +171,8 @@ class StepHooks(NamedTuple):
     begin: Callable[[State, Task], None]
     # How many signals a task with `ENDED_WITH_SIGNALS` has not read; 0 if it has not ended.
     unread: Callable[[State, Task], int]
+    # What a suspended task waits for, in words.
+    note: Callable[[State, Task], str]
     # A task with steps is about to be made ready before its time, by an operator.
     run_now: Callable[[State, Task], None]
     # Whether tasks with the name and queue of a new task have had steps.

@@ -38,7 +38,7 @@ class Queue:
     __slots__ = (
         *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
         *("is_changed", "name", "paused", "suspended", "window", "_ready_high", "_ready_low"),
-        *("lane_max_waiting", "max_waiting", "woken"),
+        *("lane_max_waiting", "max_waiting", "woken", "oldest_wall"),
     )
 
     def __init__(
@@ -64,6 +64,8 @@ class Queue:
         self.suspended = 0  # of the scheduled tasks
         # Ready workflows that have begun. It may lack those that were ready before feature level 4.
         self.woken = 0
+        # For questions: since when its oldest task is ready. 0 after each change of the queue.
+        self.oldest_wall = 0
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
@@ -210,7 +212,7 @@ class Queues:
         """Writes the records of queues that changed."""
         for name, queue in self._changed.items():
             self._view.put(keys.QUEUE + name.encode(), queue.encode())
-            queue.is_changed = False
+            queue.is_changed, queue.oldest_wall = False, 0
         self._changed.clear()
 
 

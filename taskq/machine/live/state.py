@@ -29,6 +29,7 @@ from taskq.machine.store.finished import Finished
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
 from taskq.machine.store.tasks import TaskStore
+from taskq.machine.store.wait_index import WaitIndex
 from taskq.results import Done
 from taskq.terms import controls_flow
 
@@ -78,7 +79,7 @@ class State:
     __slots__ = (
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters", "step_counts", "output_counts"),
-        *("queues", "leases", "workers", "indices", "finished", "tasks", "names"),
+        *("queues", "leases", "workers", "indices", "finished", "tasks", "names", "waits"),
         *("_memories", "hooks", "flow", "steps", "output", "watches_all"),
         *("readied", "ended", "cancels", "lost", "written", "opened", "spare_work"),
     )
@@ -107,6 +108,7 @@ class State:
         self.workers = Workers(view)
         self.tasks = TaskStore(view, self.workers.by_id, self.indices[keys.FORGET_DUE])
         self.leases = self.tasks.leases
+        self.waits = WaitIndex(view)
         self._memories: dict[object, Any] = {one.memory: one.memory(view) for one in features}
         # A field of `Feature` -> what the features have filled in there, in their order.
         self.hooks: dict[str, list[Any]] = {
@@ -135,6 +137,15 @@ class State:
     def lacks(self, change: int) -> bool:
         """Whether the rule from before a change still applies."""
         return not self.runs(change)
+
+    @property
+    def knows_waits(self) -> bool:
+        """Whether `waits` has all suspended workflows."""
+        return self.runs(levels.WAIT_INDEX) and self.waits.built_to is None
+
+    def note_of(self, task: Task) -> str:
+        """What a suspended workflow waits for, in words."""
+        return self.steps.note(self, task)
 
     def memory(self, kind: type[_Memory]) -> _Memory:
         """What a feature keeps in memory."""
@@ -248,6 +259,8 @@ def raise_level(state: State, command: RaiseLevel) -> Done:
     if command.level > state.level:
         if state.lacks(levels.AGE_BY_CLUSTER_TIME):
             state.age_offset = state.wall - state.elapsed
+        if state.level < levels.WAIT_INDEX <= command.level and state.step_counts.suspended:
+            state.waits.build_from(keys.WAITING)
         state.level = command.level
         state.view.put(keys.LEVEL, pack(command.level, state.age_offset))
         state.follow_level()

@@ -22,7 +22,6 @@ from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
-from taskq.machine.rules.ending import last_line
 from taskq.machine.store.task import (
     BY_WALL,
     DID_RELEASE,
@@ -35,6 +34,7 @@ from taskq.machine.store.task import (
     Task,
 )
 from taskq.results import Cause, Explained, WaitCode
+from taskq.text.error_text import summary
 
 # Ready tasks that one question counts, over all its queues: before a task further behind there are
 # "at least" so many. A thousand take 2 ms.
@@ -203,7 +203,7 @@ def _of_task(look: _Look, task: Task) -> Cause:
             WaitCode.RETRYING.value,
             task.queue,
             until_wall_ms=due_wall_ms(state, task),
-            error=last_error(state, task)[1],
+            error=summary(attempt_end(state, task, task.attempt)[1]),
         )
     if task.state == SCHEDULED:
         if task.due_clock == NO_DUE or task.steps & SUSPENDED:
@@ -260,11 +260,10 @@ def due_wall_ms(state: State, task: Task) -> int:
     return state.wall + max(task.due_ms - state.elapsed, 0)
 
 
-def last_error(state: State, task: Task) -> tuple[int, str]:
-    """When the last run of a task ended, and the last line of its error, or how it ended. Without
-    its record (0, "")."""
-    record = state.view.get(keys.attempt_key(task.id, task.attempt))
+def attempt_end(state: State, task: Task, number: int) -> tuple[int, str]:
+    """When an attempt ended, and its error or else its outcome. Without its record (0, "")."""
+    record = state.view.get(keys.attempt_key(task.id, number))
     if record is None:
         return 0, ""
     _, _, ended_wall, outcome, error = unpack(record)
-    return ended_wall, last_line(error) or str(outcome)
+    return ended_wall, error if error.strip() else outcome

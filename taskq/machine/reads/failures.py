@@ -1,58 +1,47 @@
-"""What failed, grouped: by the task's name, the type of the exception and its message.
+"""What failed, grouped: by the task's name, the type of the exception and where it was raised.
 
     RETRYING tasks, by id, then dead ones, those that died last first
     --at most FAILURE_SCAN_MAX of them--> groups of this page, and where to go on
 
-Numbers, ids and addresses in a message are `#`, so that they split no group. The asker adds up the
-groups of several pages: they have the same names on each.
+The asker adds up the groups of several pages (`taskq/failure_groups.py`).
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
+from functools import cache
 from itertools import islice
 
 from taskq.commands import ListFailures
-from taskq.limits import FAILURE_SCAN_MAX, MIB
+from taskq.failure_groups import FailureGroups, group_of_one
+from taskq.limits import ATTEMPT_HISTORY_MAX, FAILURE_SCAN_MAX, KIB, MIB
 from taskq.machine.live.scope import KeyScope, asked_queue, covers
 from taskq.machine.live.state import State
-from taskq.machine.reads.causes import last_error
+from taskq.machine.reads.causes import attempt_end
 from taskq.machine.reads.queries import has_dead
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task
 from taskq.machine.store.task_index import Wanted
-from taskq.results import FailureGroup, FailurePage
+from taskq.results import FailurePage
+from taskq.text.error_text import ErrorCause, cause_of, place_in
 
 # A page ends once it has looked at so many bytes of heads and errors.
 _SIZE_MAX = 8 * MIB
-# How long a message may be in a group.
-MESSAGE_SIZE_MAX = 200
+# The read of an earlier attempt counts as so many bytes more.
+_READ_SIZE = 4 * KIB
 
 # In which part of the walk a cursor is: its first byte.
 _IN_RETRYING, _IN_DEAD = b"r", b"d"
 
-# `ValueError: no such file`, `zlib.error: ...`, `UNKNOWN_TASK: ...`; `KeyboardInterrupt` alone, but
-# not any other single word.
-_TYPE = re.compile(r"([A-Za-z_][\w.]*): |((?:\w+\.)*[A-Z]\w+)$")
-# What differs from one failure to the next: UUIDs, addresses of memory, long hex numbers, numbers
-# with all that joins them (dates, versions, addresses of the network).
-_VARYING = re.compile(
-    r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"
-    r"|\b0x[0-9a-f]+"
-    r"|\b(?=[a-f]*[0-9])[0-9a-f]{8,}\b"
-    r"|[0-9]+(?:[.,:/-][0-9]+)*",
-    re.IGNORECASE,
-)
 
-
-def split_error(line: str) -> tuple[str, str]:
-    """The type of the exception in the last line of an error text, empty if there is none, and the
-    message without what varies."""
-    found = _TYPE.match(line)
-    kind, message = ("", line) if found is None else (found[1] or found[2], line[found.end() :])
-    return kind, _VARYING.sub("#", message)[:MESSAGE_SIZE_MAX]
+def last_failure(state: State, task: Task) -> tuple[int, ErrorCause]:
+    """When and why a dead or retrying task failed last."""
+    if task.state == RETRYING:
+        when, error = attempt_end(state, task, task.attempt)
+        return when, cause_of(error)
+    error = "" if place_in(task.reason) else attempt_end(state, task, task.attempt)[1]
+    return task.ended_wall, cause_of(error, task.reason)
 
 
 def list_failures(
@@ -60,7 +49,7 @@ def list_failures(
 ) -> FailurePage:
     """A page of failures, grouped."""
     queue = asked_queue(command.queue, scope)
-    page = _Groups(state, command.since_wall_ms)
+    page = _Groups(state, command.since_wall_ms, scope)
     after = command.after or _IN_RETRYING
     if after[:1] == _IN_RETRYING:
         wanted = RETRYING
@@ -79,8 +68,8 @@ def list_failures(
             page.seen += 1
             if task.state == wanted and queue in (None, task.queue):
                 page.add(task)
-        if page.size > _SIZE_MAX:
-            return page.end(after)
+            if page.size > _SIZE_MAX:
+                return page.end(after)
     if page.count == FAILURE_SCAN_MAX:
         return page.end(after)
     return page.end(_IN_DEAD if after[:1] == _IN_RETRYING else None)
@@ -107,34 +96,32 @@ def _by_heads(places: Iterator[bytes]) -> Iterator[list[bytes]]:
 class _Groups:
     """Groups, and how much was looked at for them."""
 
-    def __init__(self, state: State, since_wall_ms: int) -> None:
+    def __init__(self, state: State, since_wall_ms: int, scope: KeyScope | None) -> None:
         self.count = self.size = 0
         self.seen = 0  # of `count`, those that the asker may know of
         self._state = state
         self._since = since_wall_ms
-        self._groups: dict[tuple[str, str, str], FailureGroup] = {}
+        self._groups = FailureGroups()
+        self._identify = cache(lambda worker: state.workers.identify(worker, scope))
 
     def add(self, task: Task) -> None:
         """Counts in a task that is dead or retrying."""
-        self.size += task.head_size
-        when, line = task.ended_wall, task.reason
-        if task.state == RETRYING:
-            when, line = last_error(self._state, task)
-            self.size += task.history_size
-            if when < self._since:
-                return
-        key = (task.name, *split_error(line))
-        known = self._groups.get(key)
-        if known is None:
-            known = FailureGroup(*key, 0, 0, when, when, task.id)
-        self._groups[key] = known._replace(
-            dead=known.dead + (task.state == DEAD),
-            retrying=known.retrying + (task.state == RETRYING),
-            first_wall_ms=min(when, known.first_wall_ms),
-            last_wall_ms=max(when, known.last_wall_ms),
-            task_id=task.id if when > known.last_wall_ms else known.task_id,
-        )
+        self.size += task.head_size + task.history_size // max(task.attempt, 1)
+        when, cause = last_failure(self._state, task)
+        if task.state == RETRYING and when < self._since:
+            return
+        times, worker = (self._began(task, cause) or when, when), self._identify(task.worker)
+        self._groups.add(group_of_one(task.id, task.name, task.state, cause, times, worker))
+
+    def _began(self, task: Task, cause: ErrorCause) -> int:
+        """When an earlier attempt first failed in the same way; 0 if none did."""
+        for number in range(max(1, task.attempt - ATTEMPT_HISTORY_MAX + 1), task.attempt):
+            when, error = attempt_end(self._state, task, number)
+            self.size += len(error) + _READ_SIZE
+            if cause_of(error).group == cause.group:
+                return when
+        return 0
 
     def end(self, after: bytes | None) -> FailurePage:
         """The page; `after` as in its cursor."""
-        return FailurePage(list(self._groups.values()), after, self.seen)
+        return FailurePage(self._groups.all(), after, self.seen)

@@ -32,8 +32,9 @@ from taskq.limits import (
     WORKER_TASKS_SHOWN,
 )
 from taskq.machine.live.feature import OutputStatus
-from taskq.machine.live.scope import KeyScope, asked_queue, covered_names, covers
+from taskq.machine.live.scope import KeyScope, asked_queue, covered_names, covers, prefix_of
 from taskq.machine.live.state import State
+from taskq.machine.reads.activity import oldest_ready_ms
 from taskq.machine.reads.causes import causes_of, due_wall_ms
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
@@ -53,6 +54,7 @@ from taskq.machine.store.task import (
     no_task,
 )
 from taskq.machine.store.task_index import TaskKind, Wanted
+from taskq.messages.search import ListWaits, WaitCount, WaitPage
 from taskq.results import (
     ONLY_SUSPENDED,
     Attempt,
@@ -197,17 +199,10 @@ def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) 
     index = state.tasks.index
     if index is None or not index.complete:
         return _look_through(state, command, wanted, scope)
-    after = b"" if command.after is None else command.after
-    if command.state == LEASED:
-        found: Iterable[bytes] = _running(state, wanted, after, newest=command.newest)
-    elif command.newest:
-        found = index.find_back(wanted, after)
-    else:
-        found = index.find(wanted, after)
     page = _Page(state, command.limit, scope)
     room, steps = _SCAN_SIZE_MAX, LIST_SCAN_MAX * _PASSED_COUNT
-    for task_id in found:
-        if state.tasks.rules_out(wanted, task_id):
+    for task_id, may_fit in _candidates(state, command, wanted):
+        if not may_fit:
             steps -= 1
         else:
             task = state.tasks.load(task_id)
@@ -218,6 +213,30 @@ def list_tasks(state: State, command: ListTasks, scope: KeyScope | None = None) 
         if page.is_full or room < 0 or steps <= 0:
             return TaskPage(page.tasks, task_id)
     return TaskPage(page.tasks, None)
+
+
+def _candidates(state: State, command: ListTasks, wanted: Wanted) -> Iterator[tuple[bytes, bool]]:
+    """Ids from the index, each with whether its task has to be read."""
+    after, tasks = command.after or b"", state.tasks
+    if command.state == ONLY_SUSPENDED and state.knows_waits:
+        waiting = state.waits.by_id(after, newest=command.newest)
+        return ((task_id, wanted.queue in (None, queue)) for task_id, queue in waiting)
+    if command.state == LEASED:
+        found = _running(state, wanted, after, newest=command.newest)
+    elif command.newest:
+        found = tasks.find_back([wanted], after)
+    else:
+        found = tasks.find(wanted, after, _SCAN_COUNT)
+    return ((task_id, not tasks.rules_out(wanted, task_id)) for task_id in found)
+
+
+def list_waits(state: State, command: ListWaits, scope: KeyScope | None = None) -> WaitPage:
+    """Counts of suspended workflows, in the order of their queues."""
+    queue = asked_queue(command.queue, scope)
+    prefix = prefix_of(scope) if queue is None else f"{queue}\0"
+    found = state.waits.counts(prefix, command.after or b"", command.limit)
+    rows = [WaitCount(*fields) for _, fields in found if covers(scope, fields[0])]
+    return WaitPage(rows, found[-1][0] if len(found) == command.limit else None, state.knows_waits)
 
 
 def stored_state(asked: int | None) -> int | None:
@@ -346,7 +365,8 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
         queue = state.queues.by_name[name]
         lease_ms = queue.lease_ms or state.settings.lease_ms
         counts = *queue.counts, queue.suspended, queue.max_waiting, queue.lane_max_waiting
-        views.append(QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts))
+        view = QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts)
+        views.append(view._replace(oldest_ready_ms=oldest_ready_ms(state, queue)))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)
 

@@ -22,6 +22,7 @@ l                                  up to which id older tasks are in those sets
 I <set 9> <place>                  positions of those tasks whose ids tell no time (`position.py`)
 L                                  up to which id older tasks are in `I` (`timeline.py`)
 G <value> <queue> 00 <label> <position>    a task with a tag (`tag_index.py`)
+9 ...                              suspended workflows by what they wait for (`wait_index.py`)
 z <id>                             id of a removed task     y <due 8> <id>  when to forget it
                                    or of a submit that joined a task -> that task's id
 Z <millisecond 6>                  ids of removed tasks that were in a bundle
@@ -68,6 +69,7 @@ INDEXED_TO: Final = b"l"
 LISTED_BY_TIME: Final = b"I"
 TIMELINE: Final = b"L"
 TAGGED: Final = b"G"
+WAITS: Final = b"9"
 NAME: Final = b"A"
 NAMED_TO: Final = b"B"
 # The families of the core: all constants above.

@@ -15,9 +15,6 @@ from taskq.machine.records.record import pack
 from taskq.machine.rules.schedule import leave_schedule
 from taskq.machine.store.task import BEGUN, CANCELLED, DEAD, EXPIRED, READY, Task, shown
 
-# Of an error text, what the head keeps; the whole stands with the attempt.
-REASON_SIZE_MAX = 500
-
 
 def finish(state: State, task: Task, to: int, reason: str, result: bytes | None = None) -> None:
     """Moves a task to a final state and indexes it for retention. The caller saves it, and
@@ -117,9 +114,3 @@ def cut(text: str, size_max: int) -> str:
     if len(data) <= size_max:
         return text
     return data[-size_max:].decode("utf-8", "ignore")
-
-
-def last_line(error: str) -> str:
-    """The last line of an error text that says something, for the head."""
-    lines = [line.strip() for line in error.splitlines() if line.strip()]
-    return lines[-1][:REASON_SIZE_MAX] if lines else ""

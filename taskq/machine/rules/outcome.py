@@ -12,6 +12,7 @@ from __future__ import annotations
 from typing import Any, Final
 from zlib import crc32
 
+from taskq import levels
 from taskq.commands import Ack, ExtendLease, TaskResult, TaskResults
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import ERROR_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX, backoff_delay_ms
@@ -23,7 +24,6 @@ from taskq.machine.rules.ending import (
     cancel_now,
     cut,
     finish,
-    last_line,
     record_attempt,
 )
 from taskq.machine.rules.schedule import wait_until
@@ -43,6 +43,7 @@ from taskq.machine.store.task import (
 )
 from taskq.messages.flow import RetryAfter
 from taskq.results import BatchReply, Extended, OutcomeReply
+from taskq.text.error_text import last_line, summary
 
 # A result is read together with the task's headers and attempts: it must fit a frame with them.
 CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
@@ -111,7 +112,8 @@ def fail_run(
     if task.cancel_requested:
         cancel_now(state, task, "cancelled while running")
     elif not retry or task.retries >= task.max_retries:
-        finish(state, task, DEAD, last_line(error) or outcome)
+        reason = summary(error) if state.runs(levels.STACK_REASONS) else last_line(error)
+        finish(state, task, DEAD, reason or outcome)
     elif not cancel_if_replaced(state, task):
         task.retries += 1
         task.give_up_place()

@@ -90,6 +90,7 @@ def retain(state: State, command: Retain) -> Done:
     tasks.forgotten_ids.save()
     tasks.forgotten_ids.forget_due(state.elapsed, limit, partial(state.ask, "keeps_id"))
     tasks.index_older(limit)
+    state.waits.build(limit, tasks.load, state.note_of)
     if state.names is not None:
         state.names.count_older(tasks, limit, state.wall)
     return Done()
@@ -143,6 +144,7 @@ def next_retention(state: State) -> tuple[int, bool]:
         or dead_size(state) > settings.dead_size_max
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
         or state.tasks.is_indexing
+        or state.waits.built_to is not None
         or (state.names is not None and state.names.counted_to is not None)
     )
     return min(finished, dead), due_now

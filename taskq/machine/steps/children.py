@@ -15,7 +15,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
-from taskq.machine.rules.ending import REASON_SIZE_MAX, cut
+from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
 from taskq.machine.steps.waking import wake_if_reached
@@ -23,6 +23,7 @@ from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Draft,
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
+from taskq.text.error_text import REASON_SIZE_MAX
 
 _OUTCOMES: Final = {
     COMPLETED: OK,

@@ -131,6 +131,9 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
         state.queues.of(task).suspended += sign
         if to != SCHEDULED:
             task.steps &= ~SUSPENDED
+            state.waits.remove(task)
+        elif state.runs(levels.WAIT_INDEX):
+            state.waits.add(task, state.note_of(task))
         if to == READY and state.watch(task):
             state.flow.admitted(state, task)
     if origin >= COMPLETED or to >= COMPLETED:
@@ -256,6 +259,7 @@ STEPS = Feature(
         cancel=waking.store_cancel,
         begin=runs.begin_for_cancel,
         unread=signals.unread_count,
+        note=questions.note_of,
         run_now=waking.end_backoff,
         is_workflow=_is_workflow,
         can_wait=_can_wait,

@@ -209,6 +209,11 @@ def find_receiver(
     return find_key(state, FindKey(question.queue, question.unique), scope)
 
 
+def note_of(state: State, task: Task) -> str:
+    """The note of a task's last wait."""
+    return _head_of(state, task).note
+
+
 def why_suspended(state: State, task: Task) -> Cause | None:
     """What a suspended task waits for; None for any other."""
     if not task.steps & SUSPENDED:

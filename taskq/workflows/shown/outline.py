@@ -22,6 +22,7 @@ from taskq.functions.failure import failed_step, first_line
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages.steps import SEPARATOR
 from taskq.results import FINAL_STATES, TaskState
+from taskq.text.waiting_text import signal_waits
 from taskq.typed.codec import codec_of
 from taskq.workflows.plan import OUTLINE_KIND
 from taskq.workflows.runs.history import (
@@ -52,9 +53,6 @@ _UNREAD, _ANSWERED, _NOT_ANSWERED = "unread", "answered", "not answered"
 # The state of a signal that another entry shows.
 _MERGED = "merged"
 _TIMEOUT = f"{SEPARATOR}timeout"
-_AWAITED = re.compile(r'the signal "([^/]+?)"(?= or (?!")| and |$)')
-# Separates the names in that, if one loop reads several signals.
-_OR = '" or "'
 # The end of the name of a step that takes or answers the signal with this number.
 _OF_SIGNAL = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
 # The same for the timer of a loop or of an ask.
@@ -110,7 +108,7 @@ class Gap(NamedTuple):
 def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> list[Entry]:
     """The entries in the order in which they began. `note`: what the task waits for."""
     entries = _Outline(task, submitted_at).entries
-    awaited = {one.partition(_OR)[0]: one.replace(_OR, " or ") for one in _AWAITED.findall(note)}
+    awaited = {names[0]: " or ".join(names) for names in signal_waits(note)}
     waits = [one for one in entries if one.kind == WAIT and one.state == WAITING]
     for wait in waits:
         wait.name = awaited.get(wait.name, wait.name)
@@ -141,11 +139,6 @@ def retried_steps(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
 
 def _next_number(entries: Sequence[Entry]) -> int:
     return max((max(one.made, one.number) for one in entries), default=0) + 1
-
-
-def awaited_signals(note: str) -> list[str]:
-    """The names of the signals in the note of a suspended task."""
-    return [name for one in _AWAITED.findall(note) for name in one.split(_OR)]
 
 
 class _Outline:

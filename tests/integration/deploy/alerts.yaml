@@ -690,3 +690,23 @@ tests:
             exp_annotations:
               summary: The queues of taskq in taskq are nearly full
               description: At broker.queue_depth_threshold, broker.delayed_max or broker.queue_bytes_threshold, submits are refused with QUEUE_FULL.
+
+  - name: a queue falls behind across a change of leader, and another one catches up
+    interval: 15s
+    input_series:
+      - series: tq_queue_oldest_ready_seconds{namespace="taskq",pod="taskq-0",queue="reports"}
+        values: 0+15x40 stale
+      - series: tq_queue_oldest_ready_seconds{namespace="taskq",pod="taskq-1",queue="reports"}
+        values: _x43 645+15x40
+      - series: tq_queue_oldest_ready_seconds{namespace="taskq",pod="taskq-0",queue="mail"}
+        values: 0+15x30 0x9 stale
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: TaskqQueueBehind
+      - eval_time: 16m
+        alertname: TaskqQueueBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: taskq, queue: reports}
+            exp_annotations:
+              summary: The queue reports in taskq is 16m 0s behind
+              description: Its oldest ready task has waited that long. `taskq queues` shows what it waits for.

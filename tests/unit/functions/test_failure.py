@@ -8,8 +8,7 @@ import pytest
 
 from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
-from taskq.machine.reads.failures import split_error
-from taskq.machine.rules.ending import last_line
+from taskq.text.error_text import last_line, split_error
 
 SQL = """(psycopg2.errors.UniqueViolation) duplicate key value violates unique constraint "users"
 DETAIL:  Key (name)=(ann) already exists.

@@ -23,6 +23,7 @@ from taskq.machine.records.view import MemoryView
 from taskq.machine.rules import ending, outcome
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF
+from taskq.text import error_text
 from tests.unit.machine.script import Script
 
 WORKER = b"w" * 16
@@ -205,7 +206,7 @@ def test_an_error_text_is_cut_before_anything_else_is_done_with_it(
 
     def last_line(error: str) -> str:
         sizes.append(len(error))
-        return ending.last_line(error)
+        return error_text.last_line(error)
 
     monkeypatch.setattr(outcome, "last_line", last_line)
     error = "\n" * 1_000_000 + "at last\n"

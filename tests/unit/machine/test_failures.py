@@ -7,7 +7,7 @@ import pytest
 from taskq import commands
 from taskq.limits import FAILURE_SCAN_MAX
 from taskq.machine.machine import Machine
-from taskq.machine.reads.failures import split_error
+from taskq.text.error_text import split_error
 from tests.unit.machine.test_bounds import WORKER, CountingView, apply, fill
 
 
@@ -57,9 +57,9 @@ def test_an_answer_looks_at_so_many_and_the_next_goes_on(level: int) -> None:
     while pages == 0 or after is not None:
         view.calls.clear()
         page = machine.ask(commands.ListFailures(after=after))
-        # Each task: its place, its head, and at the end a few of the next.
+        # Each task: its place, its head, its last attempt, and at the end a few of the next.
         assert view.calls["scanned"] <= FAILURE_SCAN_MAX + 256
-        assert view.calls["get"] <= FAILURE_SCAN_MAX + 256
+        assert view.calls["get"] <= 2 * FAILURE_SCAN_MAX + 256
         assert page.seen <= FAILURE_SCAN_MAX
         for group in page.groups:
             assert group[:3] == ("f", "ValueError", "#")

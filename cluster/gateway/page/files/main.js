@@ -27,6 +27,7 @@ import { search } from "./views/search.js";
 import { task } from "./views/task.js";
 import { tasks } from "./views/tasks.js";
 import { workers } from "./views/workers.js";
+import { workflows } from "./views/workflows.js";
 
 const EVERY_MS = 2_000;
 const HIDDEN_MS = 30_000;
@@ -34,8 +35,8 @@ const SAID_MS = 10_000;
 // The feature level that brought searches and actions on many tasks.
 const SEARCH_LEVEL = 3;
 
-const VIEWS = { overview, tasks, search, queues, queue, names, failures, task, schedules, limits, workers, cluster };
-const TABS = [["", "Overview"], ["tasks", "Tasks"], ["queues", "Queues"], ["names", "Names"], ["failures", "Failures"], ["schedules", "Schedules"], ["limits", "Limits"], ["workers", "Workers"], ["cluster", "Cluster"]];
+const VIEWS = { overview, tasks, search, queues, queue, names, failures, workflows, task, schedules, limits, workers, cluster };
+const TABS = [["", "Overview"], ["tasks", "Tasks"], ["queues", "Queues"], ["names", "Names"], ["failures", "Failures"], ["workflows", "Workflows"], ["schedules", "Schedules"], ["limits", "Limits"], ["workers", "Workers"], ["cluster", "Cluster"]];
 // What a key may do -> the roles that allow it, beside admin. "act": on queues; "rule": on all queues at once.
 const ROLES = { produce: ["producer"], act: [], rule: [] };
 

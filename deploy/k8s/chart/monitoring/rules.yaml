@@ -213,6 +213,14 @@ spec:
           annotations:
             summary: The workflows of taskq in {{ $labels.namespace }} are close to their limit
             description: At broker.suspended_max or broker.steps_max_bytes, new workflows are refused with QUEUE_FULL.
+        - alert: TaskqQueueBehind
+          expr: last_over_time(max by (namespace, queue) (tq_queue_oldest_ready_seconds)[2m:15s]) > 300
+          for: 10m
+          labels:
+            severity: warning
+          annotations:
+            summary: The queue {{ $labels.queue }} in {{ $labels.namespace }} is {{ $value | humanizeDuration }} behind
+            description: Its oldest ready task has waited that long. `taskq queues` shows what it waits for.
         - alert: TaskqQueuesRunOut
           expr: last_over_time(max by (namespace) (tq_queues_lasting / tq_queues_limit)[2m:15s]) > 0.8
           for: 5m

@@ -1,6 +1,7 @@
 """Which tasks a search has to examine, and in which order. The index rules out the others.
 
 a tag                    its keys, unless it has many tasks and the rest of the filter few
+suspended workflows      the index of their waits
 the state `leased`       the leases, if they are few enough to be sorted
 anything else            the sets of the states, queues and names that the filter allows
 
@@ -19,11 +20,13 @@ from taskq.limits import LIST_SCAN_MAX
 from taskq.machine.live.names import TaskNames
 from taskq.machine.live.scope import KeyScope, asked_queue, covers, prefix_of
 from taskq.machine.live.state import State
+from taskq.machine.reads.queries import stored_state
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.position import EARLY_MS, LATE_MS, POSITION_SIZE, position_of, start_of
 from taskq.machine.store.task import DEAD, EXPIRED, LEASED, READY, RETRYING, SCHEDULED
 from taskq.machine.store.task_index import Wanted
 from taskq.messages.search import Filter
+from taskq.results import ONLY_SUSPENDED
 from taskq.text.tag import ANY_LABEL, split_tag
 
 # Sets, queues or labels that are read side by side. With more, a search passes the tasks of all.
@@ -46,8 +49,8 @@ class Plan:
     """Chooses the index for a filter, and reads the `candidates` from it.
 
     `states`: those that the filter allows. `known_count`: how many tasks have such a state, the
-    queue and the name, if the state knows it. `total`: about how many tasks the search examines.
-    `by_tag`: the candidates are the tasks with the tag.
+    queue, the name and the wait, if the state knows it. `total`: about how many tasks the search
+    examines. `by_tag`: the candidates are the tasks with the tag.
     """
 
     def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
@@ -58,10 +61,26 @@ class Plan:
         self.states = _states_of(wanted)
         self._census = _census(state, self._queue, wanted.name, scope)
         self.total = self.known_count = _count(self._census, self.states)
+        self.only_suspended = wanted.state == ONLY_SUSPENDED or wanted.waits_for is not None
+        if self.only_suspended and self.known_count != 0:
+            self.known_count = self._suspended_count()
+            self.total = self.known_count if state.knows_waits else self.total
         self._queues = self._queues_to_read()
         self._sets_have_order = state.tasks.knows_order
         self._tags = None if wanted.tag is None else self._tags_to_read(wanted.tag)
         self.by_tag = self._tags is not None and self._prefers_tag()
+
+    def _suspended_count(self) -> int | None:
+        """Queues count their suspended workflows, and the index those of a queue, name and wait."""
+        state, queue = self._state, self._queue
+        name, wait = self._wanted.name, self._wanted.waits_for
+        if name is None and wait is None:
+            queues = state.queues.by_name
+            names = filter(self.is_in_sight, queues if queue is None else queues.keys() & {queue})
+            return sum(queues[one].suspended for one in names)
+        if queue and name is not None and wait and state.knows_waits and self.is_in_sight(queue):
+            return state.waits.count_of(queue, name, wait)
+        return None
 
     def _queues_to_read(self) -> list[str | None]:
         """None stands for all."""
@@ -117,6 +136,8 @@ class Plan:
         found: Iterator[Candidate]
         if self.by_tag:
             found = self._tagged(before)
+        elif self.only_suspended and self._state.knows_waits:
+            found = self._state.waits.newest(wanted.waits_for or "", before)
         else:
             found = zip(self._by_time(before), repeat(None))
         first = start_of(wanted.since_wall_ms - EARLY_MS)
@@ -132,11 +153,12 @@ class Plan:
         if self.states != (LEASED,) or len(leases.by_task) > _SORTED_SHARE * LIST_SCAN_MAX:
             return self._state.tasks.find_newest(self._sets(), before)
         tasks = map(leases.task_of, leases.by_task.values())
-        own = (one for one in tasks if self._is_in_sight(one.queue))
+        own = (one for one in tasks if self.is_in_sight(one.queue))
         positions = [position_of(task.id, task.submitted_wall) for task in own]
         return sorted((one for one in positions if not before or one < before), reverse=True)
 
-    def _is_in_sight(self, queue: str) -> bool:
+    def is_in_sight(self, queue: str) -> bool:
+        """Whether both the filter and the asker's key allow a queue."""
         return self._queue in (None, queue) and (self._scope is None or self._scope.covers(queue))
 
     def _by_id(self, before: bytes) -> Iterable[bytes]:
@@ -160,7 +182,9 @@ class Plan:
 def _states_of(wanted: Filter) -> tuple[int, ...]:
     by_failure = wanted.error is not None or wanted.message is not None
     states = (RETRYING, DEAD) if by_failure else _ALL_STATES
-    return tuple(one for one in states if wanted.state in (None, one))
+    if wanted.waits_for is not None:
+        states = () if by_failure else (SCHEDULED,)
+    return tuple(one for one in states if stored_state(wanted.state) in (None, one))
 
 
 def _count(counts: dict[str | None, Counts] | None, states: tuple[int, ...]) -> int | None:

@@ -13,8 +13,8 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import HIDE_ARGS_HEADER, LIST_SCAN_MAX, MIB
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
-from taskq.machine.reads.causes import due_wall_ms, last_error
-from taskq.machine.reads.failures import split_error
+from taskq.machine.reads.causes import attempt_end, due_wall_ms
+from taskq.machine.reads.failures import last_failure
 from taskq.machine.reads.queries import ended_attempts, is_stopping, shown_payload, stored_state
 from taskq.machine.reads.search.plan import Plan
 from taskq.machine.reads.search.text import Needle
@@ -31,10 +31,11 @@ from taskq.messages.search import (
     TaskRow,
     filter_of,
 )
-from taskq.results import ONLY_SUSPENDED
 from taskq.terms import read_tags
 from taskq.text.call import CELERY_ID_HEADER
+from taskq.text.error_text import place_in, summary
 from taskq.text.tag import has_tag
+from taskq.text.waiting_text import waits_in
 
 # A page ends with the row that exceeds so many bytes.
 _PAGE_SIZE_MAX = 2 * MIB
@@ -82,16 +83,9 @@ def count_tasks(
     plan, after = walk.plan, command.after or b""
     if not plan.can_follow(command.after):
         return _BAD_CURSOR
-    count = (
-        _suspended_count(state, wanted, scope)
-        if wanted.state == ONLY_SUSPENDED
-        else plan.known_count
-    )
-    if (
-        count is not None
-        and not after
-        and wanted == Filter(wanted.queue, wanted.state, wanted.name)
-    ):
+    count = plan.known_count
+    counted = Filter(wanted.queue, wanted.state, wanted.name, waits_for=wanted.waits_for)
+    if count is not None and not after and wanted == counted:
         return CountPage(count, None, count, count, 0, state.wall)
     if plan.by_tag and wanted == Filter(queue=wanted.queue, tag=wanted.tag):
         walk.count_tagged(after)
@@ -105,15 +99,6 @@ def count_tasks(
 
     walk.run(after, take)
     return CountPage(matched, walk.after, walk.seen, plan.total, walk.partly_searched, state.wall)
-
-
-def _suspended_count(state: State, wanted: Filter, scope: KeyScope | None) -> int | None:
-    """Queues count their suspended workflows, but not by name."""
-    if wanted.name is not None:
-        return None
-    queues = state.queues.by_name
-    names = queues if wanted.queue is None else [wanted.queue]
-    return sum(queues[name].suspended for name in names if name in queues and covers(scope, name))
 
 
 def _row(state: State, walk: _Walk, task: Task, payload_size_max: int) -> TaskRow:
@@ -150,15 +135,13 @@ class _Walk:
     """
 
     def __init__(self, state: State, wanted: Filter, scope: KeyScope | None) -> None:
-        self._only_suspended = wanted.state == ONLY_SUSPENDED
-        wanted = wanted._replace(state=stored_state(wanted.state))
         self.plan = Plan(state, wanted, scope)
         self.after: bytes | None = None
         self.seen = self.partly_searched = 0
         self._state = state
         self._wanted = wanted
         self._scope = scope
-        self._listed = Wanted(wanted.state, wanted.queue, wanted.name)
+        self._listed = Wanted(stored_state(wanted.state), wanted.queue, wanted.name)
         self._needle = Needle(wanted.text) if wanted.text else None
         self._steps = LIST_SCAN_MAX * _READ_STEPS
         self._read_steps = _READ_STEPS  # for the task that is being examined
@@ -196,7 +179,7 @@ class _Walk:
         """The task at a position or with an id, if the asker may know of it and it may match."""
         tasks, task_id, is_position = self._state.tasks, place[-ID_SIZE:], len(place) > ID_SIZE
         wall = submitted_at(place) if is_position else None
-        if queue is not None and not covers(self._scope, queue):
+        if queue is not None and not self.plan.is_in_sight(queue):
             return None
         if (wall is not None and not self._is_in_time(wall)) or tasks.rules_out(
             self._listed, task_id
@@ -220,7 +203,7 @@ class _Walk:
         wanted = self._wanted
         if not (
             task.state in self.plan.states
-            and (not self._only_suspended or task.steps & SUSPENDED)
+            and (not self.plan.only_suspended or task.steps & SUSPENDED)
             and wanted.queue in (None, task.queue)
             and wanted.name in (None, task.name)
             and self._is_in_time(task.submitted_wall)
@@ -228,8 +211,13 @@ class _Walk:
         ):
             return False
         if wanted.error is not None or wanted.message is not None:
-            error, message = split_error(self.reason_of(task))
-            if wanted.error not in (None, error) or wanted.message not in (None, message):
+            if task.state == RETRYING or not place_in(task.reason):
+                self._charge(task.history_size // max(task.attempt, 1))
+            if not last_failure(self._state, task)[1].matches(wanted.error, wanted.message):
+                return False
+        if wanted.waits_for is not None:
+            self._charge(0)
+            if wanted.waits_for not in waits_in(self._state.note_of(task)):
                 return False
         return self._needle is None or self._contains(task, self._needle)
 
@@ -255,7 +243,7 @@ class _Walk:
         if task.state != RETRYING:
             return task.reason
         self._charge(task.history_size // max(task.attempt, 1) + len(task.reason))
-        return last_error(self._state, task)[1]
+        return summary(attempt_end(self._state, task, task.attempt)[1])
 
     def payload_of(self, task: Task) -> bytes | None:
         """Its payload, unless that is hidden or gone."""

@@ -3,10 +3,11 @@
 // For a filter the tasks are counted first, and the question names that count. The action carries
 // the time of the count, so the cluster leaves alone whatever arrives or comes to match after it.
 
+import { at, go } from "./address.js";
 import { act, scan } from "./ask.js";
 import { h, own } from "./dom.js";
 import { examined } from "./scan.js";
-import { causeOf, count, counted, dateText, listed, STATES, taskName, upper } from "./words.js";
+import { causeOf, count, counted, dateText, listed, STATES, taskName, upper, waitText } from "./words.js";
 
 export const ACTIONS = {
   redrive: { yes: "Retry", states: ["dead", "cancelled", "expired"], will: "will be queued again, with the retry count reset", done: "queued again" },
@@ -21,11 +22,12 @@ const needsArguments = (action, { state }) => action === "redrive" && ["cancelle
 const INEXACT = "An answer of the cluster was lost. More tasks may have been changed, also among the skipped ones.";
 
 // The conditions of a filter but its state: " of shop.send in queue mail".
-export function conditions({ queue, name, unnamed, tag, since, until, error, message, text }) {
+export function conditions({ queue, name, unnamed, tag, since, until, error, message, text, waits_for: wait }) {
   return [
     name && ` of ${own(name)}`, unnamed && " without a name", queue && ` in queue ${queue}`, tag && ` tagged “${own(tag)}”`,
     since && ` submitted since ${dateText(since)}`, until && ` submitted before ${dateText(until)}`,
     (error ?? message) !== undefined && ` that failed with “${causeOf({ error, message })}”`, text && ` containing “${own(text)}”`,
+    wait && ` waiting for ${waitText(wait)}`,
   ].filter(Boolean).join("");
 }
 
@@ -184,6 +186,8 @@ export function onTasks(page, action, tasks, then = () => {}) {
 
 // The button for what a task most likely needs.
 export function rowButton(page, task) {
+  const signal = task.signals?.find((name) => `signal:${name}` === page.asked.waits_for) ?? task.signals?.[0];
+  if (signal && page.may("produce")) return h("button", { type: "button", "aria-label": `Send signal: ${taskName(task)}`, onclick: () => go(at(`tasks/${task.id}`, { signal })) }, "Send signal");
   const action = { dead: "redrive", retrying: "run_now", scheduled: "run_now" }[task.state];
   if (!action || task.suspended || !page.may("act")) return null;
   const { yes } = ACTIONS[action];

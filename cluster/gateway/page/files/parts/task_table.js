@@ -15,6 +15,7 @@ function summary(task, now) {
     h("a", { class: "name", href: taskAt(task.id) }, shortName(task)), tagList(task.tags),
     task.arguments && h("code", { class: "clamp" }, argumentText(task.arguments)),
     task.arguments_hidden && h("small", {}, "Arguments are hidden"),
+    task.why && h("small", { class: "clamp" }, task.why),
     task.error && h("small", { class: `clamp ${{ dead: "bad", retrying: "warn" }[task.state] ?? ""}` }, own(task.error)),
     h("small", { class: "narrow" }, taskPill(task), " ", short(task.queue, 30), ` · ${ago(task.submitted, now)}`),
   ];
@@ -23,7 +24,7 @@ function summary(task, now) {
 // `selected` is a Set of ids, or null for a table without selection.
 export function taskTable(page, tasks, selected = null) {
   const { now } = page.head;
-  const acts = page.may("act");
+  const acts = page.may("act") || (page.may("produce") && tasks.some((task) => task.signals?.length));
   const select = (some) => (event) => {
     for (const { id } of some) selected[event.target.checked ? "add" : "delete"](id);
     page.draw();

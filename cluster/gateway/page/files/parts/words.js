@@ -58,8 +58,12 @@ export const taskName = (task) => (task.name ? own(task.name) : task.id);
 
 export const shortName = (task) => short(task.name || task.id);
 
-// A failure group as one line.
-export const causeOf = ({ error, message }) => own([error, message].filter(Boolean).join(": ") || "no error text");
+// A failure group as one line. The message `* (PLACE)` stands for all that are raised there.
+export const causeOf = ({ error, message }) => own(message?.startsWith("* (") ? `${error || "any error"} ${message.slice(2)}` : [error, message].filter(Boolean).join(": ") || "no error text");
+
+// A value of the filter `waits_for`.
+const WAITS = { child: "children", sleep: "the end of a sleep", answer: "an answer", other: "something else" };
+export const waitText = (wait) => WAITS[wait] ?? `the signal “${own(wait.replace(/^signal:/, ""))}”`;
 
 // Arguments as Python writes them. Each string keeps its place, whatever its direction.
 export const argumentText = (text) => text.replace(/'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"/g, own);

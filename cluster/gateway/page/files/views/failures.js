@@ -4,16 +4,24 @@ import { at, taskAt } from "../parts/address.js";
 import { onMatching } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
 import { countLink, empty, link, note, table } from "../parts/pieces.js";
-import { ago, causeOf, count, counted, least, short } from "../parts/words.js";
+import { ago, count, counted, least, moment, short } from "../parts/words.js";
+
+// A group names at most so many workers and releases.
+const NAMED_COUNT = 10;
+const named = (noun, names) => names.length > 0 && `${noun}${names.length > 1 ? "s" : ""} ${names.map(own).join(", ")}${names.length < NAMED_COUNT ? "" : ", and maybe others"}`;
 
 function row(page, group, complete, queue) {
   const { name, error, message } = group;
   const filter = { queue, name, unnamed: name ? null : "1", error, message };
-  const cause = causeOf(group);
+  const cause = own(group.example || "no error text");
+  const { now } = page.head;
+  const where = [named("Release", group.releases), named("Worker", group.workers)].filter(Boolean);
   const tasks = (state) => group[state] > 0 && countLink(page, group[state], { ...filter, state }, `${least(group[state], complete)} ${state}`, `pill ${state}`);
   const button = (action, text) => h("button", { type: "button", "aria-label": `${text}: ${cause}`, onclick: () => onMatching(page, action, filter, { states: ["dead"] }) }, text);
   return h("li", { key: JSON.stringify([name, error, message]) },
-    h("div", {}, h("b", {}, h("a", { href: taskAt(group.task) }, cause)), h("small", {}, short(name) || "no name", ` · last ${ago(group.last, page.head.now)}`)),
+    h("div", {}, h("b", {}, h("a", { href: taskAt(group.task) }, cause)),
+      h("small", {}, short(name) || "no name", " · began ", moment(group.first, now), !complete && " or earlier", ` · last ${ago(group.last, now)}`),
+      where.length > 0 && h("small", {}, where.join(" · "))),
     h("div", { class: "pills" }, tasks("retrying"), tasks("dead")),
     group.dead > 0 && page.may("act") && h("div", { key: "acts", class: "acts" }, button("redrive", "Retry"), button("delete", "Delete")));
 }
@@ -23,7 +31,7 @@ export function failureList(page, { groups, count: all, seen, complete }, failed
   if (!groups.length) return empty(failed ? `${count(failed)} dead or retrying. ${complete ? "The groups follow within 10 seconds." : "Choose a queue to see their causes."}` : "No dead or retrying tasks.");
   return [
     h("ul", { class: "rows" }, groups.map((group) => row(page, group, complete, queue))),
-    all > groups.length && note(`These are the ${count(groups.length)} largest of ${least(all, complete)} groups.`),
+    all > groups.length && note(`These are ${count(groups.length)} of ${least(all, complete)} groups: recent ones first, and then by size.`),
     !complete && note(`The groups are made of ${count(seen)} of the ${count(Math.max(seen, failed))} dead and retrying tasks; the others may have other causes.`),
   ];
 }

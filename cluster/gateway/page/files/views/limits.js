@@ -4,7 +4,7 @@ import { queueAt } from "../parts/address.js";
 import { actButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
 import { empty, findField, table } from "../parts/pieces.js";
-import { count, duration, figure, least, moment, short } from "../parts/words.js";
+import { count, duration, figure, least, moment, short, zone } from "../parts/words.js";
 
 const HOLDING = {
   blocked: "Blocked", lane_full: "Lane concurrency reached", limit_full: "Concurrency limit reached",
@@ -75,7 +75,7 @@ function section(page, kind, found) {
 
 const BLOCKING = {
   yes: "Block tasks", text: "Tasks that match this name, this lane or both are blocked in all queues. Running tasks continue.",
-  fields: [{ name: "name", label: "Task name" }, { name: "lane", label: "Lane" }, { name: "until_at", label: "Until (optional)", type: "datetime-local" }, NOTE],
+  fields: [{ name: "name", label: "Task name" }, { name: "lane", label: "Lane" }, { name: "until_at", label: `Until (optional, ${zone()})`, type: "datetime-local" }, NOTE],
 };
 
 export const limits = {

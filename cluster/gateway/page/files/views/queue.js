@@ -4,8 +4,8 @@ import { at, queueAt, taskAt } from "../parts/address.js";
 import { onMatching } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
 import { countLink, facts, link, nothing, pager, table } from "../parts/pieces.js";
-import { ago, count, duration, figure, STATES, shortName } from "../parts/words.js";
-import { pauseButton, plots } from "./queues.js";
+import { ago, count, figure, STATES, shortName } from "../parts/words.js";
+import { lag, pauseButton, plots } from "./queues.js";
 
 function purgeButton(page, queue) {
   const purge = () => (page.canSearch()
@@ -32,9 +32,10 @@ export const queue = {
     const { state = "ready" } = page.asked;
     const counts = { ready: one.waiting, scheduled: one.scheduled, suspended: one.suspended, retrying: one.retrying, leased: one.running, dead: one.dead };
     const inState = (name) => countLink(page, counts[name], { queue: one.name, state: name });
+    const [age, since] = lag(one, now);
     const figures = [
-      ["Waiting", inState("ready")], ["High priority", figure(one.high)], ["Normal", figure(one.normal)], ["Low", figure(one.low)],
-      ["Longest wait", one.oldest ? duration(now - one.oldest) : figure(0)], ["Running", inState("leased")],
+      ["Behind", [age ?? figure(0), since && h("small", {}, since)]], ["Waiting", inState("ready")], ["High priority", figure(one.high)], ["Normal", figure(one.normal)], ["Low", figure(one.low)],
+      ["Running", inState("leased")],
       ["Scheduled", [inState("scheduled"), one.suspended > 0 && h("small", {}, inState("suspended"), " suspended")]], ["Retrying", inState("retrying")], ["Dead", inState("dead")],
     ];
     const why = one.waiting > 0 ? one.text.replace(/^It /, "Its next task ") : one.paused && `Queue ${one.name} is paused.`;

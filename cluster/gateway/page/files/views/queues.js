@@ -5,7 +5,7 @@ import { actButton } from "../parts/dialog.js";
 import { h, own } from "../parts/dom.js";
 import { countLink, empty, findField, note, numbered, table } from "../parts/pieces.js";
 import { key, plot, spark } from "../parts/plot.js";
-import { brief, count, duration, figure, rate, short } from "../parts/words.js";
+import { count, duration, figure, moment, rate, short } from "../parts/words.js";
 
 export const NO_QUEUES = "No queues yet. A queue is created by its first task.";
 // A node records so many queues in each minute.
@@ -25,7 +25,7 @@ export function pauseButton(page, { name, paused }) {
 }
 
 const COLUMNS = [
-  ["Name", "name", ""], ["Waiting", "waiting", "num"], ["Oldest", "", "num wide"], ["Scheduled", "later", "num wide"], ["Running", "running", "num wide"],
+  ["Name", "name", ""], ["Behind", "behind", "num wide"], ["Waiting", "waiting", "num"], ["Scheduled", "later", "num wide"], ["Running", "running", "num wide"],
   ["Tasks/s", "", "num wide"], ["Last hour", "", "widest"], ["Failed/h", "", "num widest"], ["Retrying", "retrying", "num wide"], ["Dead", "dead", "num"],
 ];
 
@@ -39,13 +39,22 @@ function tiers({ high, normal, low }) {
 // Of a minute: tasks a second.
 const speed = (done) => (done ? (done < 6 ? "< 0.1" : rate(done / 60)) : figure(0));
 
+const LOOKS = { bad: "err", warn: "warn" };
+
+// How long the oldest ready task of a queue has been ready; from a minute on, also since when.
+export function lag({ behind }, now) {
+  return behind < 1000 ? [] : [duration(behind - (behind % 1000)), behind >= 60_000 && ["since ", moment(now - behind, now)]];
+}
+
 function row(page, one) {
+  const [age, since] = lag(one, page.head.now);
   const tasks = (value, state) => countLink(page, value, { queue: one.name, state });
   return h("tr", { key: one.name },
     h("th", { scope: "row", class: one.level }, h("a", { href: queueAt(one.name) }, short(one.name, 50)), one.why && h("small", {}, one.why),
+      age && h("small", { class: "narrow" }, h("b", {}, `${age} behind`), since && [", ", since]),
       one.retrying > 0 && h("small", { class: "narrow warn" }, `${count(one.retrying)} retrying`)),
+    h("td", { class: `num wide ${LOOKS[one.level] ?? ""}` }, age ?? figure(0), since && h("small", {}, since)),
     h("td", { class: "num" }, tasks(one.waiting, "ready"), tiers(one)),
-    h("td", { class: "num wide" }, one.oldest ? brief(page.head.now - one.oldest) : figure(0)),
     h("td", { class: "num wide" }, tasks(one.scheduled, "scheduled"), one.suspended > 0 && h("small", {}, `${count(one.suspended)}\u00a0suspended`)),
     h("td", { class: "num wide" }, tasks(one.running, "leased")),
     h("td", { class: "num wide" }, speed(one.completed.at(-1))),
@@ -101,6 +110,6 @@ export function plots(page) {
   };
   return [
     curves("Tasks per second", ["submitted", "completed"], 1000 / step), curves("Tasks", ["not yet running", "running"]),
-    single && [curves("Waiting time", ["oldest ready task"], 1, (secs) => duration(1000 * secs)), curves("Failed runs per minute", ["failed"], 60_000 / step)],
+    single && [curves("Behind", ["oldest ready task"], 1, (secs) => duration(1000 * secs)), curves("Failed runs per minute", ["failed"], 60_000 / step)],
   ];
 }

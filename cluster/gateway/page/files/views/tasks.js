@@ -9,9 +9,9 @@ import { h } from "../parts/dom.js";
 import { empty, pager, upgradeNotice } from "../parts/pieces.js";
 import { Scan, scanStatus } from "../parts/scan.js";
 import { taskTable } from "../parts/task_table.js";
-import { causeOf, count, least, moment, STATES, upper, zone } from "../parts/words.js";
+import { causeOf, count, least, moment, STATES, upper, waitText, zone } from "../parts/words.js";
 
-const FILTER = ["queue", "state", "name", "unnamed", "tag", "since", "until", "error", "message", "text"];
+const FILTER = ["queue", "state", "name", "unnamed", "tag", "since", "until", "error", "message", "text", "waits_for"];
 
 const filterOf = ({ asked }) => Object.fromEntries(FILTER.filter((name) => asked[name] || (name in asked && ["error", "message"].includes(name))).map((name) => [name, asked[name]]));
 
@@ -103,8 +103,9 @@ function filters(page) {
     h("div", { class: "acts" }, h("button", { class: "main" }, "Apply"),
       !page.local.unfolded && h("button", { key: "more", type: "button", class: "narrow", onclick: unfold }, "More filters"),
       Object.keys(filter).length > 0 && h("a", { class: "link", href: at("tasks") }, "Clear")),
-    ("error" in filter || "message" in filter || filter.unnamed) && h("div", { class: "chips" },
+    ("error" in filter || "message" in filter || filter.unnamed || filter.waits_for) && h("div", { class: "chips" },
       ("error" in filter || "message" in filter) && chip(`Failed with ${causeOf(filter)}`, { error: null, message: null }),
+      filter.waits_for && chip(`Waiting for ${waitText(filter.waits_for)}`, { waits_for: null }),
       filter.unnamed && chip("Without a name", { unnamed: null }))));
 }
 
