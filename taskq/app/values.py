@@ -13,6 +13,7 @@ from taskq.client.asynchronous import AsyncClient
 from taskq.client.calls.moment import Duration
 from taskq.client.core import finish
 from taskq.client.features.talking import TimeLimit
+from taskq.client.timeouts import timed_out
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.functions.context import current_task, outputs_of
 from taskq.functions.encryption import opened
@@ -142,7 +143,8 @@ class ValueWatch(Generic[Sent]):
             question = await self._addressed(client)
             if self._page is not None and not self._limit.left:
                 task = UUID(bytes=question.task_id)
-                raise TimeoutError(f"task {task} has not ended within {self._limit.seconds:g} s")
+                text = f"task {task} has not ended within {self._limit.seconds:g} s"
+                raise await timed_out(client, task.bytes, self._limit.seconds, text)
             self._page = page = await self._limit.wait(client, question)
             self._question = question._replace(version=page.version)
             if page.values and page.version != question.version:

@@ -14,6 +14,7 @@ from uuid import UUID
 from taskq import sealed
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, finish, for_caller, next_page
+from taskq.client.timeouts import timed_out
 from taskq.messages.output import EntryKind, LogPage, OutputPage, ReadLog, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
 
@@ -138,7 +139,8 @@ class AsyncOutputStream:
             rest = self._deadline - time.monotonic()
             if rest <= 0 and follower.is_current:
                 task_id = UUID(bytes=follower.task_id)
-                raise TimeoutError(f"task {task_id} has not ended within {self._seconds:g} s")
+                text = f"task {task_id} has not ended within {self._seconds:g} s"
+                raise await timed_out(core, task_id.bytes, self._seconds, text)
             if self._arrival is not None:
                 follower.task_id = await self._arrival(core)
             wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))

@@ -18,6 +18,7 @@ from taskq.client.core import Caller, Core, after_pipeline, blocks, for_caller, 
 from taskq.client.current_run import WaitingRun, current_run, runs_of
 from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.runtime.watch import StallTimeout
+from taskq.client.timeouts import timed_out
 from taskq.client.views import outcome_of, wait_reason
 from taskq.commands import ExplainTasks, ListWorkers, QueryStatus
 from taskq.errors import ConnectionFailed, InvalidRequest, TaskqError
@@ -81,14 +82,14 @@ async def _ask_until_end(
             view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
         except ConnectionFailed:
             if seconds == rest and channel.connected:
-                raise _still_running(task, timeout) from None
+                raise await _still_running(core, task, timeout) from None
             raise
         if view.state in FINAL_STATES:
             if run is not None:
                 run.has_ended = True
             return outcome_of(view)
         if loop.time() >= deadline:
-            raise _still_running(task, timeout)
+            raise await _still_running(core, task, timeout)
         if run is not None:
             await run.look(view.state, min(deadline - loop.time(), channel.timeout))
 
@@ -98,8 +99,9 @@ def time_left(deadline: float) -> float:
     return round(max(deadline - time.monotonic(), 0.001), 3)
 
 
-def _still_running(task: bytes, timeout: float) -> TimeoutError:
-    return TimeoutError(f"task {UUID(bytes=task)} has not ended within {timeout} s")
+async def _still_running(core: Core, task: bytes, timeout: float) -> TimeoutError:
+    text = f"task {UUID(bytes=task)} has not ended within {timeout} s"
+    return await timed_out(core, task, timeout, text)
 
 
 class RunWait:

@@ -15,6 +15,15 @@ _NODE = "this is a taskq node, which has its own protocol: use a taskq client"
 # Bytes of the beginning that are looked at: a request line of HTTP up to its version mostly fits.
 BEGINNING_SIZE = 256
 
+# The reverse: a client of taskq that meets a Redis. That is silent after Hello, because it waits
+# for the end of a line. It refuses this line, which a node takes for an incomplete frame.
+REDIS_PROBE = b"?\r\n"
+REDIS_REFUSALS = (b"-ERR ", b"-NOAUTH ", b"-DENIED ")
+MET_REDIS = (
+    "this is a Redis server, not a taskq node. Both use port 6379 by default: use the URL that"
+    " your node printed when it started"
+)
+
 
 class Foreign(Enum):
     """The protocol of a client that does not speak taskq's."""

@@ -23,6 +23,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from typing import Any
 from uuid import UUID
 
@@ -53,6 +54,7 @@ from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.executors.usage import Usage
 from taskq.worker.executors.workload import Work
+from taskq.worker.health import HealthPort
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.records import OffLoop, replay
 from taskq.worker.metering import Metering
@@ -104,6 +106,8 @@ class Worker:
     - `lease`: by default that of the queue.
     - `max_tasks_per_child`, `max_memory_per_child`: a process is replaced between two tasks once
       it has run so many, or holds more bytes of memory (on Linux).
+    - `health`: a port, or "host:port", on which it answers the probes `/livez` and `/readyz`. The
+      default host is 127.0.0.1.
 
     Times are in seconds. Raises WorkerError for options that cannot work.
     """
@@ -126,6 +130,7 @@ class Worker:
         lease: float | None = None,
         max_tasks_per_child: int | None = None,
         max_memory_per_child: int | None = None,
+        health: str | int | None = None,
         link: WorkerLink | None = None,
     ) -> None:
         if not 1 <= concurrency <= CONCURRENCY_MAX:
@@ -135,6 +140,7 @@ class Worker:
         renewal = Renewal(tasks_max=max_tasks_per_child, memory_max=max_memory_per_child)
         if any(limit is not None and limit < 1 for limit in renewal):
             raise WorkerError("max_tasks_per_child and max_memory_per_child must be at least 1.")
+        self._health = None if health is None else HealthPort(health, self._why_not_ready)
         work = Work(tasks)
         self.queues = [queues] if isinstance(queues, str) else list(queues) or work.load.queues
         if not self.queues:
@@ -235,6 +241,17 @@ class Worker:
 
     async def serve(self) -> None:
         """Works until `stop`. See `run`."""
+        async with nullcontext() if self._health is None else self._health.serving():
+            await self._serve()
+
+    def _why_not_ready(self) -> str:
+        if self._ending.is_set():
+            return "the worker is stopping"
+        if self._loop is None:
+            return "the worker is starting"
+        return "" if self._keeper.is_in_contact else "the cluster does not answer"
+
+    async def _serve(self) -> None:
         self._link = self._given_link or self._connect()
         self.output = OutputSender(asyncio.get_running_loop(), self._request, self._task_of)
         reaching = asyncio.create_task(self._reach())

@@ -26,6 +26,7 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.submit.arguments import parse_value
+from taskq.cli.tasks.task import with_cause
 from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import note, print_answer, print_json, write_bytes
 from taskq.client import Client
@@ -190,7 +191,7 @@ def _wait(client: Client, question: ReadAnswer, timeout: float | None) -> Answer
         raise Failure(f"{sentence(error)} {again}.", exits.UNKNOWN) from None
     except TimeoutError:
         text = f"No answer within {duration_text(timeout or 0)}. {again}."
-        raise Failure(text, exits.TIMED_OUT) from None
+        raise Failure(with_cause(client, task_id, text), exits.TIMED_OUT) from None
     except KeyboardInterrupt:
         note(f"\n{again}.")
         raise

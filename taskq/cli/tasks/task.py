@@ -42,12 +42,13 @@ from taskq.client import Client
 from taskq.client.core import finish, through_call
 from taskq.client.output import TaskLog, read_log
 from taskq.client.shown_arguments import ARGS_LENGTH_MAX
+from taskq.client.timeouts import why_waiting
 from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
 from taskq.commands import QueryStatus
-from taskq.errors import TaskError
+from taskq.errors import ConnectionFailed, TaskError, TaskqError, Unavailable
 from taskq.functions.failure import failed_step, first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
-from taskq.results import FINAL_STATES, TaskState
+from taskq.results import FINAL_STATES, TaskState, WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 from taskq.workflows.shown.values import shown_value
@@ -56,6 +57,9 @@ from taskq.workflows.shown.values import shown_value
 _LOG_LINE_COUNT = 20
 # Without --all, the characters of each value.
 _VALUE_LENGTH = 300
+# A wait without a time-out says after so long if it has one of these causes.
+_SILENT_SECS = 3.0
+_NEED_A_PERSON = (WaitCode.NO_WORKER, WaitCode.PAUSED, WaitCode.UNKNOWN_NAME, WaitCode.BLOCKED)
 
 
 @click.command("status", cls=Command)
@@ -302,11 +306,23 @@ def task_document(status: TaskStatus) -> dict[str, Any]:
 
 def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> bytes | None:
     """Waits for the result of a task. After a time-out it raises Failure with that exit code."""
+    if timeout is None:
+        with suppress(TimeoutError, ConnectionFailed, Unavailable):
+            return client.result(task_id, timeout=_SILENT_SECS)
+        with suppress(TaskqError):
+            (reason,) = client.explain([task_id])
+            if reason is not None and reason.code in _NEED_A_PERSON:
+                note(f"Still waiting. {reason.text}")
     try:
         return client.result(task_id, timeout=timeout)
     except TimeoutError:
         text = f"Task {task_id} did not finish within {duration_text(timeout or 0)}."
-        raise Failure(text, exits.TIMED_OUT) from None
+        raise Failure(with_cause(client, task_id, text), exits.TIMED_OUT) from None
+
+
+def with_cause(client: Client, task_id: UUID, text: str) -> str:
+    """A sentence, followed by why the task has not ended."""
+    return f"{text} {finish(why_waiting(through_call(client), task_id.bytes))}".rstrip()
 
 
 def _result_now(client: Client, task_id: UUID) -> bytes | None:
@@ -315,7 +331,7 @@ def _result_now(client: Client, task_id: UUID) -> bytes | None:
     if view.state not in FINAL_STATES:
         state = "suspended" if view.suspended else TaskState(view.state).name.lower()
         text = f"Task {task_id} has not finished: it is {state}. Pass --wait to wait for it."
-        raise Failure(text, exits.TIMED_OUT)
+        raise Failure(with_cause(client, task_id, text), exits.TIMED_OUT)
     return outcome_of(view)
 
 

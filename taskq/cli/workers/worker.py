@@ -122,6 +122,8 @@ def _bytes(found: re.Match[str]) -> int:
 @click.option("--max-memory-per-child", type=_Size(), metavar="SIZE",
               envvar="TASKQ_WORKER__MAX_MEMORY_PER_CHILD", show_envvar=True,
               help="Replace a process that exceeds this after a task, e.g. 500MB.")  # fmt: skip
+@click.option("--health", metavar="[HOST:]PORT", envvar="TASKQ_WORKER__HEALTH", show_envvar=True,
+              help="Answer /livez and /readyz here. Default host: 127.0.0.1.")  # fmt: skip
 @click.option("--outbox", type=DATABASES, multiple=True, metavar="URL", envvar=DATABASE_VARIABLE,
               show_envvar=True,
               help="Also relay the outbox in this database. May be repeated.")  # fmt: skip

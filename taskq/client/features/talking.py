@@ -13,6 +13,7 @@ from taskq.client.core import Caller, Core, for_caller, switch
 from taskq.client.current_run import current_run
 from taskq.client.output import WAIT_SECONDS
 from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
+from taskq.client.timeouts import timed_out
 from taskq.commands import QueryStatus
 from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, TaskqError, Unavailable
 from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
@@ -89,10 +90,11 @@ async def _read_answer(
         if answer.outcome:
             raise not_answered(answer.task_id, question.name, answer.error)
         if not limit.left and answer.task_id == question.task_id:
-            raise TimeoutError(
+            text = (
                 f"task {UUID(bytes=answer.task_id)} has the signal {question.name!r}, but has not "
                 f"answered within {limit.seconds:g} s; ask again with the key {question.key!r}"
             )
+            raise await timed_out(core, answer.task_id, limit.seconds, text)
         question = question._replace(task_id=answer.task_id)
         if run is not None and await _is_ready(core, answer.task_id, limit):
             await run.look(TaskState.READY, limit.for_request(core))

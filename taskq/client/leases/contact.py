@@ -56,6 +56,11 @@ class Contact:
         self._warn = warn
         self._warned_at: float | None = None
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether the cluster has been silent for longer than it is while all is well."""
+        return self.now() - self.answered_at > self._gap_secs
+
     def answered(self) -> None:
         """The cluster has carried out a request."""
         before, self.answered_at = self.answered_at, self.now()

@@ -75,6 +75,11 @@ class Keeper:
         self.spawn(self._heartbeats.send_all(silence_secs_max))
         self.spawn(self._reports.send_outcomes())
 
+    @property
+    def is_in_contact(self) -> bool:
+        """Whether the worker is registered, and the cluster answers it."""
+        return self.registered.is_set() and not self._contact.is_lost
+
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs a coroutine until the keeper ends. If it raises, the holder's `failed` is called."""
         task = asyncio.create_task(work)

@@ -21,6 +21,7 @@ from taskq.client.network.race import NoneWon, race
 from taskq.client.network.tls import ClientTls, TlsRefused, failure
 from taskq.client.runtime.jitter import jitter
 from taskq.errors import ConnectionFailed, PermissionDenied, RequestRefused, TaskqError
+from taskq.protocol.foreign import BEGINNING_SIZE, MET_REDIS, REDIS_PROBE, REDIS_REFUSALS
 from taskq.results import HelloReply
 
 # Time-out for one node. It is short in the first round over all nodes, so that a silent node costs
@@ -30,6 +31,8 @@ CONNECT_SECONDS_MAX = 10.0
 # While a round waits for silent addresses, the configured ones are tried again after about this
 # long: one of them may be a load balancer that has a node again.
 AGAIN_SECONDS = 0.4
+# A client that has never reached its cluster asks a port that is silent this long if it is a Redis.
+REDIS_SECONDS = 0.3
 
 _log = logging.getLogger("taskq.client")
 
@@ -238,6 +241,9 @@ class Dialer:
             self._tls is None and may_move(address.host) and address not in self._target.addresses
         )
         self._greeted.add(connection)
+        probe = None
+        if self._tls is None and connection.place is not None and not self._cluster.id:
+            probe = asyncio.create_task(_abort_if_redis(connection, connection.place))
         try:
             hello = await connection.opened
         except PermissionDenied as error:
@@ -246,6 +252,8 @@ class Dialer:
             raise
         finally:
             self._greeted.discard(connection)
+            if probe is not None:
+                probe.cancel()
         has_name = dict(hello.members).get(hello.node_id) == str(address)
         if doubted and not has_name and self._cluster.is_other(hello.cluster_id):
             raise ConnectionFailed("a node of another cluster answered")
@@ -278,6 +286,16 @@ class Dialer:
     def stop(self) -> None:
         """Stops waiting for host names to be looked up."""
         self._names.stop()
+
+
+async def _abort_if_redis(connection: Connection, place: Address) -> None:
+    await asyncio.sleep(REDIS_SECONDS)
+    with contextlib.suppress(OSError):
+        reader, writer = await asyncio.open_connection(place.host, place.port)
+        with contextlib.closing(writer):
+            writer.write(REDIS_PROBE)
+            if (await reader.read(BEGINNING_SIZE)).startswith(REDIS_REFUSALS):
+                connection.abort(ConnectionFailed(MET_REDIS))
 
 
 def _call_off(late: Connection) -> None:
