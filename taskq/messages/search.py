@@ -46,9 +46,10 @@ Until = Annotated[WallMs, "only tasks submitted before this time; 0: any"]
 OfError = Annotated[_Part, "only dead and retrying tasks whose failure group has this `error`"]
 OfMessage = Annotated[_Part, "only dead and retrying tasks whose failure group has this `message`"]
 OfText = Annotated[_Part, "only tasks with this text, in any case, in tags, arguments or errors"]
+WAIT_PATTERN = "(?:signal:[^/]{1,490}|child|sleep|answer|other)"
 OfWait = Annotated[
     str | None,
-    Maybe(Text(TEXT_SIZE_MAX, 1, "(?:signal:[^/]{1,490}|child|sleep|answer|other)")),
+    Maybe(Text(TEXT_SIZE_MAX, 1, WAIT_PATTERN)),
     "only suspended workflows that wait for `signal:NAME`, `child`, `sleep`, `answer` or `other`",
 ]
 

@@ -210,6 +210,8 @@ workerDefaults:
   replicas: 1
   # How long running tasks may take to finish when a pod stops.
   gracefulShutdownSeconds: 60
+  # The port of the worker's health probes; 0: no probes. Its image needs taskq 0.4 or later.
+  healthPort: 0
   # By the number of waiting tasks. Needs KEDA 2.17 or later, and a Prometheus that scrapes the nodes.
   autoscaling:
     enabled: false

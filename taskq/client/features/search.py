@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -15,7 +16,7 @@ from taskq.client.terms import as_label, as_text
 from taskq.client.views import arguments_of, state_filter, status_of
 from taskq.limits import KIB
 from taskq.messages.actions import ListTaskNames, TaskNameView
-from taskq.messages.search import CountTasks, SearchTasks
+from taskq.messages.search import WAIT_PATTERN, CountTasks, SearchTasks
 from taskq.primitives.exact import exact
 from taskq.results import TaskState
 from taskq.text.tag import short_tag
@@ -57,6 +58,9 @@ def filter_fields(where: TaskFilter) -> dict[str, Any]:
             found[name] = short_tag(as_label(value, name))
         elif name == "text":
             found[name] = as_label(value, name)
+        elif name == "waits_for" and not re.fullmatch(WAIT_PATTERN, as_text(value, name)):
+            allowed = "signal:NAME, child, sleep, answer or other"
+            raise ValueError(f"{name}: must be {allowed}, not {value!r}")
         else:  # a task may have no name, and an error no type or no message
             found[name] = exact(value) if value == "" and name != "queue" else as_text(value, name)
     return found

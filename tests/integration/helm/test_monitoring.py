@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.integration.deploy.queries import queries, runnable
-from tests.integration.helm.charts import NEEDS_HELM, PRODUCTION, chart
+from tests.integration.helm.charts import NEEDS_HELM, PRODUCTION, chart, pods
 
 pytestmark = NEEDS_HELM
 
@@ -58,3 +58,13 @@ def test_another_release_in_the_namespace_does_not_count(tmp_path: Path) -> None
     path.write_text(yaml.safe_dump({"rule_files": ["all.yaml"], "tests": [case]}))
     done = subprocess.run(["promtool", "test", "rules", path], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_a_worker_has_probes_only_with_a_health_port() -> None:
+    workers = {"new": {"app": "shop:app", "healthPort": 8081}, "old": {"app": "shop:app"}}
+    found = pods(chart({"workers": workers}))
+    new, old = (found[f"Deployment/taskq-worker-{one}"]["spec"]["containers"][0] for one in workers)
+    assert "--health=$(POD_IP):8081" in new["args"]
+    assert "POD_IP" in [one["name"] for one in new["env"]]
+    assert new["readinessProbe"]["httpGet"] == {"path": "/readyz", "port": 8081}
+    assert "readinessProbe" not in old

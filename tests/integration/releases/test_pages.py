@@ -47,6 +47,8 @@ REWORDED = {
     " ended (signal 9)": " exited (signal 9)",
     ".log. It ends with:": ".log. Last lines:",
     "(?= leads| ended| is started|": "(?= is (?:now )?the leader| exited|",
+    # taskq dead list --group
+    "order #...\n  the latest: ...\n": "order 47...\n  the latest: ...\n...\n",
     # taskq cluster
     "members serve; the cluster goes on without any one of them": "nodes are healthy; one may fail",
     "members serve; the loss of another one stops the cluster": (

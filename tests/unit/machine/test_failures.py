@@ -1,13 +1,16 @@
-"""What failed: what the scripts cannot say, which is how much one answer looks at."""
+"""What failed: how errors are read, and how much one answer looks at."""
 
 from __future__ import annotations
 
 import pytest
 
 from taskq import commands
+from taskq.client.views import added_up
 from taskq.limits import FAILURE_SCAN_MAX
 from taskq.machine.machine import Machine
-from taskq.text.error_text import split_error
+from taskq.messages.search import CountTasks
+from taskq.text.error_text import cause_of, split_error
+from tests.unit.machine.actions.desk import Desk
 from tests.unit.machine.test_bounds import WORKER, CountingView, apply, fill
 
 
@@ -67,3 +70,77 @@ def test_an_answer_looks_at_so_many_and_the_next_goes_on(level: int) -> None:
         after, pages = page.after, pages + 1
     assert dead == count
     assert pages <= 3 + 3 + 1
+
+
+STACK = "TypeError: {}\n    at resize (file:///srv/w.js:12:11)\n    at async file:///srv/w.js:40:9"
+TRACEBACK = """Traceback (most recent call last):
+  File "/srv/shop.py", line 3, in mail
+    send(to)
+  File "/venv/site-packages/smtp.py", line 9, in send
+    raise Refused(to)
+smtp.Refused: {}
+"""
+
+
+@pytest.mark.parametrize(
+    ("error", "kind", "place"),
+    [
+        ("E: no (a.py, line 1, in x) (shop (2).py, line 3, in f)", "E", "shop (2).py, in f"),
+        ("AssertionError (shop.py, line 3, in f)", "AssertionError", "shop.py, in f"),
+        ("f.<locals>.Full: no (shop.py, line 3, in f)", "f.<locals>.Full", "shop.py, in f"),
+        ("E: " + "x" * 600 + " (shop.py, line 3, in f)", "E", "shop.py, in f"),
+        (f"E: {STACK}\nE: node failed (shop.py, line 3, in f)", "E", "shop.py, in f"),
+        (TRACEBACK.format("two\nlines: here"), "smtp.Refused", "shop.py, in mail"),
+        (TRACEBACK.format(STACK).replace("\n", "\r\n"), "smtp.Refused", "shop.py, in mail"),
+        (STACK.format("closed\n  at 12:30"), "TypeError", "w.js, in resize"),
+        (STACK.format("x" * 900).replace("\n", "\r\n"), "TypeError", "w.js, in resize"),
+        ("Error\n    at C:\\apps (x86)\\w.js:1:2 {\n  code: 1\n}", "Error", "w.js, in <anonymous>"),
+        (
+            "Error [ERR_X]: no\n    at JSON.parse (<anonymous>)\n    at open (node:fs:5:1)\n"
+            "    at get (/a/node_modules/b/c.js:1:1)\n    at async Shop.pay (/a/shop.ts:7:3)",
+            "Error",
+            "shop.ts, in Shop.pay",
+        ),
+        (
+            "java.io.IOException: no\n\tat a.B.pay(B.java:7)",
+            "java.io.IOException",
+            "B.java, in a.B.pay",
+        ),
+        ("closed\n  at 12:30", "", ""),
+    ],
+)
+def test_where_an_error_was_raised(error: str, kind: str, place: str) -> None:
+    cause = cause_of(error)
+    assert (cause.error, cause.place) == (kind, place)
+    assert cause_of(error, cause.line) == cause
+
+
+@pytest.mark.parametrize("level", [3, 4])
+@pytest.mark.parametrize("error", [STACK, TRACEBACK, "E: {} (shop.py, line 3, in mail)"])
+def test_one_place_is_one_group_and_its_fields_select_it(error: str, level: int) -> None:
+    desk = Desk(level=level)
+    elsewhere = error.replace("resize", "crop").replace("mail", "call")
+    for retries, text in (0, error.format("Ann")), (1, error.format("Bob")), (0, elsewhere):
+        desk.wait(1)
+        desk.submit(max_retries=retries)
+        desk.fail(*desk.claim(), text)
+    retrying = desk.machine.ask(commands.ListFailures())
+    dead = desk.machine.ask(commands.ListFailures(after=retrying.after))
+    both, single = added_up(retrying.groups + dead.groups)
+    assert (both.dead, both.retrying, both.workers) == (1, 1, ("w",))
+    assert "Bob" in both.example
+    for message, count in (both.message, 2), (single.message, 1), (retrying.groups[0].message, 1):
+        assert desk.machine.ask(CountTasks(error=both.error, message=message)).matched == count
+    is_last_frame = desk.status(single.task_id.bytes).reason.startswith("at async")
+    assert is_last_frame == (error == STACK and level == 3)
+
+
+def test_a_retry_does_not_move_the_beginning_of_a_group() -> None:
+    desk, times = Desk(), []
+    desk.submit(backoff_ms=1)
+    for error in ("OSError: another cause", STACK, STACK):
+        desk.wait(1_000)
+        desk.fail(*desk.claim(), error)
+        times.append(desk.machine.wall_ms)
+    (group,) = desk.machine.ask(commands.ListFailures()).groups
+    assert [group.began_wall_ms, group.last_wall_ms] == times[1:]

@@ -52,7 +52,7 @@ export function headline(page) {
   if (head.leader_unknown) return "Leader unknown: this node cannot reach a majority";
   if (!head.leader) return "No leader: tasks are waiting";
   const problems = [...failing(page), attention(head)].filter(Boolean);
-  if (!problems.length) problems.push(head.needs_complete ? "no problems" : "no problems in the fullest queues");
+  if (!problems.length) problems.push(head.needs_complete ? "no problems" : "no problems in the slowest queues");
   return [activity(page), problems.map((one) => [", ", one])];
 }
 

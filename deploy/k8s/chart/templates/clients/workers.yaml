@@ -37,17 +37,28 @@ spec:
             - {{ quote $worker.app }}
             - --concurrency={{ $worker.concurrency }}
             - --graceful-shutdown-timeout={{ int $worker.gracefulShutdownSeconds }}s
+            {{- with $worker.healthPort }}
+            - --health=$(POD_IP):{{ int . }}
+            {{- end }}
             {{- range $worker.queues }}
             - {{ print "--queue=" . | quote }}
             {{- end }}
             {{- range $worker.extraArgs }}
             - {{ quote . }}
             {{- end }}
+          {{- with $worker.healthPort }}
+          startupProbe: {httpGet: {path: /livez, port: {{ int . }}}, periodSeconds: 5, failureThreshold: 120}
+          livenessProbe: {httpGet: {path: /livez, port: {{ int . }}}, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /readyz, port: {{ int . }}}, timeoutSeconds: 5}
+          {{- end }}
           {{- if $worker.files }}
           workingDir: /app
           {{- end }}
           env:
             {{- include "taskq.clientEnv" (list $ (print (include "taskq.name" $) ":6379")) | nindent 12 }}
+            {{- if $worker.healthPort }}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- end }}
             {{- include "taskq.items" $worker.extraEnv | indent 12 }}
           {{- include "taskq.optional" (dict "envFrom" $worker.extraEnvFrom) | indent 10 }}
           securityContext: {{- mergeOverwrite (deepCopy $.Values.securityContext) $worker.securityContext | toYaml | nindent 12 }}
