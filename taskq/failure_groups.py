@@ -19,8 +19,8 @@ def group_of_one(
     began, last = times
     counts = int(state == TaskState.DEAD), int(state == TaskState.RETRYING)
     workers, releases = ([one] if one else [] for one in worker)
-    more = cause.place, cause.line, began, workers, releases
-    return FailureGroup(name, cause.error, cause.message, *counts, last, last, task_id, *more)
+    first = name, cause.error, cause.message, *counts, last, last, task_id
+    return FailureGroup(*first, cause.place, cause.line, began, workers, releases)
 
 
 class FailureGroups:
