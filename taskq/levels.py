@@ -151,6 +151,8 @@ FORMER_WORKERS = 4
 STACK_REASONS = 4
 # Suspended workflows are indexed by what they wait for.
 WAIT_INDEX = 4
+# Ready tasks are counted by the second in which they became ready.
+READY_TIMES = 4
 
 
 class Build(NamedTuple):

@@ -167,7 +167,7 @@ class Recorder:
         points: dict[str, bytes] = {}
         oldest_secs = 0
         for count, (_, name, point) in enumerate(busiest, 1):
-            secs = machine.oldest_ready_ms(name) // 1000
+            secs = machine.oldest_ready_ms(name, int(self._wall() * 1000)) // 1000
             oldest_secs = max(secs, oldest_secs)
             points[name] = point._replace(oldest_secs=secs).pack()
             if count % AGES_PER_ROUND == 0:

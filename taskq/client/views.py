@@ -336,6 +336,7 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
 class Failure:
     """Tasks of one name that failed with the same `error` (type of the exception) at the same
     `place` (file and function). If an error names no place, its `message` decides instead.
+    For `StepFailed`, `place` has the type and place of the step's exception.
 
     - `message`: numbers, ids and addresses in it are `#`. It is `* (PLACE)` if the messages still
       differ. With `name` and `error` it selects the group in `Client.search`.

@@ -14,7 +14,7 @@ _PACKAGES = {
     "taskq.machine.flow.lines": (
         "blocks gates line memory rates records reservations shares slots traffic waits"
     ),
-    "taskq.machine.live": "moves names queue ready state worker",
+    "taskq.machine.live": "moves names queue ready ready_times state worker",
     "taskq.machine.maps": "changes memory",
     "taskq.machine.records": "due entry id_records id_sets keys position record sorted_keys",
     "taskq.machine.rules": "advance claim ending outcome removal submit",

@@ -45,6 +45,7 @@ _OWNED = {
     keys.RESULT: "results",
     keys.ATTEMPT: "attempts",
     keys.READY: "places of ready tasks",
+    keys.READY_TIMES: "times of ready tasks",
     keys.DUE_ELAPSED: "delays",
     keys.DUE_WALL: "dates",
     keys.WAITING: "waiting tasks of queues",
@@ -123,8 +124,12 @@ class Account:
             self._claimants.discard(key[1:])
         elif family == keys.WAITS:
             self._left[family] += balance_of(key, record)
+        elif family == keys.READY_TIMES:
+            self._left[family] -= hash(key[1:].partition(b"\0")[0]) * unpack(record)[1]
         elif family == keys.QUEUE:
-            self.queues[key[1:].decode()] = unpack(record)[3]
+            fields = unpack(record)
+            self.queues[key[1:].decode()] = fields[3]
+            self._left[keys.READY_TIMES] += hash(key[1:]) * sum(fields[9:10])  # `times.stored`
         elif family == keys.NAME:
             counts = decode_row(record).states
             self._named = [left - count for left, count in zip(self._named, counts, strict=True)]

@@ -243,10 +243,10 @@ class Machine:
         found = self._state.queues.find(queue)
         return None if found is None else activity_of(found)
 
-    def oldest_ready_ms(self, queue: str) -> int:
+    def oldest_ready_ms(self, queue: str, wall_ms: int) -> int:
         """How long the oldest ready task of a queue has been ready; 0 without one."""
         found = self._state.queues.find(queue)
-        return 0 if found is None else oldest_ready_ms(self._state, found)
+        return 0 if found is None else oldest_ready_ms(self._state, found, wall_ms)
 
     @property
     def sequence(self) -> int:

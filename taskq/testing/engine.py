@@ -19,6 +19,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
 from taskq.machine.live.state import CancelWanted
 from taskq.machine.machine import Applied, Machine
+from taskq.machine.reads.activity import aged
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.machine.rules.claim import why_no_claim
@@ -38,6 +39,7 @@ from taskq.results import (
     HistorySeries,
     MemberRole,
     MemberView,
+    QueuePage,
     TaskDetails,
     Upgraded,
 )
@@ -224,6 +226,8 @@ class Engine:
         reply = self.machine.ask(command)
         if type(reply) in (Explained, TaskDetails):
             return reply._replace(wall_ms=self.wall_ms)
+        if type(reply) is QueuePage:
+            return aged(reply, self.wall_ms - self.machine.wall_ms)
         if type(command) is commands.GetStats:
             node = {"node_id": NODE_ID, "leader": NODE_ID, "term": 1}
             return reply._replace(**node, applied_index=self.entry_count)

@@ -37,6 +37,9 @@ _VARYING = re.compile(
     re.IGNORECASE,
 )
 _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
+# A workflow raises this one type for all its steps. The step's own error follows `STEP_RAISED`.
+_STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
+STEP_RAISED = "\nThe step raised "
 _TRACEBACK = "Traceback (most recent call last):"
 _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:\r?\n   .*)*')
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
@@ -83,7 +86,16 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
         raised = frames[-1].string[frames[-1].end() :].strip()[:REASON_SIZE_MAX]
     if place and (found := _RAISED_TYPE.match(raised)):
         kind = found[0]
+    if step := _STEP_FAILED.match(line):
+        lines = error.partition(STEP_RAISED)[2].splitlines()
+        if inner := next(filter(None, map(place_in, lines)), ""):
+            place = f"{step[1]} at {inner}"
     return ErrorCause(kind, message, place, line)
+
+
+def tells_cause(reason: str) -> bool:
+    """Whether `cause_of` needs nothing but this reason."""
+    return bool(place_in(reason)) and not _STEP_FAILED.match(reason)
 
 
 def place_in(text: str) -> str:

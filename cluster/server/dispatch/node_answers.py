@@ -13,7 +13,17 @@ from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
 from cluster.sinks import CallbackSink
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.results import Cause, Explained, Stats, TaskDetails, Transferred, Upgraded, WaitCode
+from taskq.machine.reads.activity import aged
+from taskq.results import (
+    Cause,
+    Explained,
+    QueuePage,
+    Stats,
+    TaskDetails,
+    Transferred,
+    Upgraded,
+    WaitCode,
+)
 
 # How long a transfer waits for the new leader after the old one has stepped down. Seconds.
 SUCCESSOR_SECS = 5.0
@@ -110,6 +120,8 @@ def with_node(replica: ReplicaPort, answer: Any) -> Any:
             term=replica.term,
             applied_index=replica.applied_index,
         )
+    if shape is QueuePage:
+        return aged(answer, replica.wall_ms() - replica.machine.wall_ms)
     if shape in (Explained, TaskDetails):
         causes = [cause_here(replica, cause) for cause in answer.causes]
         return answer._replace(causes=causes, wall_ms=replica.wall_ms())

@@ -25,6 +25,7 @@ from taskq.limits import DURATION_BUCKETS_MS, QUEUE_COUNT_MAX, RULE_COUNT_MAX, W
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.maps.memory import Maps
+from taskq.machine.reads.activity import aged
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.store.task import OPEN
 from taskq.messages.flow import LimitView, ListBlocks, ListLimits
@@ -127,7 +128,7 @@ class TaskMetrics:
         while True:
             page = replica.machine.ask(ListQueues(after, PAGE_COUNT))
             yield (head + "".join(map(_depth, page.queues))).encode()
-            ages += map(_oldest, page.queues)
+            ages += map(_oldest, aged(page, replica.wall_ms() - replica.machine.wall_ms).queues)
             head, after = "", page.after
             if after is None or replica.unavailable() is not None:
                 break

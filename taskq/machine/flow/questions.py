@@ -17,7 +17,6 @@ from taskq.machine.flow.lines.rates import PLENTY, Rate, RunLimit
 from taskq.machine.flow.lines.slots import keeps_slot, slot_owners
 from taskq.machine.flow.lines.traffic import is_held
 from taskq.machine.flow.unique import holder_before
-from taskq.machine.live.feature import FRONT_COUNT_MAX
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.machine.records.keys import PLACE_SIZE
@@ -37,6 +36,8 @@ from taskq.results import TASKS_AHEAD_MAX, Cause, WaitCode
 from taskq.text.rate import rate_order
 from taskq.text.waiting_text import block_words
 
+# Lines of a queue that are looked at for its oldest task.
+_LINES_SEEN = 200
 _STEPS_FULL = Cause(WaitCode.STEPS_FULL.value)
 
 # Tasks that one question looks at. A greater deadlock is not found.
@@ -87,7 +88,7 @@ def fronts_of(state: State, queue: str) -> list[bytes]:
     """Place and id of the first task of each line of a queue; of very many lines, of some."""
     bands = state.memory(Flow).bands.get(queue, {}).values()
     lines = (line for band in bands for line in band.waiting)
-    return [line.front[0] for line in islice(lines, FRONT_COUNT_MAX)]
+    return [line.front[0] for line in islice(lines, _LINES_SEEN)]
 
 
 def _of_line(state: State, line: Line) -> Cause | None:

@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from taskq.machine.live.queue import Queue
     from taskq.machine.live.state import State
 
-# Lines of a queue that `FlowHooks.fronts` looks at.
-FRONT_COUNT_MAX = 200
-
 # The fields of `Feature` that `State.ask` calls.
 Asked = Literal["redrive", "keeps_id", "cause"]
 

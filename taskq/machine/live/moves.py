@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from taskq import levels
 from taskq.limits import PRIORITY_MAX
 from taskq.machine.live.queue import Queue
 from taskq.machine.live.state import State
@@ -60,9 +61,10 @@ MOVES: dict[int, frozenset[int]] = {
 _MOVE_BITS: Final = tuple(sum(1 << to for to in MOVES[origin]) for origin in sorted(MOVES))
 _WAITING_BITS: Final[int] = sum(1 << one for one in WAITING_STATES)
 _ENDED_BITS: Final[int] = sum(1 << one for one in ENDED_STATES)
+_READY_TIMES: Final[int] = levels.READY_TIMES
 
 
-def move(state: State, task: Task, to: int) -> Queue:
+def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call would slow every task
     """Changes the state of a task and the counts that depend on it. Returns its queue. The caller
     saves the task."""
     origin = task.state
@@ -90,6 +92,11 @@ def move(state: State, task: Task, to: int) -> Queue:
             index.submitted(task, to)
         else:
             index.moved(task, origin, to)
+    queue = state.queues.of(task)
+    if origin == READY:
+        queue.times.remove(task.moved_wall or task.submitted_wall)
+    elif to == READY and state.level >= _READY_TIMES:
+        queue.times.add(state.wall)
     names = state.names
     if names is not None:  # feature level 3
         names.moved(task, origin, to, state.wall)
@@ -100,7 +107,6 @@ def move(state: State, task: Task, to: int) -> Queue:
     if task.has_output:
         state.output.moved(state, task, to)
     task.state = to
-    queue = state.queues.of(task)
     queue.moved(task.priority, origin, to)
     return queue
 
@@ -124,6 +130,16 @@ def make_ready(state: State, task: Task) -> None:
         if place < queue.low:
             queue.low = place
     state.watch(task)  # a redrive or a debounce may have made its line
+
+
+def wait_anew(state: State, task: Task) -> None:
+    """A waiting task counts as if it had entered its state now. It keeps its place."""
+    if task.state == READY and state.runs(levels.READY_TIMES):
+        queue = state.queues.of(task)
+        queue.times.remove(task.moved_wall or task.submitted_wall)
+        queue.times.add(state.wall)
+        queue.touch()
+    task.moved_wall = state.wall
 
 
 def leave_ready(state: State, task: Task) -> None:

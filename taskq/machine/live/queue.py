@@ -17,6 +17,7 @@ from taskq.commands import CreateQueue, DeleteQueue, PauseQueue, PutQueue, Resum
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import QUEUE_COUNT_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN, WEBHOOK_QUEUE
 from taskq.machine.live.ready import ReadyWindow, WindowBudget
+from taskq.machine.live.ready_times import ReadyTimes
 from taskq.machine.records import keys
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View
@@ -38,7 +39,7 @@ class Queue:
     __slots__ = (
         *("_changed", "_spare", "ageing_ms", "by_state", "failed", "is_listed", "lease_ms", "low"),
         *("is_changed", "name", "paused", "suspended", "window", "_ready_high", "_ready_low"),
-        *("lane_max_waiting", "max_waiting", "woken", "oldest_wall"),
+        *("lane_max_waiting", "max_waiting", "woken", "times"),
     )
 
     def __init__(
@@ -64,14 +65,14 @@ class Queue:
         self.suspended = 0  # of the scheduled tasks
         # Ready workflows that have begun. It may lack those that were ready before feature level 4.
         self.woken = 0
-        # For questions: since when its oldest task is ready. 0 after each change of the queue.
-        self.oldest_wall = 0
+        self.times = times = ReadyTimes(view, name)
         self.low = keys.FIRST_PLACE
         edge = None
         if record is not None:
             self.ageing_ms, self.lease_ms, self.paused, counts, self.low, *later = unpack(record)
-            later += [0] * (4 - len(later))
-            self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = later
+            later += [0] * (7 - len(later))
+            self.suspended, self.woken, self.max_waiting, self.lane_max_waiting = later[:4]
+            times.stored, times.count, times.wall = later[4:]
             self._ready_high, _, self._ready_low = counts[:3]
             tasks.ready = sum(counts[:3])
             tasks.scheduled, tasks.retrying, tasks.leased, tasks.dead = counts[3:]
@@ -90,6 +91,9 @@ class Queue:
     def encode(self) -> bytes:
         """The queue's record."""
         later = [self.suspended, self.woken, self.max_waiting, self.lane_max_waiting]
+        times = self.times
+        if times.count or times.stored:
+            later += [times.stored, times.count, times.wall]
         while later and not later[-1]:
             later.pop()
         return pack(self.ageing_ms, self.lease_ms, self.paused, self.counts, self.low, *later)
@@ -200,6 +204,7 @@ class Queues:
     def remove(self, queue: Queue) -> None:
         """An empty queue leaves."""
         assert not any(queue.counts), "a queue that has tasks"
+        queue.times.save()
         del self.by_name[queue.name]
         self._last = None
         self.spare.remove(queue)
@@ -211,8 +216,9 @@ class Queues:
     def save(self) -> None:
         """Writes the records of queues that changed."""
         for name, queue in self._changed.items():
+            queue.times.save()
             self._view.put(keys.QUEUE + name.encode(), queue.encode())
-            queue.is_changed, queue.oldest_wall = False, 0
+            queue.is_changed = False
         self._changed.clear()
 
 

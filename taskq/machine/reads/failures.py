@@ -24,7 +24,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.results import FailurePage
-from taskq.text.error_text import ErrorCause, cause_of, place_in
+from taskq.text.error_text import ErrorCause, cause_of, tells_cause
 
 # A page ends once it has looked at so many bytes of heads and errors.
 _SIZE_MAX = 8 * MIB
@@ -40,7 +40,7 @@ def last_failure(state: State, task: Task) -> tuple[int, ErrorCause]:
     if task.state == RETRYING:
         when, error = attempt_end(state, task, task.attempt)
         return when, cause_of(error)
-    error = "" if place_in(task.reason) else attempt_end(state, task, task.attempt)[1]
+    error = "" if tells_cause(task.reason) else attempt_end(state, task, task.attempt)[1]
     return task.ended_wall, cause_of(error, task.reason)
 
 

@@ -366,7 +366,7 @@ def list_queues(state: State, command: ListQueues, scope: KeyScope | None = None
         lease_ms = queue.lease_ms or state.settings.lease_ms
         counts = *queue.counts, queue.suspended, queue.max_waiting, queue.lane_max_waiting
         view = QueueView(name, queue.paused, queue.ageing_ms, lease_ms, *counts)
-        views.append(view._replace(oldest_ready_ms=oldest_ready_ms(state, queue)))
+        views.append(view._replace(oldest_ready_ms=oldest_ready_ms(state, queue, state.wall)))
     more = len(names) > command.limit
     return QueuePage(views, views[-1].name.encode() if more else None)
 

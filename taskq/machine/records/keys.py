@@ -8,6 +8,7 @@ t <id>                             task head                p <id>  payload     
 b <millisecond 6>                  heads of completed tasks, together (`bundles.py`)
 a <id> <attempt 4>                 one ended attempt        (p, o: what is large, or kept)
 r <queue> 00 <rank 8> <seq 8>      ready -> id              smallest key is claimed first
+7 <queue> 00 <second 8>            how many became ready then (`ready_times.py`)
 s <due 8> <seq 8>                  due in cluster time -> id
 w <due 8> <seq 8>                  due in wall time -> id
 u <queue> 00 <id>                  waits for its time       what a purge finds
@@ -50,6 +51,7 @@ PAYLOAD: Final = b"p"
 RESULT: Final = b"o"
 ATTEMPT: Final = b"a"
 READY: Final = b"r"
+READY_TIMES: Final = b"7"
 DUE_ELAPSED: Final = b"s"
 DUE_WALL: Final = b"w"
 WAITING: Final = b"u"

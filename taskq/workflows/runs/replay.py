@@ -173,7 +173,7 @@ class RunSteps:
     def reach_wait(self, note: str) -> None:
         """The code begins the wait that has this note. `awaited` keeps those of other branches."""
         if note[:_NOTE_HEAD_SIZE] in self.awaited:
-            others = self.awaited.replace(note, "").removeprefix(" and ").removesuffix(" and ")
+            others = " and ".join(filter(None, self.awaited.replace(note, "").split(" and ")))
             is_left = note in self.awaited and others.startswith(WITHOUT_STEP)
             self.awaited = others if is_left else ""
 

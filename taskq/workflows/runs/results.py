@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 from taskq.functions.failure import describe
 from taskq.functions.interruption import SoftTimeout
 from taskq.messages.steps import ERROR_SIZE_MAX, STEP_COUNT_MAX, VALUE_SIZE_MAX, Step, StepResult
+from taskq.text.error_text import STEP_RAISED
 from taskq.typed.codec import Codec
 from taskq.typed.difference import MASK
 from taskq.typed.misfits import Anything, marked, takes
@@ -52,7 +53,7 @@ if TYPE_CHECKING:
 ARGUMENTS = "(arguments)"
 
 # In the stored text of an error, what stands between its message and its traceback.
-_DETAILS = "\n\nThe step raised "
+_DETAILS = f"\n{STEP_RAISED}"
 _MESSAGE_SIZE_MAX = ERROR_SIZE_MAX // 4
 
 _TOO_LATE = (

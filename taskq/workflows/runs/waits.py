@@ -17,6 +17,7 @@ from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.functions.failure import describe
 from taskq.limits import DURATION_MS_MAX, NOTE_SIZE_MAX
 from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
+from taskq.text.waiting_text import waits_in
 from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.history import BACKOFF, CHILD, OK, SIGNAL, TIMER
 from taskq.workflows.runs.mailbox import SignalKind
@@ -289,8 +290,7 @@ def _quoted(name: str) -> str:
 
 def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wait:
     """The command that waits until one of these may have ended."""
-    notes = list(dict.fromkeys(waitable.note(run) for waitable in waitables[:100]))
-    note = " and ".join(notes if len(notes) < 3 else [notes[0], f"{len(waitables) - 1} more"])
+    note = _joined([waitable.note(run) for waitable in waitables])
     children, pause_ms = _children(run, [waitable.open_children(run) for waitable in waitables])
     if has_locks:
         pause_ms = min(pause_ms or DURATION_MS_MAX, _lock_pause_ms(run))
@@ -305,6 +305,22 @@ def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wai
         results = [StepResult("(backoff)", BACKOFF, error=error) for error in errors or [""]]
     more = {"note": note[:NOTE_SIZE_MAX], "until": until, "pause_ms": pause_ms, "results": results}
     return run.exchange.wait(children, **more)
+
+
+def _joined(notes: list[str]) -> str:
+    """Of three or more waits, it names one for each value of the filter `waits_for`."""
+    first, *others = dict.fromkeys(notes)
+    if len(others) < 2:
+        return " and ".join([first, *others])
+    text, named, left = first, set(waits_in(first)), len(notes) - 1
+    for note in others:
+        waits = waits_in(note)
+        if named.issuperset(waits):
+            continue
+        if len(f"{text} and {note} and {left} more".encode()) <= NOTE_SIZE_MAX:
+            text, left = f"{text} and {note}", left - 1
+            named.update(waits)
+    return f"{text} and {left} more" if left else text
 
 
 def _children(run: Run, counts: Sequence[int]) -> tuple[int, int]:

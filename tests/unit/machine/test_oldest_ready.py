@@ -5,6 +5,7 @@ import random
 import pytest
 
 from taskq import commands
+from taskq.machine.records import keys
 from taskq.machine.store.task import READY
 from tests.unit.machine.steps.runs import Runs
 from tests.unit.machine.whole import tasks_of
@@ -72,14 +73,40 @@ def test_it_reads_no_backlog_and_nothing_while_the_queue_stands_still(runs):
         assert runs.view.reads <= most
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_it_is_the_age_that_a_look_at_all_tasks_finds(runs, seed):
-    pick = random.Random(seed).choice
+@pytest.mark.parametrize(("ageing_ms", "step_ms"), [(0, 1_000), (50, 1_000), (50, 300)])
+def test_it_is_the_age_that_a_look_at_all_tasks_finds(runs, ageing_ms, step_ms):
+    runs.do(commands.CreateQueue("q", ageing_ms))
+    pick = random.Random(step_ms + ageing_ms).choice
     for _ in range(60):
-        lane = pick([{}, {"lane": "a"}, {"lane": "b"}])
-        runs.submit(priority=pick([1, 150, 255]), delay_ms=pick([0, 25]), backoff_ms=20, **lane)
+        terms = pick([{}, {"lane": "a"}, {"lane": "b"}])
+        runs.submit(priority=pick([1, 150, 255]), delay_ms=pick([0, 2_500]), backoff_ms=20, **terms)
         for run in runs.claim(pick([1, 1, 3])):
             pick([runs.complete, runs.fail, lambda one: runs.do(commands.Nack(*one[:2]))])(run)
-        found, now = behind(runs, 10), runs.machine.wall_ms
+        found, now = behind(runs, step_ms), runs.machine.wall_ms
         ready = [one for one in tasks_of(runs.view) if one.state == READY]
-        assert found == now - min([now, *(one.moved_wall or one.submitted_wall for one in ready)])
+        since = min([now, *(one.moved_wall or one.submitted_wall for one in ready)])
+        assert since - since % 1_000 <= now - found <= since
+
+
+def test_workflows_that_wake_in_reverse_order(runs):
+    for task_id in reversed([runs.sleeper() for _ in range(50)]):
+        runs.signal(task_id)
+        runs.wait(1_000)
+    assert behind(runs) == 50_000
+
+
+def test_tasks_from_before_the_upgrade_count():
+    runs = Runs(level=3)
+    ids = [runs.new_id(priority=1)]
+    assert behind(runs, 2_000) == 2_000
+    ids.append(runs.new_id(lane="a"))
+    runs.level = 4
+    runs.do(commands.RaiseLevel(4))
+    for _ in range(2):
+        ids.append(runs.new_id())
+        runs.wait(2_000)
+    for task_id, age in zip(ids, (6_000, 4_000, 4_000, 2_000), strict=True):
+        assert behind(runs) == age
+        runs.cancel(task_id)
+    assert behind(runs) == 0
+    assert not runs.view.scan(keys.READY_TIMES, None, 1)

@@ -336,12 +336,27 @@ def _check_queues(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) 
         _, _, _, counts, low, suspended, woken, *_ = [*unpack(record), 0, 0]
         assert woken <= sum(t.queue == name and t.state == READY and t.steps > 1 for t in tasks)
         assert suspended == sum(t.queue == name and t.steps & SUSPENDED > 0 for t in tasks)
+        _check_ready_times(families, name, record, tasks)
         assert len(low) == keys.PLACE_SIZE
         assert counts == recount.get(name, [0] * 7), name
         prefix = keys.ready_prefix(name)
         for ready in families[keys.READY]:
             if ready.startswith(prefix):
                 assert ready[len(prefix) :] >= low, "a ready task below `low`"
+
+
+def _check_ready_times(
+    families: dict[bytes, dict[bytes, bytes]], name: str, record: bytes, tasks: list[Task]
+) -> None:
+    """Tasks from before the upgrade are not counted."""
+    ready = (task for task in tasks if (task.queue, task.state) == (name, READY))
+    left = Counter((task.moved_wall or task.submitted_wall) // 1000 for task in ready)
+    count, wall = unpack(record)[10:] or (0, 0)
+    left[wall // 1000] -= count
+    for key, value in families[keys.READY_TIMES].items():
+        if key[1:-9] == name.encode():
+            left[keys.from_u64(key[-8:])] -= unpack(value)[1]
+    assert min(left.values()) >= 0, "a count of tasks that are not ready"
 
 
 def _check_names(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -> None:

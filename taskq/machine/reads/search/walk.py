@@ -33,7 +33,7 @@ from taskq.messages.search import (
 )
 from taskq.terms import read_tags
 from taskq.text.call import CELERY_ID_HEADER
-from taskq.text.error_text import place_in, summary
+from taskq.text.error_text import summary, tells_cause
 from taskq.text.tag import has_tag
 from taskq.text.waiting_text import waits_in
 
@@ -211,7 +211,7 @@ class _Walk:
         ):
             return False
         if wanted.error is not None or wanted.message is not None:
-            if task.state == RETRYING or not place_in(task.reason):
+            if task.state == RETRYING or not tells_cause(task.reason):
                 self._charge(task.history_size // max(task.attempt, 1))
             if not last_failure(self._state, task)[1].matches(wanted.error, wanted.message):
                 return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Iterator
@@ -29,6 +30,8 @@ def test_queues_and_top_say_how_far_a_queue_is_behind(broker: Broker, taskq: Any
     assert re.search(r"behind.*\n +reports +no worker +1 d 3 h", taskq("top", "--once").stdout)
     queues = json.loads(taskq("queues", "--json").stdout)["queues"]
     assert [one["oldest_ready"] for one in queues] == [0, 27 * 3_600]
+    broker.advance(60)  # nothing is written
+    assert [one.oldest_ready for one in client.queues()] == [60, 27 * 3_600 + 60]
 
 
 def test_arguments_can_be_read_whole(app: library.App, taskq: Any) -> None:
@@ -83,7 +86,7 @@ def test_failures_of_two_steps_are_two_groups(broker: Broker, app: library.App) 
 def test_workflows_are_listed_by_what_they_wait_for(
     broker: Broker, app: library.App, taskq: Any
 ) -> None:
-    child = app.task(name="child", delay=60)(lambda: None)
+    child = app.workflow(name="child")(lambda: library.Signal("never", str).wait())
     approved = library.Signal("approved", str)
     waits = {
         "signal:approved": lambda: approved.wait(timeout=60),
@@ -99,6 +102,25 @@ def test_workflows_are_listed_by_what_they_wait_for(
         assert [one["id"] for one in found] == [task_id]
     assert 'the signal "approved"' in taskq("tasks", "--state", "suspended").stdout
     assert "signal:NAME" in taskq("tasks", "--waits-for", "approved").stderr
+
+
+def test_each_of_many_waits_finds_its_workflow(broker: Broker, app: library.App) -> None:
+    signals = [library.Signal(name, str) for name in ("legal", "sales", "board")]
+
+    @app.workflow(name="deal")
+    async def deal() -> None:
+        naps = [library.sleep_async(f"nap {number}", 60) for number in range(101)]
+        await asyncio.gather(*naps, *(one.wait_async() for one in signals))
+
+    handle = deal.submit()
+    task_id = handle.id
+    broker.run(app)
+    for wait in ("sleep", "signal:legal", "signal:sales", "signal:board"):
+        assert [one.id for one in app.client.search(waits_for=wait)] == [task_id]
+    signals[1].send(handle, "yes")
+    broker.run(app)
+    assert not list(app.client.search(waits_for="signal:sales"))
+    assert '"legal" and the signal "board" and 100 more' in str(app.client.explain([task_id]))
 
 
 def test_a_wait_names_the_missing_worker(

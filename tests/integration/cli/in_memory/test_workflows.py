@@ -36,7 +36,7 @@ def waiting_order(shop: SimpleNamespace, number: int = 17, **options: Any) -> st
 def rows(text: str) -> list[list[str]]:
     """The tree, without times and ids."""
     lines = [line[1:].rstrip() for line in text.splitlines() if re.match(r" [│ ]*[├└]", line)]
-    varying = r"\d{4}-\d\d-\d\d \S+|[0-9a-f-]{36}|(?<=  )[\d.]+ (s|min|h|d)\b"
+    varying = r"\d{4}-\d\d-\d\d \S+ \S+|[0-9a-f-]{36}|(?<=  )[\d.]+ (s|min|h|d)\b"
     return [re.split(r"(?<=[^│ ])  +", re.sub(varying, "", line).rstrip()) for line in lines]
 
 

@@ -99,7 +99,7 @@ def scene(
     with serving_node(folder, REST) as node, taskq.Client(node.url) as client:
         rest, age = node.addresses()["rest"], 86_400 if earlier else 1
         until(
-            lambda: client.submit("newsletter", delay=864_000) and behind(client) > age,
+            lambda: behind(client) > age,  # also while nothing is written
             "it is today",
             within_secs=90,
         )
