@@ -206,6 +206,7 @@ def questions(task_id: bytes) -> list[Any]:
         *(schedules.ListSchedules(), schedules.GetSchedule("tick")),
         *(search.SearchTasks(limit=most), search.SearchTasks(text="absent")),
         *(search.CountTasks(error="OSError"), actions.ListTaskNames(limit=most)),
+        search.ListWaits(limit=most),
         *(steps.ReadSteps(task_id), steps.FindKey("later", "absent")),
         *(output.ReadOutput(task_id), output.ReadLog(task_id)),
         *(output.ReadValues(task_id), mailbox.ReadAnswer(task_id, "absent", "absent")),

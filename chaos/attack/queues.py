@@ -23,7 +23,7 @@ from taskq.messages.actions import Action, ActOnTasks, ListTaskNames, StopWorker
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
-from taskq.messages.search import CountTasks, SearchTasks
+from taskq.messages.search import CountTasks, ListWaits, SearchTasks
 from taskq.results import BatchReply, TaskState
 
 OURS = "ours.mail"
@@ -43,7 +43,7 @@ SIGNAL = "added", "click"
 # Questions that name no queue.
 LISTS = (
     *(commands.ListTasks(), commands.ListDead(), commands.ListQueues(), commands.ListWorkers()),
-    *(commands.GetStats(), commands.ListFailures(), ListTaskNames()),
+    *(commands.GetStats(), commands.ListFailures(), ListTaskNames(), ListWaits()),
     *(SearchTasks(), SearchTasks(name=NAME), SearchTasks(text="secret")),
 )
 COUNT_OF_THEIRS = CountTasks(name=NAME)

@@ -170,7 +170,7 @@ def _fields(shape: type) -> str:
     for position, (name, kind) in enumerate(kinds.items()):
         default = f"`{_shown_value(defaults[name])}`" if name in defaults else ""
         cells = (position, f"`{name}`", kind.allowed(), default, meaning_of(shape, name))
-        rows.append(f"| {' | '.join(map(str, cells))} |")
+        rows.append("| " + " | ".join(str(cell).replace("|", r"\|") for cell in cells) + " |")
     return "\n".join(rows) + "\n"
 
 

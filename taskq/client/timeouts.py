@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from taskq.client.core import Core
 from taskq.commands import DescribeTask
 from taskq.errors import TaskqError
@@ -11,16 +13,11 @@ from taskq.text.waiting_text import waiting_text
 ASK_SECONDS = 0.25
 
 
-async def why_waiting(core: Core, task_id: bytes) -> str:
-    """A sentence; empty if the task has ended, or if the cluster does not tell at once."""
-    try:
-        details = await core.call(DescribeTask(task_id), ASK_SECONDS)
-    except TaskqError:
-        return ""
-    return waiting_text(details.causes[0], details.wall_ms)
-
-
 async def timed_out(core: Core, task_id: bytes, seconds: float, text: str) -> TimeoutError:
     """The error after a wait of `seconds`. A very short wait is a poll, and costs no question."""
-    why = await why_waiting(core, task_id) if seconds >= ASK_SECONDS else ""
+    why = ""
+    if seconds >= ASK_SECONDS:
+        with suppress(TaskqError):
+            details = await core.call(DescribeTask(task_id), ASK_SECONDS)
+            why = waiting_text(details.causes[0], details.wall_ms)
     return TimeoutError(f"{text}. {why}" if why else text)

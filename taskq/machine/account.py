@@ -18,6 +18,7 @@ from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.features import FEATURES
 from taskq.machine.live.names import counted_to, decode_row
 from taskq.machine.live.state import load_level
+from taskq.machine.live.wait_index import balance_of
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import format_of, unpack
@@ -36,7 +37,6 @@ from taskq.machine.store.task import (
     Task,
 )
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD, has_payload_record
-from taskq.machine.store.wait_index import balance_of
 from taskq.results import TaskState
 
 # Families whose records belong to tasks, and what to call them.

@@ -42,15 +42,16 @@ from taskq.client import Client
 from taskq.client.core import finish, through_call
 from taskq.client.output import TaskLog, read_log
 from taskq.client.shown_arguments import ARGS_LENGTH_MAX
-from taskq.client.timeouts import why_waiting
+from taskq.client.timeouts import ASK_SECONDS
 from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
-from taskq.commands import QueryStatus
+from taskq.commands import DescribeTask, QueryStatus
 from taskq.errors import ConnectionFailed, TaskError, TaskqError, Unavailable
 from taskq.functions.failure import failed_step, first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.results import FINAL_STATES, TaskState, WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
+from taskq.text.waiting_text import waiting_text
 from taskq.workflows.shown.values import shown_value
 
 # Without --all, the last lines of each attempt that are shown.
@@ -322,7 +323,10 @@ def wait_for_result(client: Client, task_id: UUID, timeout: float | None) -> byt
 
 def with_cause(client: Client, task_id: UUID, text: str) -> str:
     """A sentence, followed by why the task has not ended."""
-    return f"{text} {finish(why_waiting(through_call(client), task_id.bytes))}".rstrip()
+    with suppress(TaskqError):
+        details = client.call(DescribeTask(task_id.bytes), ASK_SECONDS)
+        return f"{text} {waiting_text(details.causes[0], details.wall_ms)}".rstrip()
+    return text
 
 
 def _result_now(client: Client, task_id: UUID) -> bytes | None:

@@ -18,6 +18,7 @@ from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.feature import Asked, Feature, FlowHooks, OutputHooks, StepHooks
 from taskq.machine.live.names import TaskNames
 from taskq.machine.live.queue import Queues
+from taskq.machine.live.wait_index import WaitIndex
 from taskq.machine.live.worker import Workers
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER, DueIndex
@@ -29,7 +30,6 @@ from taskq.machine.store.finished import Finished
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
 from taskq.machine.store.tasks import TaskStore
-from taskq.machine.store.wait_index import WaitIndex
 from taskq.results import Done
 from taskq.terms import controls_flow
 

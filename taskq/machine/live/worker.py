@@ -30,10 +30,10 @@ from taskq.limits import (
     SCRIPT_NAME_PREFIX,
     WORKER_COUNT_MAX,
 )
+from taskq.machine.live import former_workers
 from taskq.machine.records import keys
 from taskq.machine.records.due import DeadlineHeap
 from taskq.machine.records.view import View
-from taskq.machine.store import former_workers
 from taskq.machine.store.leases import Worker
 from taskq.machine.store.task import shown
 from taskq.messages.actions import Stopping, StopWorker

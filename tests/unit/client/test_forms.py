@@ -38,6 +38,7 @@ SHARED = {
     "suspended": False,
 }
 SHARED_RUN = {"number": 1, "worker": "ab", "outcome": "failed", "error": RUN.error}
+SHARED_RUN |= {"worker_name": "", "release": ""}
 
 
 def test_in_rest() -> None:

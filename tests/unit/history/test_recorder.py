@@ -80,14 +80,14 @@ def test_what_was_done_and_how_much_waits() -> None:
         commands.TaskResult(second.task_id, second.token, False),
     )
     rec.minute()
-    assert rec.points("a") == [Point(2, 1, 50, 5, 1, 1)]
-    assert rec.points("b") == [Point(1, 0, 50, 1, 0, 0)]
-    assert rec.points() == [Point(3, 1, 50, 6, 1, 1)]
+    assert rec.points("a") == [Point(2, 1, 59, 5, 1, 1)]
+    assert rec.points("b") == [Point(1, 0, 58, 1, 0, 0)]
+    assert rec.points() == [Point(3, 1, 59, 6, 1, 1)]
     # A dead task that is deleted was submitted all the same.
     rec.apply(commands.DeleteDead([second.task_id]))
     rec.submit("a", delay_ms=10**9)
     rec.minute()
-    assert rec.points("a")[1] == Point(3, 1, 110, 1, 0, 0)
+    assert rec.points("a")[1] == Point(3, 1, 119, 1, 0, 0)
     assert len(rec.saved) == 2
     assert not rec.errors
 
@@ -109,11 +109,12 @@ def test_the_age_counts_from_when_a_task_became_ready() -> None:
     assert 40 <= ages[2] <= 60, "not those that it waited for its time"
 
 
-def test_what_was_recorded_before_tells_how_old_tasks_are() -> None:
+def test_the_age_includes_the_time_before_a_start() -> None:
     rec = Recorded()
     rec.submit("a")
     rec.recorder.stop()
-    rec.start([Slot(WALL_MS - 3_600_000, 1, {})])
+    rec.loop.advance(3_600)
+    rec.start([])
     rec.minute()
     assert rec.points("a")[-1].oldest_secs >= 3_600
 
@@ -166,6 +167,8 @@ def test_nothing_is_looked_at_while_the_state_cannot_be_read_nor_after_the_end()
 def test_a_state_that_cannot_be_read_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     rec = Recorded()
     rec.submit("a")
+    rec.loop.advance(1)
+    rec.submit("a")  # the time of the first one is in a record now
     error = OSError("damaged")
 
     def damaged(*_: object) -> None:

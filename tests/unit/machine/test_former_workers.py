@@ -4,8 +4,8 @@ import pytest
 
 from cluster.server.access.scope import Scope
 from taskq import commands
+from taskq.machine.live import former_workers
 from taskq.machine.records import keys
-from taskq.machine.store import former_workers
 from taskq.messages.schedules import DeclareRelease
 from tests.unit.machine.actions.desk import Desk
 from tests.unit.machine.flow.twins import WORKER

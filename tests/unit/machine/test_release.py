@@ -31,7 +31,7 @@ def test_the_reason_names_the_task_and_is_the_error_of_its_last_attempt(name: st
     assert view.reason == (
         f'UNKNOWN_TASK: 10 times given back by workers that know no task "{name}"'
     )
-    ((number, worker, _, _, outcome, error),) = view.attempts
+    ((number, worker, _, _, outcome, error, *_),) = view.attempts
     assert (number, outcome, error) == (1, "unknown_task", view.reason)
     assert worker == id_of("w10").hex()
 

@@ -73,7 +73,9 @@ def test_nodes_agree_whenever_they_write(seed, level, count_max, monkeypatch):
         if step % 10 == 0:
             for question in (c.ListTasks(), c.ListTasks("q"), c.DescribeTask(held[-1][0])):
                 assert never.machine.ask(question) == machine.ask(question)
-            assert never.machine.oldest_ready_ms("q") == machine.oldest_ready_ms("q")
+            assert never.machine.oldest_ready_ms(
+                "q", never.machine.wall_ms
+            ) == machine.oldest_ready_ms("q", machine.wall_ms)
     assert len(held) > 50
     assert never.written() == view.values
 

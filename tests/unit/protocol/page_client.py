@@ -38,7 +38,7 @@ def read_tables(page: str) -> dict[str, Table]:
         if found := re.search(r"each good answer being \[(\w+)\]", body):
             table.member = found[1]
         for line in body.splitlines():
-            cells = [cell.strip() for cell in line.strip("|").split("|")]
+            cells = [cell.strip() for cell in re.split(r"(?<!\\)\|", line.strip("|"))]
             if len(cells) == 5 and cells[0].isdigit():
                 assert int(cells[0]) == len(table.fields)
                 table.fields.append((cells[1].strip("`"), cells[2], cells[3].strip("`")))
@@ -54,7 +54,7 @@ def value_for(allowed: str, tables: dict[str, Table]) -> Any:
     if allowed == "true or false":
         return True
     if allowed.startswith("a string matching"):
-        return "queue-1"
+        return "signal:a-1"  # a queue may have this name, too
     if found := re.fullmatch(r"a string of (\d+) to (\d+) characters", allowed):
         return "é" * min(int(found[2]), 3)
     if found := re.fullmatch(r"binary data of (?:\d+ to )?(\d+) bytes", allowed):

@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from taskq import fields
 from taskq.fields import Kind, kinds_of
+from taskq.messages.search import WAIT_PATTERN
 
 # Above this, a text or a list just over its limit is too much for a unit test to make.
 SIZE_TRIED_MAX = 200_000
@@ -23,7 +24,7 @@ def sample(kind: Kind) -> Any:
         case fields.Bool():
             return True
         case fields.Text():
-            return "a" * max(kind.size_min, 1)
+            return "child" if kind.pattern == WAIT_PATTERN else "a" * max(kind.size_min, 1)
         case fields.Bytes():
             return b"\x07" * kind.size_min
         case fields.Maybe():
@@ -49,7 +50,8 @@ def extremes(kind: Kind) -> list[Any]:
         case fields.Bool():
             return [True, False]
         case fields.Text() if kind.pattern is not None:
-            return ["a", "a" * 200, "Az09._:-"]
+            is_wait = kind.pattern == WAIT_PATTERN
+            return ["child", "signal:é"] if is_wait else ["a", "a" * 200, "Az09._:-"]
         case fields.Text():
             return ["é" * size for size in _sizes(kind.size_min, kind.size_max)]
         case fields.Bytes():

@@ -87,7 +87,7 @@ def test_workflows_are_listed_by_what_they_wait_for(
     broker: Broker, app: library.App, taskq: Any
 ) -> None:
     child = app.workflow(name="child")(lambda: library.Signal("never", str).wait())
-    approved = library.Signal("approved", str)
+    approved = library.Signal("approved", str, answer=int)
     waits = {
         "signal:approved": lambda: approved.wait(timeout=60),
         "sleep": lambda: library.sleep("nap", 60),
@@ -99,7 +99,7 @@ def test_workflows_are_listed_by_what_they_wait_for(
     broker.run(app)
     for wait, task_id in ids.items():
         found = json.loads(taskq("tasks", "--waits-for", wait, "--json").stdout)["tasks"]
-        assert [one["id"] for one in found] == [task_id]
+        assert [one["id"] for one in found] == [task_id], wait
     assert 'the signal "approved"' in taskq("tasks", "--state", "suspended").stdout
     assert "signal:NAME" in taskq("tasks", "--waits-for", "approved").stderr
 

@@ -84,7 +84,8 @@ def test_equal_errors_are_counted(broker: Broker, client: Client, taskq: Any) ->
     for number in (7, 12):
         dead(client, f"ValueError: no order {number}", name="shop.send")
     shown = taskq("dead", "list", "--group", "--since", "1h", "--queue", "mails").stdout
-    assert shown.startswith("shop.send: 2 dead\nValueError: no order #\n")
+    assert shown.startswith("shop.send: 2 dead\nValueError: no order 12\n")
+    assert "--message 'no order #'" in shown
     assert ("OSError" in shown, "KeyError" in shown) == (False, False)
     document = json.loads(taskq("dead", "list", "--group", "--json").stdout)
     assert document["groups"][0]["dead"] == 2

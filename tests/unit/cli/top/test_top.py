@@ -128,7 +128,7 @@ def test_it_fills_80_by_24_and_says_what_matters() -> None:
     assert rows["ready"][:5] == ["ready", "104,230", "submitted", "2,500", "/s"]
     assert rows["dead"][:5] == ["dead", "3", "leases", "lost", "0"]
     assert rows["node2"] == ["node2", "leader", "48,201,377", "0", "31.0", "GiB", "64.0", "MiB"]
-    assert rows["mails"] == ["mails", "█" * 10, "12", "84,000", "0", "0", "30", "0"]
+    assert rows["mails"] == ["mails", "█" * 10, "84,012", "0", "30", "0"]
     assert rows["batch-3"][2:] == ["18", "32", "72", "%", "210.0", "MiB", "3", "s"]
     assert text.index("mails") < text.index("thumbnails") < text.index("reports.monthly")
     assert "and 3 more" in text

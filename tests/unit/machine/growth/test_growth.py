@@ -198,6 +198,7 @@ ROWS = {
 # The same for workflows. In the large state, the task of a row has 50 times as many steps.
 STEP_ROWS = {
     "ReadSteps": lambda w: steps.ReadSteps(w.suspended_parent(), limit=5),
+    "ListWaits": lambda w: search.ListWaits(limit=1),
     "LoadSteps": lambda w: steps.LoadSteps(*w.workflow()),
     "FindKey": lambda w: steps.FindKey("lanes", w.new_key("lanes")),
     "ExplainTasks suspended": lambda w: c.ExplainTasks([w.one("sleeping")]),

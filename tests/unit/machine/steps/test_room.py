@@ -59,7 +59,8 @@ def test_only_the_caps_that_are_given_change(runs):
     runs.do(PutQueue("q", lane_max_waiting=3), commands.CreateQueue("q", 5, 9_000))
     assert code(runs.do(PutQueue("q", 6, max_waiting=7))) == "ALREADY_EXISTS"
     (queue,) = runs.machine.ask(commands.ListQueues()).queues
-    assert (queue.ageing_ms, queue.lease_ms, *queue[-2:]) == (5, 9_000, 1, 3)
+    caps = queue.max_waiting, queue.lane_max_waiting
+    assert (queue.ageing_ms, queue.lease_ms, *caps) == (5, 9_000, 1, 3)
     runs.do(PutQueue("empty", max_waiting=1))
     assert runs.machine.lasting_queue_count() == 2
 
