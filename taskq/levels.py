@@ -37,7 +37,7 @@ FEATURES = {
     " output, and encrypts the workflow; encrypted output is limited by its clear size; unread"
     " signals are shown, and their keys count across restarts; a workflow that has lost its first"
     " run can undo it; values of tasks; signals that close, start a workflow or get an answer;"
-    " tasks that keep their slots until they end",
+    " tasks that keep their slots until they end; the catalogue of functions",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -153,6 +153,8 @@ STACK_REASONS = 4
 WAIT_INDEX = 4
 # Ready tasks are counted by the second in which they became ready.
 READY_TIMES = 4
+# Workers publish their functions.
+CATALOGUE = 4
 
 
 class Build(NamedTuple):

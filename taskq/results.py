@@ -192,6 +192,9 @@ class ClaimedTask(NamedTuple):
     timeout_ms: Timeout
     submitted_wall_ms: Annotated[WallMs, "when the task was submitted"]
     retries_left: Annotated[MaybeCount, "retries that may follow this run; nil: not known"] = None
+    has_unique: Annotated[
+        bool | None, Maybe(Bool()), "true: it has a unique key; nil: not known"
+    ] = None
 
 
 class Claimed(NamedTuple):

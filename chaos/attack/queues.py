@@ -12,7 +12,7 @@ import asyncio
 import os
 from typing import Any, NamedTuple
 
-from chaos.attack.samples import QUEUE
+from chaos.attack.samples import QUEUE, publication
 from chaos.attack.scene import Scene
 from chaos.attack.stranger import Stranger
 from chaos.attack.tries import Tries
@@ -20,6 +20,7 @@ from taskq import commands
 from taskq.errors import Refusal
 from taskq.limits import BATCH_COUNT_MAX, LIST_SCAN_MAX
 from taskq.messages.actions import Action, ActOnTasks, ListTaskNames, StopWorker
+from taskq.messages.catalogue import DeleteFunction, GetFunction, ListFunctions
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
@@ -44,6 +45,7 @@ SIGNAL = "added", "click"
 LISTS = (
     *(commands.ListTasks(), commands.ListDead(), commands.ListQueues(), commands.ListWorkers()),
     *(commands.GetStats(), commands.ListFailures(), ListTaskNames(), ListWaits()),
+    ListFunctions(),
     *(SearchTasks(), SearchTasks(name=NAME), SearchTasks(text="secret")),
 )
 COUNT_OF_THEIRS = CountTasks(name=NAME)
@@ -77,6 +79,7 @@ async def other_queue(scene: Scene, tries: Tries) -> None:
                 await _refused(worker, tries, _as_worker(theirs))
                 await _is_robbed(owner, worker, tries)
                 await _is_stopped(owner, worker, tries)
+                await _is_replaced(owner, worker, tries)
             async with await holder(scene, port, "our_admin") as admin:
                 await _refused(admin, tries, _as_admin(theirs))
                 await _looks(admin, tries, theirs)
@@ -108,6 +111,7 @@ async def fill(owner: Stranger) -> Theirs:
     (task,) = (await owner.ask(claim)).tasks
     await owner.ask(commands.SubmitTask(waiting, QUEUE, NAME, payload=b"secret"))
     await owner.ask(Deliver(*SIGNAL, task_id=waiting))
+    await owner.ask(publication(QUEUE, NAME))
     return Theirs(waiting, leased, dead, task.token, worker)
 
 
@@ -147,6 +151,7 @@ def _as_producer(theirs: Theirs) -> list[Any]:
         asked += [ReadValues(task_id, reveal=True)]
     asked += [Deliver(*SIGNAL, start=NewTask(None, QUEUE, terms={"unique": "key"}))]
     asked += [commands.ListTasks(QUEUE), commands.ListDead(QUEUE), ListTaskNames(QUEUE)]
+    asked += [ListFunctions(QUEUE), GetFunction(QUEUE, NAME)]
     asked += [SearchTasks(QUEUE), CountTasks(QUEUE), commands.DescribeTask(theirs.waiting, 100)]
     return asked
 
@@ -208,6 +213,16 @@ async def _is_stopped(owner: Stranger, worker: Stranger, tries: Tries) -> None:
     await owner.ask(commands.Ack(task.task_id, task.token))
 
 
+async def _is_replaced(owner: Stranger, worker: Stranger, tries: Tries) -> None:
+    """Their function is published anew, and left out of a later release of their app."""
+    before = await owner.ask(GetFunction(QUEUE, NAME))
+    assert not isinstance(before, Refusal), before
+    for forged in (publication(QUEUE, NAME, summary="forged"), publication(OURS, "own")):
+        await worker.ask(forged._replace(version="999", force=True))
+        after = await owner.ask(GetFunction(QUEUE, NAME))
+        tries.judge(after == before, "no effect", f"their function is now {after}")
+
+
 async def _claimed_of_theirs(owner: Stranger, victim: bytes, number: int) -> Any:
     """A new task of theirs, which their worker claims; None where it gets none."""
     await owner.ask(commands.SubmitTask(os.urandom(16), THEIR_OTHER, payload=b"secret"))
@@ -227,6 +242,7 @@ def _as_admin(theirs: Theirs) -> list[Any]:
         commands.CancelTask(theirs.waiting),
         commands.TransferLeadership(""),
         StopWorker(theirs.worker),
+        DeleteFunction(QUEUE, NAME),
         *(ActOnTasks(action.value, queue=QUEUE) for action in Action),
     ]
 

@@ -3,10 +3,14 @@ through all of them needs no list that could be out of date."""
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from taskq import fields
+from taskq.app.application import App
+from taskq.app.publishing import definition_of
 from taskq.fields import kinds_of
+from taskq.messages.catalogue import Function, PublishFunctions
 from taskq.registry import MESSAGES, Message, Role, Sort
 
 # Named by requests that name one.
@@ -24,6 +28,15 @@ def request(row: Message) -> Any:
     """As short as the rules allow, but for names of queues. Raises ValueError for a field of a kind
     that is not known here."""
     return row.shape(*(_value(name, kind) for name, kind in row.kinds.items()))
+
+
+def publication(queue: str, name: str, schema: Any = None, **parts: Any) -> PublishFunctions:
+    """Publishes a function whose one argument, `value`, has this schema. `parts` replace those of
+    its definition."""
+    definition = definition_of(App().task(name=name)(lambda value=None: value)) | parts
+    definition["arguments"][0]["schema"] = schema or {}
+    function = Function(queue, name, "shop", json.dumps(definition).encode())
+    return PublishFunctions("shop", b"", [function])
 
 
 def _value(name: str, kind: fields.Kind) -> Any:

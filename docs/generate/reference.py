@@ -44,7 +44,7 @@ An option has the same name and meaning wherever it is accepted. *Decorator* is 
 *client* is `Client.submit` and `TaskSpec`. The flags are those of `taskq submit`. A schedule takes
 a task with any of these options, except for `delay`, `run_at` and `task_id`. The client takes
 `queue` and `name` as arguments. Durations on the wire are milliseconds. Most options of the
-decorator apply only to [submits through the app](app.md#submits-without-the-app).
+decorator do not apply to [plain submits](functions.md#plain-submits).
 
 | option | meaning | default | accepted by | on the wire |
 |---|---|---|---|---|

@@ -17,6 +17,8 @@ This page is generated from the registry of messages. After a change, run `make 
 | request | what it does | role | message |
 |---|---|---|---|
 | `GET /v1/events` | Read what happens in a queue, as server-sent events | producer | |
+| `POST /v1/queues/{queue}/functions/{name}` | [Call a function](functions.md) | producer | |
+| `GET /v1/functions/openapi.json` | Describe the published functions in OpenAPI | producer | |
 """
 
 

@@ -39,6 +39,7 @@ from taskq.app.options import (
     run_rules,
 )
 from taskq.app.periodic import Periodic, send_declaration
+from taskq.app.publishing import publication, send_publication
 from taskq.app.registration import Registration, place_of
 from taskq.app.task import Submission, Task
 from taskq.app.workflow import Workflow
@@ -67,6 +68,7 @@ from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules
 from taskq.functions.target import WorkerError
 from taskq.limits import TASK_NAME_SIZE_MAX
+from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import Declared, DeclareRelease
 from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
 from taskq.primitives.exact import exact
@@ -223,9 +225,11 @@ class App:
         return self._periodic
 
     def sync_schedules(self, *, force: bool = False) -> Declared:
-        """Declares the schedules in code as a worker does: for tests and deploys. With `force`
-        they become the app's only schedules, whatever the cluster has."""
-        declared = send_declaration(self.client, self.worker_schedules()._replace(force=force))
+        """Declares the schedules in code and publishes the functions, as a worker does: for tests
+        and deploys. With `force` they become the app's only ones, whatever the cluster has."""
+        release = self.worker_schedules()._replace(force=force)
+        declared = send_declaration(self.client, release)
+        send_publication(self.client, self.worker_catalogue(release))
         for text in declared.warnings:
             warn_caller(text)
         return declared
@@ -519,6 +523,10 @@ class App:
         """The schedules in code."""
         self.worker_functions()
         return self._periodic.declaration(self, self._tasks)
+
+    def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
+        """The options and types of the tasks. `release` is what `worker_schedules` returns."""
+        return publication(list(self._tasks.values()), release)
 
     def worker_queues(self) -> list[str]:
         """The queues that the tasks name, in the order of the tasks."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from enum import Enum
 from typing import Any, Final
 
@@ -16,14 +17,15 @@ from taskq.app.keys import (
     fixed_tags,
     is_name,
 )
-from taskq.app.options import CallOptions, part_ms
+from taskq.app.options import AppOptions, CallOptions, part_ms
 from taskq.client.keywords import options_of, unexpected
 from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
 from taskq.functions.interruption import SOFT_TIMEOUT_HEADER
-from taskq.limits import HIDE_ARGS_HEADER
+from taskq.limits import HIDE_ARGS_HEADER, MAX_RETRIES_DEFAULT
 from taskq.terms import RULES
-from taskq.typed.codec import CONTENT_TYPE_HEADER
+from taskq.typed.codec import CONTENT_TYPE_HEADER, json_data
+from taskq.typed.order import sets_as_lists
 
 
 class Unchanged(Enum):
@@ -49,6 +51,8 @@ _DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
 _OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
 # These may depend on the arguments of a call.
 KEY_OPTIONS = (*_OF_UNIQUE, *_OF_LANE, "until_end", "tags")
+# These may be a function of the arguments, or name some.
+MADE_OF_ARGUMENTS = ("unique", "lane", "tags")
 # These go into a spec as they are.
 _DIRECT = {"queue", *OPTIONS} - {"headers", *KEY_OPTIONS}
 
@@ -87,6 +91,50 @@ class GivenOptions:
         unique = [self.unique] if isinstance(self.unique, str) else self.unique
         lane = LaneArgument(self.lane) if isinstance(self.lane, str) else self.lane
         return GivenOptions({**given, "unique": unique, "lane": lane})
+
+    def as_data(self) -> tuple[dict[str, Any], list[str]]:
+        """The options of a decorator as JSON data, and the names of those that have a function."""
+        computed = [
+            one for one in MADE_OF_ARGUMENTS if any(map(callable, as_list(self._given.get(one))))
+        ]
+        given = {**self._given, "tags": [one for one in self.tags if not callable(one)] or None}
+        data = {
+            name: _as_data(value, name)
+            for name, value in given.items()
+            if name != "queue" and value is not None and not callable(value)
+        }
+        return data, computed
+
+    @staticmethod
+    def of_data(data: Mapping[str, Any], queue: str, arguments: Arguments) -> GivenOptions:
+        """The reverse. Raises TypeError or ValueError."""
+        for name in data.keys() - options_of(AppOptions):
+            raise unexpected("App.task", name)
+        lane = (
+            LaneArgument(**data["lane"]) if isinstance(data.get("lane"), dict) else data.get("lane")
+        )
+        tags = check_names(data.get("tags"), arguments)
+        return GivenOptions({**data, "queue": queue, "lane": lane, "tags": tags})
+
+    def names_in(self, option: str, arguments: Arguments) -> list[str] | None:
+        """The arguments that an option of `MADE_OF_ARGUMENTS` names; None for all."""
+        if option == "tags":
+            return [tag for tag in self.tags if is_name(tag, arguments)]
+        if option == "lane":
+            return [self.lane.argument] if isinstance(self.lane, LaneArgument) else []
+        if self.unique is True or (self.unique is None and self._is_unique):
+            return None
+        return self.unique if isinstance(self.unique, list) else []
+
+    def safeguards(self) -> frozenset[str]:
+        """The options of a decorator without which a task may do harm. A function in `unique` may
+        give a call no key."""
+        found = {name for name in ("hide_args", "limits") if self._given.get(name)}
+        if self._is_unique and self.unique is not False and not callable(self.unique):
+            found.add("unique")
+        if self._given.get("max_retries", MAX_RETRIES_DEFAULT) < MAX_RETRIES_DEFAULT:
+            found.add("max_retries")
+        return frozenset(found)
 
     def changed(self, options: Mapping[str, Any], title: str) -> GivenOptions:
         """With other values. Raises TypeError or ValueError."""
@@ -182,3 +230,13 @@ class GivenOptions:
                 setattr(spec, names[0], key)
                 for name in names[1:]:
                     setattr(spec, name, self._given.get(name, OPTIONS[name].default))
+
+
+def _as_data(value: Any, option: str) -> Any:
+    if isinstance(value, LaneArgument):
+        return {"argument": value.argument}
+    return (
+        value.total_seconds()
+        if isinstance(value, timedelta)
+        else json_data(sets_as_lists(value), option)
+    )

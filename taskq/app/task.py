@@ -290,7 +290,7 @@ class Task(Submission[P, R]):
         settings.check(name, arguments)
         super().__init__(app, name, arguments, settings)
         self.function = function
-        self.rules = rules
+        self.rules = rules._replace(safeguards=settings.safeguards())
         functools.update_wrapper(self, function)
 
     @property

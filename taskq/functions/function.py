@@ -131,7 +131,8 @@ def _codec(headers: Mapping[str, str]) -> Codec:
     if codec is None:
         raise PayloadError(
             f"The payload is {headers[CONTENT_TYPE_HEADER]}, and this function takes JSON or "
-            "msgpack; mark it with @taskq.raw to get the bytes."
+            "msgpack; mark it with @taskq.raw to get the bytes. If the payload is JSON, submit it "
+            "with the header content-type=application/json."
         )
     return codec
 

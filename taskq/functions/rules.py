@@ -113,6 +113,8 @@ class Rules(NamedTuple):
     log_level: int = 0
     # The keys of the task's app.
     encryption: Encrypted | None = None
+    # Options of the decorator: a worker warns if a task has come without one of them.
+    safeguards: frozenset[str] = frozenset()
 
     def retries(self, error: BaseException) -> bool:
         """Whether a run that ended with this exception may be tried again."""

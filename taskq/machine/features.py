@@ -1,5 +1,6 @@
 """The features of the machine, in the order in which they act."""
 
+from taskq.machine.catalogue.feature import CATALOGUE
 from taskq.machine.flow.feature import FLOW
 from taskq.machine.live.feature import Feature
 from taskq.machine.maps.feature import MAPS
@@ -10,7 +11,7 @@ from taskq.machine.steps.feature import STEPS
 
 # Steps end tasks at the end of an entry, so they are first. Flow control has to hear of the tasks
 # that those before it submit or end. Output submits and ends none, and counts all ends.
-FEATURES = (STEPS, SCHEDULES, MAPS, FLOW, OUTPUT)
+FEATURES = (STEPS, SCHEDULES, CATALOGUE, MAPS, FLOW, OUTPUT)
 
 
 def families_of(features: tuple[Feature, ...]) -> frozenset[bytes]:

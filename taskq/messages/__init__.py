@@ -3,6 +3,16 @@
 Those of tasks, queues and nodes are in `commands.py` and `results.py`. All are in one registry.
 """
 
-from taskq.messages import actions, flow, mailbox, maps, output, schedules, search, steps
+from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
 
-__all__ = ["actions", "flow", "mailbox", "maps", "output", "schedules", "search", "steps"]
+__all__ = [
+    "actions",
+    "catalogue",
+    "flow",
+    "mailbox",
+    "maps",
+    "output",
+    "schedules",
+    "search",
+    "steps",
+]

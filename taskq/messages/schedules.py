@@ -107,6 +107,11 @@ AppVersion = Annotated[Short, "version of the app; empty: it has none"]
 AppQueues = Annotated[list[str], ListOf(NAME, limits.CLAIM_QUEUE_COUNT_MAX), "its tasks' queues"]
 Written = Annotated[WallMs, "when the app's source files were last changed"]
 Force = Annotated[Flag, "true: apply the declaration even if the cluster has a newer one"]
+Fingerprint = Annotated[bytes, Bytes(64), "hash of the code, equal within a release"]
+Imported = Annotated[Modules, "imported modules with the app, its tasks or schedules"]
+Unloaded = Annotated[Modules, "modules that exist but are not imported; *: any may"]
+Declarer = Annotated[WorkerId, "the worker that runs this code; zeros: none"]
+Age = Annotated[DurationMs, "if the declaration is late: the worker's uptime"]
 
 
 class ScheduleRun(NamedTuple):
@@ -327,15 +332,15 @@ class DeclareRelease(NamedTuple):
     written_wall_ms: Written = 0
     queues: AppQueues = []
     force: Force = False
-    fingerprint: Annotated[bytes, Bytes(64), "hash of the code, equal within a release"] = b""
+    fingerprint: Fingerprint = b""
     tasks: Annotated[
         list[str], ListOf(Text(1_000), limits.BATCH_COUNT_MAX), '"queue name" of each'
     ] = []
     modules: Annotated[Modules, "for each schedule, the module that declares it"] = []
-    imported: Annotated[Modules, "imported modules with the app, its tasks or schedules"] = []
-    unloaded: Annotated[Modules, "modules that exist but are not imported; *: any may"] = []
-    worker_id: Annotated[WorkerId, "the worker that runs this code; zeros: none"] = bytes(16)
-    age_ms: Annotated[DurationMs, "if the declaration is late: the worker's uptime"] = 0
+    imported: Imported = []
+    unloaded: Unloaded = []
+    worker_id: Declarer = bytes(16)
+    age_ms: Age = 0
     probe: Annotated[Flag, "true: only ask whether the cluster knows the command"] = False
 
 

@@ -16,7 +16,7 @@ from taskq.typed.containers import CollectionShape, DictShape, Nullable, TupleSh
 from taskq.typed.declarations import declared_annotations
 from taskq.typed.models import model_shape
 from taskq.typed.records import Dataclass, KeyedDict, NamedRow, RecordShape
-from taskq.typed.scalars import Base64, Derived, LiteralShape, Plain, Scalar, enumeration, textual
+from taskq.typed.scalars import Base64, Derived, Enumeration, LiteralShape, Plain, Scalar, textual
 from taskq.typed.shape import Shape
 from taskq.typed.untyped import UNTYPED, Unresolved, Untyped
 
@@ -101,7 +101,7 @@ class Shapes:
                 return Base64(kind)
             return Plain(kind) if kind is bytes else Scalar(kind, bytes, kind, (bytes,))
         if issubclass(kind, Enum):
-            return enumeration(kind, UNTYPED.write)
+            return Enumeration(kind, UNTYPED.write)
         base = next((one for one in (str, int, float) if issubclass(kind, one)), None)
         return Derived(kind, base) if base else textual(kind)
 

@@ -11,6 +11,7 @@ from typing import Any
 from taskq.primitives.exact import exact
 from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
 from taskq.typed.reading import current
+from taskq.typed.schemas import Definitions, JsonSchema, any_of
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of
 from taskq.typed.untyped import Untyped
 
@@ -50,6 +51,12 @@ class CollectionShape(ClassShape):
             raise self.other(members)
         return [at(f"[{index}]", convert, one) for index, one in enumerate(members)]
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        return {"type": "array", "items": self._member.schema(definitions)}
+
+    def key_form(self) -> str:
+        return "" if self._kind in (set, frozenset) else self._member.key_form()
+
 
 def _hashable(member: Any) -> Any:
     """A list in a set was a tuple."""
@@ -80,6 +87,10 @@ class TupleShape(Shape):
         if len(row) != len(self._members):
             raise Mismatch(f"has {len(row)} members, not {len(self._members)}")
         return enumerate(self._members)
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        places, count = [one.schema(definitions) for one in self._members], len(self._members)
+        return {"type": "array", "prefixItems": places, "minItems": count, "maxItems": count}
 
 
 class DictShape(Shape):
@@ -145,6 +156,10 @@ class DictShape(Shape):
             except (ValueError, TypeError):
                 raise mismatch from None
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        definitions.depends_on_codec |= self._key.title in ("int", "bytes")
+        return {"type": "object", "additionalProperties": self._member.schema(definitions) or True}
+
 
 class Nullable(Shape):
     """A shape, or None."""
@@ -165,6 +180,12 @@ class Nullable(Shape):
 
     def read(self, data: Any) -> Any:
         return None if data is None else self._shape.read(data)
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        return any_of(self._shape.schema(definitions), {"type": "null"})
+
+    def key_form(self) -> str:
+        return self._shape.key_form()
 
 
 class UnionShape(Shape):
@@ -231,6 +252,12 @@ class UnionShape(Shape):
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
         raise mismatches[0] if likely else self.other(data)
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        return any_of(*(one.schema(definitions) for one in self._members))
+
+    def key_form(self) -> str:
+        return "plain" if all(one.key_form() == "plain" for one in self._members) else ""
 
 
 def _is_confusion(one: Difference) -> bool:

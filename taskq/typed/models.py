@@ -15,9 +15,11 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from taskq.typed.difference import differences, is_equal, judge
+from taskq.typed.model_schemas import PydanticInput, struct_input
 from taskq.typed.order import sets_sorted
 from taskq.typed.reading import Additions, Reading, changes, current, filled, lacking, parts_of
 from taskq.typed.scalars import textual
+from taskq.typed.schemas import ACCEPTS, Definitions, JsonSchema
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
 
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
@@ -48,6 +50,8 @@ class _Traits(NamedTuple):
 class _Model(ClassShape):
     # The options of `unchecked` that write all fields, under each key that may be read.
     _WHOLE_FORMS: tuple[dict[str, Any], ...] = ({},)
+    # The class with its type arguments.
+    _annotation: Any
 
     def write(self, value: Any) -> Any:
         if not self.owns(value):
@@ -156,6 +160,20 @@ class _Model(ClassShape):
         """Found after the first read: until then the class may name undefined ones."""
         raise NotImplementedError
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        def make() -> JsonSchema:
+            try:
+                usual, accepted = self._schemas(definitions)
+            except Exception:  # noqa: BLE001 - a class without a schema accepts anything
+                return {}
+            return definitions.adopt(self._annotation, usual) | {ACCEPTS: accepted}
+
+        return definitions.named(self._annotation, self.title, make)
+
+    def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
+        """The schema that its library writes, and that of all data that it may accept."""
+        raise NotImplementedError
+
 
 class _Struct(_Model):
     def __init__(self, kind: Any, annotation: Any) -> None:
@@ -191,6 +209,10 @@ class _Struct(_Model):
             any(isinstance(one, info.SetType | info.FrozenSetType) for one in nodes),
         )
 
+    def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
+        info = self._msgspec.inspect.type_info(self._annotation)
+        return self._msgspec.json.schema(self._annotation), struct_input(info, definitions)
+
 
 class _Pydantic(_Model):
     _WHOLE_FORMS = ({"by_alias": True}, {"by_alias": False})
@@ -202,6 +224,7 @@ class _Pydantic(_Model):
         # A default is not validated: `tags: list[str] = ()` arrives equal only if it is left out.
         self._tuples = {name for name, one in fields.items() if isinstance(one.default, tuple)}
         self._pydantic = importlib.import_module("pydantic")
+        self._annotation = annotation
         self._adapter = self._pydantic.TypeAdapter(annotation)
         knows_names = "by_name" in inspect.signature(self._adapter.validate_json).parameters
         self._options = {"by_name": True} if knows_names else {}
@@ -268,6 +291,10 @@ class _Pydantic(_Model):
             place = "".join(f"[{one}]" if type(one) is int else f".{one}" for one in first["loc"])
             raise Mismatch(f"is not valid for {self.title}: {first['msg']}", place) from None
 
+    def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
+        usual, core = self._adapter.json_schema(), self._adapter.core_schema
+        return usual, PydanticInput(list(_nodes(core)), definitions).of(core)
+
 
 class _TableRow(_Pydantic):
     """A class of SQLModel with `table=True`. It validates nothing: a date would stay text."""
@@ -295,6 +322,9 @@ class _TableRow(_Pydantic):
             with contextlib.suppress(KeyError, TypeError, ValueError):
                 setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
         return row
+
+    def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
+        return self._adapter.json_schema(), {}
 
 
 def _nodes(schema: Any) -> Iterator[dict[str, Any]]:

@@ -17,6 +17,7 @@ from taskq.primitives.exact import all_exact
 from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.reading import Reading, changes, current, is_generated
+from taskq.typed.schemas import Definitions, JsonSchema, record
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of, unreadable
 from taskq.typed.untyped import UNTYPED
 
@@ -73,6 +74,17 @@ class RecordShape(ClassShape):
             return self._kind(**fields)
         except (TypeError, ValueError, AssertionError) as error:  # also of `__post_init__`
             raise Mismatch(f"is not a valid {self.title}: {error}") from None
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        def make() -> JsonSchema:
+            return self._schema(
+                {name: one.schema(definitions) for name, one in self._fields.items()}
+            )
+
+        return definitions.named(self, self.title, make)
+
+    def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
+        raise NotImplementedError
 
 
 class Dataclass(RecordShape):
@@ -165,6 +177,17 @@ class Dataclass(RecordShape):
             object.__setattr__(made, name, value)  # it may be frozen
         return made
 
+    def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
+        needed = _required_by(self._kind)
+        return record(fields, [name for name, key in self._parameters.items() if key in needed])
+
+
+def _required_by(kind: Any) -> list[str]:
+    """The arguments without which a class makes no object."""
+    parameters = declared_signature(kind).parameters.values()
+    named = (one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD))
+    return [one.name for one in named if one.default is one.empty]
+
 
 def _is_passive(kind: Any, names: list[str]) -> bool:
     """Whether a class only stores what it is given, so that its objects need not be read back."""
@@ -198,6 +221,10 @@ class NamedRow(RecordShape):
             raise self.other(data)
         return self._make(self._read_fields(dict(zip(self._fields, data, strict=False))))
 
+    def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
+        least = len(_required_by(self._kind))
+        return {"type": "array", "prefixItems": list(fields.values()), "minItems": least}
+
 
 class KeyedDict(RecordShape):
     """A TypedDict that must have the keys `required`. Keys that it does not name are kept."""
@@ -225,3 +252,6 @@ class KeyedDict(RecordShape):
         if missing := self._required - table.keys():
             raise Mismatch("is missing", f"[{min(missing)!r}]")
         return [(key, self._fields.get(key, UNTYPED)) for key in table]
+
+    def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
+        return record(fields, sorted(self._required))

@@ -7,19 +7,30 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, Flag
 from pathlib import PurePath
 from typing import Any
 from uuid import UUID
 
 from taskq.primitives.exact import exact
 from taskq.typed.difference import differences, judge
+from taskq.typed.model_schemas import is_closed
+from taskq.typed.schemas import ACCEPTS, KINDS, Definitions, JsonSchema, any_of, one_of
 from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of
 
 # ISO 8601, without months and years, which have no fixed length.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
 # Their text always reads as an equal value. That of a subclass may not.
 _LOSSLESS = frozenset({date, datetime, time, timedelta, Decimal, UUID, bytes})
+# Their names in JSON Schema.
+_FORMATS: dict[type, str] = {
+    date: "date",
+    datetime: "date-time",
+    time: "time",
+    timedelta: "duration",
+    Decimal: "decimal",
+    UUID: "uuid",
+}
 
 
 class Plain(Shape):
@@ -42,6 +53,12 @@ class Plain(Shape):
     def write(self, value: Any) -> Any:
         return value if type(value) in self._kinds else exact(self.read(value))
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        return {"type": KINDS[self._kinds[-1]]}
+
+    def key_form(self) -> str:
+        return "" if float in self._kinds else "plain"  # JSON does not tell 1 from 1.0
+
 
 class Derived(Plain):
     """A subclass of str, int or float. Data that the class refuses or changes arrives as it is."""
@@ -62,6 +79,10 @@ class Derived(Plain):
 
     def write(self, value: Any) -> Any:
         return None if value is None else exact(super().read(value))
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        usual = super().schema(definitions)
+        return usual | {ACCEPTS: any_of(usual, {"type": "null"})}
 
 
 class Scalar(ClassShape):
@@ -100,6 +121,15 @@ class Scalar(ClassShape):
         except (ValueError, TypeError, ArithmeticError):
             raise Mismatch(f"is {kind_of(data)} that is not a valid {self.title}") from None
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        kinds = ["string", "number"] if float in self._forms else "string"
+        return {"type": kinds} | (
+            {"format": _FORMATS[self._kind]} if self._kind in _FORMATS else {}
+        )
+
+    def key_form(self) -> str:
+        return "" if self._kind is Decimal else _FORMATS.get(self._kind, "")
+
 
 class Base64(Scalar):
     """Bytes in a codec that has none."""
@@ -118,6 +148,10 @@ class Base64(Scalar):
         if not self.owns(value):  # much text is valid base64 by chance
             raise Mismatch(f"is {kind_of(value)}, not bytes")
         return super().write(value)
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        definitions.depends_on_codec = True
+        return {"type": "string", "contentEncoding": "base64"}
 
 
 class LiteralShape(Shape):
@@ -140,20 +174,38 @@ class LiteralShape(Shape):
                 return value
         raise Mismatch(f"is not {self.title}")
 
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        return one_of([form for form, _ in self._pairs])
 
-def enumeration(kind: type[Enum], show: Callable[[Any], Any]) -> Scalar:
+    def key_form(self) -> str:
+        return "plain"
+
+
+class Enumeration(Scalar):
     """An Enum travels as its value. `show` gives the data of a member."""
 
-    def parse(data: Any) -> Enum:
+    def __init__(self, kind: type[Enum], show: Callable[[Any], Any]) -> None:
+        super().__init__(kind, show, self._member_of, (bytes, *KINDS))
+
+    def _member_of(self, data: Any) -> Any:
         try:
-            return kind(data)
+            return self._kind(data)
         except ValueError:
-            for member in kind:  # its values may be tuples or dates
-                if show(member) == data:
+            for member in self._kind:  # its values may be tuples or dates
+                if self._show(member) == data:
                     return member
             raise
 
-    return Scalar(kind, show, parse, (str, int, float, bool, bytes, list, dict, type(None)))
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        if issubclass(self._kind, Flag):
+            return {"type": "integer", ACCEPTS: {}}
+        values = one_of(list(map(self._show, self._kind)))
+        values |= {} if is_closed(self._kind) else {ACCEPTS: {}}
+        return definitions.named(self._kind, self.title, lambda: values)
+
+    def key_form(self) -> str:
+        kinds = {type(one.value) for one in self._kind} if is_closed(self._kind) else set()
+        return "plain" if kinds == {str} else "integer" if kinds == {int} else ""
 
 
 def textual(kind: type) -> Scalar | None:
@@ -185,3 +237,6 @@ def _parse_duration(data: str | float) -> timedelta:
     days, hours, minutes, seconds = (float(part or 0) for part in found.groups()[1:])
     length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
     return -length if found[1] else length
+
+
+BY_FORMAT = {name: shape for kind, name in _FORMATS.items() if (shape := textual(kind))}

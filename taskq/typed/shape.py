@@ -10,6 +10,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from taskq.typed.placeholder import Placeholder
+from taskq.typed.schemas import Definitions, JsonSchema
 
 log = logging.getLogger("taskq.client")
 
@@ -74,6 +75,16 @@ class Shape:
     def other(self, value: Any) -> Mismatch:
         """The error for a value of another type."""
         return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
+
+    def schema(self, definitions: Definitions) -> JsonSchema:
+        """The JSON Schema of its data. A check by it must accept all that `read` does."""
+        return {}
+
+    def key_form(self) -> str:
+        """How a program without the annotation gets the data that `write` would give, which goes
+        into a unique key: "plain" as it is, as an "integer", or by a format of JSON Schema. For a
+        list it is that of the members. Empty if there is no way."""
+        return ""
 
 
 class ClassShape(Shape):

@@ -55,10 +55,11 @@ class Types:
     def shape(self, key_types: tuple[type, ...]) -> CallShape:
         """The shapes for a codec; see `Shapes`."""
         if key_types not in self._by_codec:
-            self._by_codec[key_types] = self._make(key_types)
+            self._by_codec[key_types] = self.new_shape(key_types)
         return self._by_codec[key_types]
 
-    def _make(self, key_types: tuple[type, ...]) -> CallShape:
+    def new_shape(self, key_types: tuple[type, ...]) -> CallShape:
+        """The same from the annotations as they evaluate now."""
         title = getattr(self._function, "__qualname__", "")
         if self._function is None or self.signature is None:
             return CallShape(title, key_types, other=ByClass(key_types))
@@ -123,6 +124,7 @@ class CallShape:
                 if parameter.kind is not Parameter.POSITIONAL_ONLY:
                     self._named[parameter.name] = shape
         self._reads = strict or any(shape.converts for _, shape in parameters)
+        self.parameters = parameters
         self.result = result
 
     def each(
@@ -144,7 +146,7 @@ class CallShape:
         try:
             return whole(place, shape.write, value)
         except Mismatch as mismatch:
-            is_hint = self._is_hint(shape)
+            is_hint = self.is_hint(shape)
             if isinstance(mismatch, Changed) or ((shape.converts or self._strict) and not is_hint):
                 raise
             try:
@@ -154,7 +156,7 @@ class CallShape:
             self.warn_once(shape, f"argument {mismatch}; it is sent as it is")
             return data
 
-    def _is_hint(self, shape: Shape) -> bool:
+    def is_hint(self, shape: Shape) -> bool:
         """Whether an annotation converts what fits, and refuses nothing."""
         return self._is_hidden or isinstance(shape, Derived)
 
@@ -174,7 +176,7 @@ class CallShape:
         try:
             return whole(place, shape.read, data) if shape.converts or self._strict else data
         except Mismatch:
-            if self._is_hint(shape):
+            if self.is_hint(shape):
                 return data
             raise
 

@@ -45,6 +45,9 @@ class Untyped(Shape):
     def read(self, data: Any) -> Any:
         return data
 
+    def key_form(self) -> str:
+        return "plain"
+
 
 class Unresolved(Untyped):
     """The annotation cannot be evaluated. Only plain data travels: the function would get text

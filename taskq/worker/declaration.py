@@ -1,4 +1,4 @@
-"""Tells the cluster the schedules in the code of a worker's app. The worker runs tasks in any
+"""Tells the cluster the schedules and the functions of a worker's app. The worker runs tasks in any
 case."""
 
 from __future__ import annotations
@@ -7,33 +7,52 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from typing import Any
 
 from taskq.errors import RETRYABLE, ErrorCode, RequestRefused, TaskqError
+from taskq.limits import HIDE_ARGS_HEADER, LIMITS_HEADER, MAX_RETRIES_DEFAULT
+from taskq.messages.catalogue import Published, PublishFunctions, digest_only
 from taskq.messages.schedules import (
     Declared,
     DeclareRelease,
-    DeclareSchedules,
     older_form,
     probe_of,
 )
+from taskq.results import ClaimedTask
 
 _log = logging.getLogger("taskq.worker")
 
 # Between two tries: the cluster may be away, or wait for its upgrade.
 RETRY_SECS = 5.0
-# The pause doubles up to this while the worker waits for feature level 3, or for the end of the
+# The pause doubles up to this while the worker waits for a feature level, or for the end of the
 # workers of a later release.
 RETRY_SECS_MAX = 60.0
 _PASSING = RETRYABLE | {ErrorCode.UNKNOWN_MESSAGE, ErrorCode.DEADLINE_EXCEEDED}
+_LACKS: dict[str, Callable[[ClaimedTask], bool]] = {
+    "hide_args": lambda task: HIDE_ARGS_HEADER not in task.headers,
+    "limits": lambda task: LIMITS_HEADER not in task.headers,
+    "unique": lambda task: task.has_unique is False,
+    # Any other number was chosen by the submit.
+    "max_retries": lambda task: task.attempt == 1 and task.retries_left == MAX_RETRIES_DEFAULT,
+}
 
-Send = Callable[[DeclareRelease | DeclareSchedules], Awaitable[Declared]]
+Send = Callable[[Any], Awaitable[Any]]
 
 
 async def declare(send: Send, command: DeclareRelease, began: float) -> None:
     """Sends it until the cluster has decided, and logs what became of it. A cluster below feature
     level 3 gets the older form once. An app without schedules declares too, because it may have had
     some, but is silent about refusals. `began`: when the worker started, by `time.monotonic`."""
-    declaration, pause = _Declaration(send, command), RETRY_SECS
+    await _repeat(_Declaration(send, command), began)
+
+
+async def publish(send: Send, command: PublishFunctions, began: float) -> None:
+    """The same for the functions. A cluster below feature level 4 gets them after its upgrade."""
+    await _repeat(_Publication(send, command), began)
+
+
+async def _repeat(declaration: _Declaration | _Publication, began: float) -> None:
+    pause = RETRY_SECS
     while True:
         age = time.monotonic() - began
         if await declaration.attempt(int(age * 1000) if age >= RETRY_SECS else 0):
@@ -94,6 +113,48 @@ class _Declaration:
             _log.warning("Could not declare the schedules; the worker keeps trying. %s", error)
             self._warned = True
         return False
+
+
+class _Publication:
+    """The attempts of one worker to publish its functions."""
+
+    def __init__(self, send: Send, command: PublishFunctions) -> None:
+        self._send, self._command = send, command
+        self._was_outdated = False
+        self.was_answered = False
+
+    async def attempt(self, age_ms: int) -> bool:
+        """Returns whether it was the last."""
+        command = self._command._replace(age_ms=age_ms)
+        try:
+            answer: Published = await self._send(digest_only(command))
+            if answer.wanted:
+                answer = await self._send(command)
+        except TaskqError as error:
+            self.was_answered |= _code_of(error) == ErrorCode.UNKNOWN_MESSAGE
+            if is_final := _code_of(error) not in _PASSING:
+                _log.error("The cluster refused the functions of %s: %s", command.app, error)
+            return is_final
+        if answer.changed:
+            _log.info("Published the functions of %s.", command.app)
+        if answer.outdated and not self._was_outdated:
+            text = f"The cluster keeps the functions of {command.app} from a later deploy"
+            until = " until its workers have stopped" if answer.repeat else ""
+            _log.info("%s%s. To go back to these now: taskq schedules sync --force.", text, until)
+        self.was_answered, self._was_outdated = True, answer.outdated
+        return not answer.repeat
+
+
+def warn_of_lacking(task: ClaimedTask, safeguards: frozenset[str]) -> bool:
+    """Warns if a task has come without these options of its decorator. Returns whether it has."""
+    lacking = ", ".join(sorted([name for name in safeguards if _LACKS[name](task)]))
+    if lacking:
+        _log.warning(
+            f"A task {task.name} was submitted without its decorator's {lacking}."
+            f" To apply them, submit it by POST /v1/queues/{task.queue}/functions/{task.name}, or"
+            " with taskq submit --function."
+        )
+    return bool(lacking)
 
 
 def _below_level_3(answer: Declared) -> Iterator[str]:

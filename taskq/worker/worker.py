@@ -45,7 +45,7 @@ from taskq.messages.steps import PutSteps, StepsStored
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import ClaimedTask
 from taskq.worker import step_requests
-from taskq.worker.declaration import declare
+from taskq.worker.declaration import declare, publish, warn_of_lacking
 from taskq.worker.executors import signals
 from taskq.worker.executors.batches import Batches
 from taskq.worker.executors.executor import EXECUTORS, Executor, TaskRun
@@ -171,6 +171,8 @@ class Worker:
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link
         self._schedules = work.load.schedules() if link is None else None
+        self._catalogue = work.load.catalogue(self._schedules)
+        self._safeguards = work.load.safeguards()  # of the names without a warning so far
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting: asyncio.Task[None] | None = None
         self._may_probe = link is None
@@ -336,6 +338,9 @@ class Worker:
         _log.info("Worker %s: %s, %d at a time.", self.name, queues, self._concurrency)
         if names := self.workload.names:
             _log.info("Tasks: %s.", ", ".join(names))
+        if self._catalogue is not None:
+            functions = self._catalogue._replace(worker_id=self._worker_id)
+            self._keeper.spawn(publish(self._client.call, functions, began))
         if self._schedules is not None:
             command = self._schedules._replace(worker_id=self._worker_id)
             await declare(self._client.call, command, began)
@@ -366,6 +371,8 @@ class Worker:
                 continue
             if task is not claimed:
                 self._keeper.held[task.token].task = task
+            if task.name in self._safeguards and warn_of_lacking(task, self._safeguards[task.name]):
+                del self._safeguards[task.name]
             if self._weights:
                 self._weights.taken(task)
             if metering.is_expected and not self._may_keep(task):

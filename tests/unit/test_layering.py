@@ -74,7 +74,7 @@ ADAPTERS = ("taskq/outbox/in_django.py", "taskq/outbox/in_sqlalchemy.py")
 FOREIGN_PRIVATE = {"_args", "_cache", "_context", "_fields", "_make", "_replace"}
 
 # The folders of the machine's features. Of the rest of the machine only `features.py` knows them.
-FEATURES = ("output", "steps", "schedules", "maps", "flow")
+FEATURES = ("output", "steps", "schedules", "maps", "flow", "catalogue")
 # Keys of records that are not there at all times, or tell only a part of a task.
 STORE_KEYS = {f"keys.{name}" for name in ("TASK", "BUNDLE", "CLAIM", "PAYLOAD", "RESULT")}
 # The modules that others may import of the store. The rest know where a task is.

@@ -21,6 +21,7 @@ from chaos.attack.gateway.callers import (
     end_of,
     together,
 )
+from chaos.attack.queues import NAME
 from chaos.attack.samples import QUEUE, request
 from chaos.attack.scene import HOLDERS, REVOKE_SECS, Scene
 from chaos.attack.tries import Tries
@@ -28,6 +29,7 @@ from cluster.gateway.grpc.messages import class_of
 from cluster.gateway.grpc.schema import rows
 from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.views import VIEWS
+from cluster.gateway.rest.functions import CALL_PATH, DOCUMENT_PATH
 from taskq.commands import ClaimTask, GetStats, QueryStatus, SubmitTask
 from taskq.registry import MESSAGE_OF, ROUTES
 from taskq.roles import may_send
@@ -35,6 +37,7 @@ from taskq.roles import may_send
 NO_KEY = "UNAUTHENTICATED"
 DENIED = "PERMISSION_DENIED"
 EVENTS = f"/v1/events?queue={QUEUE}"
+CALL = CALL_PATH.format(queue=QUEUE, name=NAME)
 _BEGIN = class_of("WorkRequest")(begin={"queues": [QUEUE]}).SerializeToString()
 
 
@@ -52,6 +55,7 @@ async def no_key(scene: Scene, tries: Tries) -> None:
             *(rpc.ask(None, request(row)) for row in rows()),
             *_whole_page(http, PAGE),
             http.send("GET", EVENTS),
+            *_functions(http, None),
             http.send("POST", f"/v1/queues/{QUEUE}/tasks", content=b"{not JSON"),
             rpc.send("SubmitTask", b"\xff not protobuf"),
             rpc.send("Work", _BEGIN),
@@ -111,7 +115,7 @@ async def revoked_key(scene: Scene, tries: Tries) -> None:
         for wait in going_on:
             tries.admit(f"a call with a revoked key goes on: {wait.get_coro()}")
             wait.cancel()
-        asked = [*_whole_page(http, login), http.send("GET", EVENTS, key)]
+        asked = [*_whole_page(http, login), http.send("GET", EVENTS, key), *_functions(http, key)]
         asked += [one.ask(key, GetStats()) for one in (http, rpc) * 3]
         expect(tries, await together(asked), NO_KEY)
 
@@ -128,6 +132,7 @@ async def small_role(scene: Scene, tries: Tries) -> None:
             asked += [rpc.ask(key, request(row)) for row in rows() if not may_send(role, row)]
         asked += [rpc.send("Work", _BEGIN, scene.keys[one]) for one in ("viewer", "producer")]
         asked.append(http.send("GET", EVENTS, scene.keys["worker"]))
+        asked += _functions(http, scene.keys["worker"])
         login = await http.log_in(scene.keys["viewer"])
         for name, body in page_actions(QUEUE, str(uuid4()), str(uuid4())).items():
             asked.append(http.send("POST", f"/page/act/{name}", json=body, headers=login))
@@ -151,6 +156,11 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         "weigh_lane": {"lane": queue, "weight": 2},
     }
     return {name: bodies[name] for name in ACTIONS}
+
+
+def _functions(http: Http, key: str | None) -> list[Awaitable[Answer]]:
+    """The routes of the catalogue that stand for no message."""
+    return [http.send("POST", CALL, key, json={}), http.send("GET", DOCUMENT_PATH, key)]
 
 
 def _whole_page(http: Http, headers: dict[str, str]) -> list[Awaitable[Answer]]:

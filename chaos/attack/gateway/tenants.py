@@ -15,13 +15,14 @@ from uuid import UUID
 
 from chaos.attack import queues
 from chaos.attack.gateway.callers import Answer, Grpc, Http, callers, end_of, has_route, together
-from chaos.attack.gateway.keys import DENIED, EVENTS, expect, page_actions
+from chaos.attack.gateway.keys import CALL, DENIED, EVENTS, expect, page_actions
 from chaos.attack.queues import OURS, REFUSED, Theirs
-from chaos.attack.samples import QUEUE
+from chaos.attack.samples import QUEUE, publication
 from chaos.attack.scene import Scene
 from chaos.attack.stranger import Stranger
 from chaos.attack.tries import Tries
 from cluster.gateway.page.views import VIEWS
+from cluster.gateway.rest.functions import CALL_PATH, DOCUMENT_PATH
 from taskq import commands
 from taskq.messages import flow
 from taskq.messages.search import SearchTasks
@@ -49,6 +50,8 @@ async def other_tenant(scene: Scene, tries: Tries) -> None:
             await owner.ask(heartbeat)
         await _page(scene, tries, http, theirs)
         await _idempotency_keys(scene, tries, http)
+        await owner.ask(heartbeat)
+        await _functions(scene, tries, http, theirs)
         events = await http.send("GET", EVENTS, scene.keys["our_producer"])
         stream = await end_of(await rpc.work(scene.keys["our_worker"], QUEUE))
         expect(tries, (events, stream), DENIED)
@@ -132,6 +135,32 @@ async def _page(scene: Scene, tries: Tries, http: Http, theirs: Theirs) -> None:
             answer = await http.send("POST", f"/page/act/{name}", json=body, headers=login)
             is_refused = answer.code in REFUSED or answer.document.get("done") == 0
             tries.judge(is_refused, answer.code or "no effect", str(answer))
+
+
+async def _functions(scene: Scene, tries: Tries, http: Http, theirs: Theirs) -> None:
+    """Their function is called and looked for. Ours have definitions that no worker writes."""
+    ours = scene.keys["our_producer"]
+
+    async def call(name: str) -> Answer:
+        path = CALL_PATH.format(queue=OURS, name=name)
+        return await http.send("POST", path, ours, json={"kwargs": {"value": "a" * 60 + "!"}})
+
+    asked = [http.send("POST", CALL, key, json={}) for key in (ours, scene.keys["viewer"])]
+    asked.append(http.send("GET", f"{DOCUMENT_PATH}?queue={QUEUE}", ours))
+    expect(tries, await together(asked), DENIED)
+    _shows_nothing(tries, await call(queues.NAME[:-1]), theirs)  # among similar names
+    loop = {"anyOf": [{"$ref": "#/$defs/loop"}] * 50}
+    async with await queues.holder(scene, scene.client_ports[0], "our_worker") as worker:
+        await worker.ask(publication(OURS, "moved", options={"queue": QUEUE}))
+        expect(tries, [await call("moved")], "WRONG_STATE")
+        for schema in (loop, {"pattern": "^(a+)+$"}, {"$ref": "outside.json"}):
+            await worker.ask(publication(OURS, "odd", schema, **{"$defs": {"loop": loop}}))
+            answer = await call("odd")
+            tries.judge(not answer.code, "no effect", f"with the schema {schema}: {answer}")
+    _shows_nothing(tries, await http.send("GET", DOCUMENT_PATH, ours), theirs)
+    whole = await http.send("GET", DOCUMENT_PATH, scene.keys["admin"])
+    is_sound = CALL in whole.document.get("paths", ()) and "outside.json" not in str(whole.document)
+    tries.judge(is_sound, "no effect", f"our definitions spoil the document: {whole}")
 
 
 async def _idempotency_keys(scene: Scene, tries: Tries, http: Http) -> None:

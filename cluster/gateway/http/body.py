@@ -18,7 +18,7 @@ from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect, Request
 from starlette.types import Message, Receive, Send
 
-from cluster.gateway.http.pacing import Pacer, Steps, Value
+from cluster.gateway.http.pacing import Pacer
 from cluster.gateway.http.port import ConnectionControl
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.upstream.broker import Caller
@@ -26,6 +26,7 @@ from cluster.gateway.upstream.keys import KeyCheck, Rights
 from cluster.gateway.upstream.memory import Memory, Reservation, answer_memory
 from taskq.errors import ErrorCode, PermissionDenied
 from taskq.limits import KIB, MIB
+from taskq.primitives.slices import Steps, Value
 
 # Where the ASGI scope has the `Body` of its request.
 SCOPE_NAME = "taskq.body"

@@ -9,29 +9,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Generator
 from time import monotonic
-from typing import TypeVar
 
 from cluster.gateway.upstream.large_commands import Activity
-
-Value = TypeVar("Value")
-Steps = Generator[None, None, Value]
+from taskq.primitives.slices import Steps, Value
 
 # Most requests are done within their first slice. Seconds.
 FIRST_SLICE_SECS = 0.002
 SLICE_SECS = 0.0003
 PAUSE_SECS = 0.002
-
-
-def finish(steps: Steps[Value]) -> Value:
-    """The result of work that is known to be short."""
-    try:
-        while True:
-            next(steps)
-    except StopIteration as end:
-        value: Value = end.value
-        return value
 
 
 class Pacer:

@@ -14,7 +14,6 @@ from typing import Any
 
 import msgpack
 
-from cluster.gateway.http.pacing import Steps, finish
 from cluster.gateway.rest.json_text import (
     BASE64_SUFFIX,
     JsonParser,
@@ -26,6 +25,7 @@ from cluster.gateway.rest.json_text import (
     write_json,
 )
 from taskq.app.arguments import CONTENT_TYPE_BYTES
+from taskq.primitives.slices import Steps, finish
 from taskq.typed.codec import CONTENT_TYPE_HEADER, DEPTH_MAX, JSON, codec_of
 
 # The properties of a submit that become its payload together.

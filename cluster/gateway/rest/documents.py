@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 
-from cluster.gateway.http.pacing import Steps, finish
 from cluster.gateway.http.problem import problem_from
 from cluster.gateway.rest.contents import content_text, read_content, read_payload
 from cluster.gateway.rest.fields import (
@@ -41,6 +40,7 @@ from taskq.limits import HIDE_ARGS_HEADER
 from taskq.messages.flow import PutLimit
 from taskq.messages.output import Entry, LogLine
 from taskq.messages.steps import GRAPH_NAME, Step
+from taskq.primitives.slices import Steps, finish
 from taskq.results import BatchReply, Cause, ClaimedTask, TaskDetails
 from taskq.text.rate import parse_rate
 from taskq.text.waiting_text import waiting_text

@@ -17,7 +17,6 @@ from starlette.responses import Response
 
 from cluster.gateway.http.body import ResponseSender, body_of
 from cluster.gateway.http.caller import caller_of
-from cluster.gateway.http.pacing import finish
 from cluster.gateway.http.problem import BadRequest
 from cluster.gateway.rest.dead_letters import PLACE_SIZE, end_of_dead, next_dead, place_for
 from cluster.gateway.rest.documents import fields_by_name, reply_text
@@ -28,6 +27,7 @@ from cluster.gateway.upstream.context import Context
 from taskq.commands import ListQueues, ListTasks
 from taskq.errors import TaskqError
 from taskq.limits import MIB
+from taskq.primitives.slices import finish
 from taskq.results import QueueView, TaskView
 
 log = structlog.get_logger(__name__)

@@ -22,8 +22,8 @@ import re
 from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Any
 
-from cluster.gateway.http.pacing import Steps
 from taskq.limits import FRAME_SIZE_MAX
+from taskq.primitives.slices import Steps
 
 # Arrays and objects inside each other, in a payload, a result or a value of a map.
 DEPTH_MAX = 200

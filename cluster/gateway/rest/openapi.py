@@ -17,6 +17,14 @@ from cluster.gateway.rest.documents import (
     makes_task,
 )
 from cluster.gateway.rest.fields import ALIASES, TERM_SCHEMAS, Field, Schema
+from cluster.gateway.rest.functions import (
+    CALL_PATH,
+    CHECK,
+    DOCUMENT_PATH,
+    OPTION_FIELDS,
+    OUTCOME,
+    WAIT,
+)
 from cluster.gateway.rest.output import RunWrite
 from cluster.gateway.rest.requests import BYTES
 from cluster.gateway.rest.streams import EVENT_STREAM
@@ -29,8 +37,9 @@ from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import ListOf, Maybe, TermTexts, Time, file_of, kinds_of, meaning_of, record_in
 from taskq.limits import BATCH_COUNT_MAX, FRAME_SIZE_MAX
 from taskq.messages.flow import NewTask, PutLimit
-from taskq.messages.mailbox import Answer
+from taskq.messages.mailbox import Answer, Deliver
 from taskq.messages.maps import Pair
+from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Cause, ClaimedTask, Done
 
@@ -58,6 +67,12 @@ A name in a path that is `.` or `..`, or has a slash, is written as `-` and give
 An API key goes into the header `Authorization: Bearer KEY`, if the node requires one."""
 # Bodies that have other fields than their command.
 _BODIES: dict[Way, type] = {Way.WRITE: RunWrite, Way.SIGNAL: NewSignal}
+_IDEMPOTENCY_KEY = {
+    "name": "Idempotency-Key",
+    "in": "header",
+    "schema": {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"},
+    "description": "A repeated request with the same key is carried out only once",
+}
 _RATE: Schema = {
     "type": "string",
     "maxLength": RATE_LENGTH_MAX,
@@ -73,6 +88,8 @@ def openapi(version: str) -> dict[str, Any]:
         operation = _stream(route) if route.way is Way.STREAM else _operation(route, schemas)
         paths.setdefault(route.path, {})[route.method.lower()] = operation
     paths["/v1/events"] = {"get": _events()}
+    paths[CALL_PATH]["post"] = _call(paths, schemas)
+    paths[DOCUMENT_PATH] = {"get": _functions_document()}
     errors = {
         str(status): {
             "description": about,
@@ -123,6 +140,46 @@ def _events() -> dict[str, Any]:
             },
             **_errors(),
         },
+    }
+
+
+def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
+    """The call of any function. `functions_openapi.py` makes one of it for each function."""
+    submit, view = schemas["Submit"]["properties"], schemas["TaskView"]["properties"]
+    about = "How long to wait for the end of the task, to answer with its state and result"
+    wait = WAIT.json_type.schema | {"description": about}
+    options = {name: submit[name] for name in OPTION_FIELDS} | {"wait": wait}
+    schemas["CallOptions"] = {"type": "object", "properties": options}
+    called = schemas["Submitted"]["properties"] | {name: view[name] for name in OUTCOME}
+    answer = {"type": "object", "properties": called, "required": ["task_id", "joined"]}
+    arguments = {"type": "object", "properties": {"kwargs": submit["kwargs"]}}
+    body = {"allOf": [{"$ref": "#/components/schemas/CallOptions"}, arguments]}
+    in_path = [one for one in paths[CALL_PATH]["get"]["parameters"] if one["in"] == "path"]
+    return {
+        "operationId": "post_queues_queue_functions_name",
+        "summary": "Call a function with its own options",
+        "description": "Checks the arguments, and submits a task with the options of the function's"
+        " decorator. Options in the body override them.",
+        "tags": ["queues"],
+        "parameters": [*in_path, _IDEMPOTENCY_KEY],
+        "requestBody": {"required": False, "content": {JSON_TYPE: {"schema": body}}},
+        "responses": {
+            "200": _answer("The task already existed", answer),
+            "201": _answer("The task was created", answer),
+            **_errors(),
+        },
+    }
+
+
+def _functions_document() -> dict[str, Any]:
+    queue = fields_by_name(SubmitTask)["queue"].json_type.schema
+    return {
+        "operationId": "get_functions_openapi",
+        "summary": "Describe the published functions in OpenAPI",
+        "description": "A document from which generators make typed clients of your app.",
+        "tags": ["functions"],
+        "parameters": [{"name": "queue", "in": "query", "schema": queue}],
+        "responses": {"200": _answer("The document", {"type": "object"}), **_errors()},
     }
 
 
@@ -202,10 +259,7 @@ def _operation(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         schema: Schema = {"type": "string", "enum": ["base64"]}
         parameters.append({"name": BYTES, "in": "query", "schema": schema, "description": about})
     if is_repeatable(route.command):
-        about = "A repeated request with the same key is carried out only once"
-        schema = {"type": "string", "minLength": 1, "maxLength": 255, "pattern": "^[!-~]+$"}
-        header = {"name": "Idempotency-Key", "in": "header", "schema": schema}
-        parameters.append({**header, "description": about})
+        parameters.append(_IDEMPOTENCY_KEY)
     return {**operation, "parameters": parameters} if parameters else operation
 
 
@@ -286,6 +340,9 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
             "additionalProperties": False,
         }
         schema = {"anyOf": [one, many]}
+    if route.command in (Signal, Deliver):
+        about = "true: refuse a value that does not fit the type that the workflow has published"
+        schema["properties"][CHECK] = {"type": "boolean", "description": about}
     if route.way is Way.CLAIM:
         # Who has registered a worker gives all three; the gateway stands in for others.
         names = ["worker_id", "claim_number", "lowest_unanswered"]

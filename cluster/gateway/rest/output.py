@@ -16,7 +16,6 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.http.body import Body, body_of
-from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, Problem, problem_from
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
@@ -44,6 +43,7 @@ from taskq.messages.output import (
     WriteValues,
 )
 from taskq.messages.steps import MaybeName
+from taskq.primitives.slices import Steps
 from taskq.results import ProgressDone, ProgressOf
 
 # How long one question waits at the node.

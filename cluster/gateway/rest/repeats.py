@@ -19,7 +19,6 @@ from typing import Any
 
 from starlette.requests import Request
 
-from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import Problem
 from cluster.gateway.rest.json_text import is_short
 from cluster.gateway.upstream.broker import GATEWAY, Broker, Caller
@@ -32,6 +31,7 @@ from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
 from taskq.levels import KEYED_IDS
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.primitives.slices import Steps
 from taskq.results import BatchReply, MemberView
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.typed.codec import CONTENT_TYPE_HEADER

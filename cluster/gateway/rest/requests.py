@@ -18,7 +18,6 @@ from starlette.datastructures import Headers
 from starlette.requests import Request
 
 from cluster.gateway.http.body import body_of
-from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import JSON_TYPE, BadRequest, Problem
 from cluster.gateway.rest.contents import CALL_NAMES
 from cluster.gateway.rest.documents import fields_by_name, is_content
@@ -34,6 +33,7 @@ from cluster.gateway.rest.json_text import (
 )
 from taskq.errors import ErrorCode
 from taskq.fields import Bool, Int, ListOf, StateNumber, Time, core_of
+from taskq.primitives.slices import Steps
 from taskq.registry import MESSAGES, Route
 
 # A parameter of every request whose answer has payloads or results.

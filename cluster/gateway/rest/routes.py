@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Mapping
@@ -17,7 +16,7 @@ from uuid import UUID
 import msgspec
 from starlette import routing
 from starlette.convertors import PathConvertor, register_url_convertor
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.http.application import Handler, Resource
@@ -34,6 +33,14 @@ from cluster.gateway.rest.documents import (
     reply_text,
 )
 from cluster.gateway.rest.events import Events
+from cluster.gateway.rest.functions import (
+    CALL_PATTERN,
+    DOCUMENT_PATH,
+    Calls,
+    signal_check,
+    take_check,
+)
+from cluster.gateway.rest.functions_openapi import describe
 from cluster.gateway.rest.openapi import openapi
 from cluster.gateway.rest.output import Output, RunWrite, write_command
 from cluster.gateway.rest.repeats import repeatable
@@ -44,7 +51,7 @@ from cluster.gateway.rest.requests import (
     read_query,
     value_of,
 )
-from cluster.gateway.rest.streams import Streams, hung_up
+from cluster.gateway.rest.streams import Streams, unless_gone
 from cluster.gateway.rest.submits import Submits
 from cluster.gateway.rest.talking import NewSignal, location_of, status_of
 from cluster.gateway.upstream.broker import Caller
@@ -58,6 +65,7 @@ from taskq.messages.flow import PutLimit
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.maps import Pair, SetKey
 from taskq.messages.schedules import PutSchedule
+from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
 from taskq.telemetry.trace_context import carrying, context_of
@@ -81,6 +89,7 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
         methods.setdefault(route.pattern, {})[route.method] = partial(handlers.answer, route)
+    methods[CALL_PATTERN]["POST"] = Calls(context.broker).answer
     parts = openapi(context.settings.version)
     document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
 
@@ -90,6 +99,7 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
 
     return [
         routing.Route("/openapi.json", Resource({"GET": described})),
+        routing.Route(DOCUMENT_PATH, Resource({"GET": partial(describe, context.broker, parts)})),
         routing.Route("/try", Resource({"GET": _try_page()})),
         routing.Route("/v1/events", Resource({"GET": Events(context, streams).answer})),
         *(routing.Route(path, Resource(found)) for path, found in methods.items()),
@@ -154,12 +164,15 @@ class _Handlers:
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         rate = given.get("rate")
+        is_checked = route.command is Signal and take_check(given)
         names = names_in_path(request)
         command = await body_of(request).paced(
             command_of(route.command, given, _fixed(route, names))
         )
         if route.method == "PUT" and type(command) is SetKey and command.key is None:
             raise ValueError("key: is required")  # without one the value would be appended
+        if is_checked:
+            await self._check(request, caller, command)
         place = f"{request.method} {route.path.format_map(names)}"
         reply = await self._call(request, caller, repeatable(request, place, command))
         response = await _response(request, route, reply)
@@ -170,8 +183,11 @@ class _Handlers:
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         fixed = _fixed(route, names_in_path(request))
+        is_checked = take_check(given)
         *fields, wait_ms = await body_of(request).paced(command_of(NewSignal, given, fixed))
         command = repeatable(request, route.path, Deliver(*fields))
+        if is_checked:
+            await self._check(request, caller, command)
         command = carrying(command, context_of(request.headers.items()))
         sent = await self._broker.call(caller, command._replace(ask=wait_ms is not None))
         if wait_ms is None:
@@ -182,6 +198,9 @@ class _Handlers:
         except TaskqError:  # an error would make the client send the signal again
             answer = Answer(sent.task_id)
         return await _answer_response(request, route, question, answer)
+
+    async def _check(self, request: Request, caller: Caller, signal: Signal | Deliver) -> None:
+        await body_of(request).paced(await signal_check(partial(self._broker.call, caller), signal))
 
     async def _read_answer(
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
@@ -254,7 +273,7 @@ class _Handlers:
             return await _response(request, route, reply)
 
         try:
-            response: Response = await _unless_gone(request, answer())
+            response: Response = await unless_gone(request, answer())
         except BaseException:
             if reply is not None:
                 self._broker.release(caller, reply)
@@ -270,23 +289,8 @@ class _Handlers:
     async def _call(self, request: Request, caller: Caller, command: Any) -> Any:
         call = self._broker.call(caller, command, room=body_of(request).answer.room)
         if getattr(command, "wait_ms", 0):
-            return await _unless_gone(request, call)
+            return await unless_gone(request, call)
         return await call
-
-
-async def _unless_gone(request: Request, call: Any) -> Any:
-    """What the call gives, unless the client hangs up before. Then the call is cancelled."""
-    answer = asyncio.ensure_future(call)
-    gone = asyncio.ensure_future(hung_up(request.receive))
-    try:
-        await asyncio.wait({answer, gone}, return_when=asyncio.FIRST_COMPLETED)
-        if gone.done():
-            raise ClientDisconnect
-        return answer.result()
-    finally:
-        for task in (answer, gone):
-            task.cancel()
-        await asyncio.gather(answer, gone, return_exceptions=True)
 
 
 def _claim_in(request: Request) -> tuple[bytes, int]:

@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing
+from typing import Any
 
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -101,3 +103,18 @@ class _EventResponse(Response):
     async def _send(self, send: Send, data: bytes) -> None:
         async with self._sending:  # large data goes in pieces
             await send({"type": "http.response.body", "body": data, "more_body": True})
+
+
+async def unless_gone(request: Request, call: Any) -> Any:
+    """What the call gives, unless the client hangs up before. Then the call is cancelled."""
+    answer = asyncio.ensure_future(call)
+    gone = asyncio.ensure_future(hung_up(request.receive))
+    try:
+        await asyncio.wait({answer, gone}, return_when=asyncio.FIRST_COMPLETED)
+        if gone.done():
+            raise ClientDisconnect
+        return answer.result()
+    finally:
+        for task in (answer, gone):
+            task.cancel()
+        await asyncio.gather(answer, gone, return_exceptions=True)

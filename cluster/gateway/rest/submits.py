@@ -9,7 +9,6 @@ from starlette.responses import JSONResponse, Response
 
 from cluster.gateway.http.body import body_of
 from cluster.gateway.http.caller import prefix_of
-from cluster.gateway.http.pacing import Steps
 from cluster.gateway.http.problem import JSON_TYPE
 from cluster.gateway.rest import repeats
 from cluster.gateway.rest.documents import (
@@ -26,6 +25,7 @@ from taskq.errors import NotFound
 from taskq.keyed_ids import FINGERPRINT, keyed_id
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.primitives.slices import Steps
 from taskq.results import Submitted
 from taskq.telemetry.trace_context import carrying, context_of
 
@@ -55,7 +55,14 @@ class Submits:
         self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
     ) -> Response:
         task = await body_of(request).paced(read_task(given, queue, key))
-        has_terms = _has_terms(task)
+        document, status = await self.send(request, caller, task, key)
+        return JSONResponse(document, status, location_of(request, document))
+
+    async def send(
+        self, request: Request, caller: Caller, task: NewTask, key: str | None
+    ) -> tuple[dict[str, Any], int]:
+        """Submits one task, which has the id of `key`. Returns the answer and its status."""
+        has_terms, queue = _has_terms(task), task.queue
         if key is not None:
             (task,) = await self._repeats.checked([task])
         new_id = keyed_id(queue, task.id) if task.id and FINGERPRINT in task.terms else task.id
@@ -67,8 +74,7 @@ class Submits:
         else:
             reply = await self._broker.call(caller, _without_terms(task))
         document = write_reply(reply if has_terms else Submitted(reply.task_id))
-        where = {"Location": f"{prefix_of(request)}/v1/tasks/{document['task_id']}"}
-        return JSONResponse(document, 200 if known else 201, where)
+        return document, 200 if known else 201
 
     async def _many(
         self, request: Request, caller: Caller, queue: str, given: dict[str, Any], key: str | None
@@ -94,6 +100,11 @@ class Submits:
         except NotFound:
             return False
         return True
+
+
+def location_of(request: Request, document: dict[str, Any]) -> dict[str, str]:
+    """The header that names a submitted task."""
+    return {"Location": f"{prefix_of(request)}/v1/tasks/{document['task_id']}"}
 
 
 def read_task(given: dict[str, Any], queue: str, key: str | None) -> Steps[NewTask]:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from functools import partial
 from hashlib import sha256
+from itertools import compress
 from typing import Any
 
 from cluster.server.access.tenants import MAKE_TASKS, Tenants, with_pattern
@@ -26,6 +27,7 @@ from taskq.machine.machine import Machine
 from taskq.machine.steps.answers import read_answer
 from taskq.machine.store.task import shown
 from taskq.messages.actions import StopWorker
+from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.flow import PauseRun
 from taskq.messages.mailbox import ReadAnswer
 from taskq.registry import MESSAGE_OF, By, Message
@@ -111,6 +113,9 @@ def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[An
             if type(command) is Refusal:
                 session.deliver(tag, command)
                 return
+        elif type(command) is PublishFunctions:  # a worker may serve only some queues of its app
+            own = list(compress(command.functions, map(scope.covers, command.queues)))
+            command = command._replace(functions=own, tenant=scope.pattern)
         if type(command) in _OF_WORKERS:
             command = command._replace(worker_id=scope.known_as(command.worker_id))
         handle(session, tag._replace(request=request._replace(command=command, scope=scope)))

@@ -12,6 +12,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from taskq.app.periodic import send_declaration
+from taskq.app.publishing import send_publication
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
@@ -25,7 +26,7 @@ from taskq.cli.command import (
 from taskq.cli.completion import COMPLETION_TIMEOUT_SECS, queue_names
 from taskq.cli.flow.schedule_tables import next_text, schedule_parts, schedule_rows
 from taskq.cli.submit.option_flags import task_flags
-from taskq.cli.submit.submit import payload_of, tell_joined
+from taskq.cli.submit.submit import payload_of, tell_joined, with_headers
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text, show
 from taskq.cli.terminal.quantity import counted
 from taskq.client import Client
@@ -168,7 +169,7 @@ def put_schedule(
     given = {option: options.pop(option) for option in ScheduleOptions.__annotations__}
     when: Any = {option: value for option, value in given.items() if value is not None}
     payload, headers = payload_of(json_args, file)
-    options["headers"] = headers | options["headers"]
+    options["headers"] = with_headers(headers, options["headers"])
     spec = TaskSpec(name=task, payload=payload, **options)
     try:
         zone = translate(when.get("cron", "")).timezone or when["timezone"]
@@ -310,12 +311,14 @@ def sync_schedules(
 ) -> None:
     """Declare the schedules in an app's code, as a worker does.
 
-    The exit code is 1 if the cluster does not have them all afterwards.
+    It also publishes the app's functions. The exit code is 1 if the cluster does not have all
+    schedules afterwards.
     """
     app = load_app(target)
     command = app.worker_schedules()._replace(force=force)
     with connected(url_of(app, url), request_timeout) as client:
         answer = send_declaration(client, command)
+        send_publication(client, app.worker_catalogue(command))
     for text in answer.warnings:
         warn(text)
     if as_json:

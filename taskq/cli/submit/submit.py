@@ -10,6 +10,7 @@ from typing import Any, BinaryIO
 import click
 
 from taskq.app.application import App
+from taskq.catalogue.function import ALL_NAMES, read_function, with_similar
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
     DURATION,
@@ -26,9 +27,14 @@ from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.task import result_document, wait_for_result, write_result
 from taskq.cli.tasks.watch import TaskWatch
 from taskq.cli.terminal.output import note, print_answer, print_json
+from taskq.client import Client
 from taskq.client.handle import TaskHandle
 from taskq.client.options import OPTION_OF_TERM
 from taskq.client.submission import TaskSpec, make_command
+from taskq.errors import NotFound
+from taskq.messages.catalogue import GetFunction
+from taskq.primitives.slices import finish
+from taskq.text.encoding import decode
 from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON
 
 BYTES = "application/octet-stream"
@@ -39,13 +45,19 @@ def payload_of(json_args: str | None, file: BinaryIO | None) -> tuple[bytes, dic
     if json_args is not None and file is not None:
         raise click.UsageError("--json-args and --file cannot be used together.")
     if file is not None:
-        is_json = str(getattr(file, "name", "")).endswith(".json")
+        is_json = str(getattr(file, "name", "")).lower().endswith(".json")
         return file.read(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON if is_json else BYTES}
     if json_args is None:
         return b"", {}
     values = json_arguments(json_args)
     body = {"args": values} if isinstance(values, list) else {"kwargs": values}
     return json.dumps(body).encode(), {CONTENT_TYPE_HEADER: CONTENT_TYPE_JSON}
+
+
+def with_headers(own: dict[str, str], given: dict[str, str]) -> dict[str, str]:
+    """The headers of a payload with those of --header. As in HTTP, `Content-Type` sets the type."""
+    types = {one.lower(): given[one] for one in given if one.lower() == CONTENT_TYPE_HEADER}
+    return own | (types if own.get(CONTENT_TYPE_HEADER) == BYTES else {}) | given
 
 
 def json_arguments(text: str) -> list[Any] | dict[str, Any]:
@@ -76,6 +88,8 @@ def tell_joined(handle: TaskHandle, *, as_json: bool) -> dict[str, Any]:
 @click.argument("name", default="")
 @click.option("--app", "app_name", metavar="MODULE:APP", help="Take queue and options of the task"
               " from its app: --app shop:app shop.greet.")  # fmt: skip
+@click.option("--function", "is_function", is_flag=True, help="Apply the options that a worker has"
+              " published for NAME, and check the arguments.")  # fmt: skip
 @click.option("--json-args", metavar="JSON", help="Arguments: '[1, 2]' or '{\"path\": \"a.txt\"}'.")
 @click.option("--file", type=click.File("rb"), help="File with the payload; - is standard input.")
 @task_flags()
@@ -87,6 +101,7 @@ def submit_command(
     queue: str,
     name: str,
     app_name: str | None,
+    is_function: bool,
     json_args: str | None,
     file: BinaryIO | None,
     wait: bool,
@@ -105,13 +120,12 @@ def submit_command(
     \b
     taskq submit mails --json-args '["ann@example.org"]' --priority high
     taskq submit images resize --file photo.png --delay 5m
+    taskq submit --function shop shop.greet --json-args '{"name": "Ann"}'
     taskq submit --app shop:app shop.greet --json-args '["Ann"]'
 
-    With --app the first argument is the task. Its queue and options come from the app, unless a
-    flag overrides them.
-
-    Without --app the task has only the options of the flags. Those of @app.task or @app.workflow,
-    such as max_retries, timeout and unique, do not apply (docs/app.md).
+    With --function or --app, the options of @app.task apply unless a flag overrides them.
+    --function takes them from the cluster, and reads --file as --json-args. --app imports them;
+    then the first argument is the task. Otherwise the task has only the options of the flags.
     """
     payload, headers = payload_of(json_args, file)
     if timeout is not None and not wait:
@@ -120,18 +134,24 @@ def submit_command(
         raise click.UsageError("--no-output requires --wait.")
     spec: TaskSpec | None = None
     keys = AppKeys()
-    if app_name is not None:
+    said = {option: value for option, value in options.items() if on_command_line(option)}
+    if is_function:
+        if app_name is not None or not name:
+            raise click.UsageError("--function requires QUEUE and NAME, and excludes --app.")
+        arguments = _function_arguments(json_args, None if file is None else payload)
+    elif app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
-        said = {option: value for option, value in options.items() if on_command_line(option)}
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app = app_spec(app_name, (queue, name), arguments, said)
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
     else:
         _check_terms(options)
-        options["headers"] = headers | options["headers"]
+        options["headers"] = with_headers(headers, options["headers"])
     with connected(url, request_timeout) as client:
+        if is_function:
+            spec = _function_spec(client, GetFunction(queue, name), arguments, said)
         if spec is None:
             handle = client.submit(queue, payload, name=name, **options)
         else:
@@ -151,6 +171,35 @@ def submit_command(
         print_json(result_document(handle.id, result) | joined)
     else:
         write_result(result)
+
+
+def _function_arguments(json_args: str | None, file: bytes | None) -> list[Any] | dict[str, Any]:
+    if file is None:
+        return {} if json_args is None else json_arguments(json_args)
+    try:
+        return parse_arguments(decode(file))
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--file") from None
+
+
+def _function_spec(
+    client: Client,
+    question: GetFunction,
+    arguments: list[Any] | dict[str, Any],
+    given: Mapping[str, Any],
+) -> TaskSpec:
+    """The task of a published function. Raises NotFound or click.UsageError."""
+    try:
+        function = read_function(client.call(question))
+    except NotFound as error:
+        known = client.call(ALL_NAMES).functions
+        raise finish(with_similar(error, question.name, known)) from None
+    options = {name: None if value in ("", ("",)) else value for name, value in given.items()}
+    try:
+        named = arguments if isinstance(arguments, dict) else function.by_name(arguments, {})
+        return finish(function.spec(named, options))
+    except (TypeError, ValueError) as error:
+        raise click.UsageError(f"{error}.") from None
 
 
 def app_spec(

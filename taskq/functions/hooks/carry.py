@@ -61,6 +61,18 @@ class Carry:
             if header in headers and not _is_default(variable, _value(headers[header]))
         }
 
+    def as_data(self) -> dict[str, list[Any]]:
+        """The variables that are part of unique keys, each with its default if it has one."""
+        return {variable.name: _default_of(variable) for variable in self._in_keys.values()}
+
+    @staticmethod
+    def of_data(data: Mapping[str, list[Any]]) -> Carry:
+        """The reverse, as far as `in_keys` needs it."""
+        return Carry(
+            ContextVar(name, default=one[0]) if one else ContextVar(name)
+            for name, one in data.items()
+        )
+
     def warn_of_keys(self, task: str, names: Iterable[str]) -> None:
         """These variables have become part of a unique key. Warns once for each undecided one."""
         for name in sorted(self._undecided.intersection(names)):
@@ -87,12 +99,15 @@ def _value(text: str) -> Any:
         return text
 
 
-def _is_default(variable: ContextVar[Any], value: Any) -> bool:
+def _default_of(variable: ContextVar[Any]) -> list[Any]:
     try:
-        default = json_data(Context().run(variable.get), variable.name)
+        return [json_data(Context().run(variable.get), variable.name)]
     except (LookupError, TypeError):
-        return False
-    return json.dumps(default, sort_keys=True) == json.dumps(value, sort_keys=True)
+        return []
+
+
+def _is_default(variable: ContextVar[Any], value: Any) -> bool:
+    return json.dumps(_default_of(variable), sort_keys=True) == json.dumps([value], sort_keys=True)
 
 
 def _text(name: str, value: Any) -> str:

@@ -1,8 +1,8 @@
 """What a feature adds to the machine. The core imports no feature, and calls only this.
 
-Flow control, schedules, maps, steps and output each have a folder, whose `feature.py` fills in a
-`Feature`. `features.py` lists them. Three of them have fields in the head of a task, so the core
-must call them in the middle of its rules. Each of these has hooks of its own.
+Flow control, schedules, maps, steps, output and the catalogue each have a folder, whose
+`feature.py` fills in a `Feature`. `features.py` lists them. Three of them have fields in the head
+of a task, so the core must call them in the middle of its rules, by hooks of their own.
 """
 
 from __future__ import annotations

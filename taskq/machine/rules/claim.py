@@ -217,6 +217,7 @@ def with_payloads(state: State, granted: Granted) -> Claimed:
             task.id, lease.token, task.queue, name, payload, headers, task.priority,
             task.attempt, lease.lease_ms, task.timeout_ms or None, task.submitted_wall,
             max(task.max_retries - task.retries, 0),
+            task.terms is not None and task.terms.unique != "",
         )
         # fmt: on
         tasks.append(_NEW(_CLAIMED_TASK, fields))  # the call takes twice as long

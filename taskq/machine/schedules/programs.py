@@ -4,7 +4,8 @@
                           --> for each schedule, the module and the release that declared it
 
 An app's name usually has one program. It has several if unrelated apps share the name. Programs
-came with feature level 3; before, an app's record has only the declaration that counts.
+came with feature level 3; before, an app's record has only the declaration that counts. The
+catalogue follows deploys by the same classes, with functions in the place of schedules.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Any, NamedTuple
 from zlib import crc32
 
@@ -23,6 +24,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.schedules.memory import APP, Schedule, Schedules
 from taskq.machine.schedules.versions import compare
+from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import (
     WARNING_COUNT_MAX,
     DeclareRelease,
@@ -34,6 +36,8 @@ from taskq.messages.schedules import (
 APP_COUNT_MAX = 10_000
 
 Declaration = DeclareSchedules | DeclareRelease
+# What a process says of its release.
+Deploy = DeclareRelease | PublishFunctions
 
 # A release from before so many others is taken for a new one.
 RELEASE_COUNT_MAX = 50
@@ -43,6 +47,8 @@ WORKER_COUNT_MAX = 100
 MARK_COUNT_MAX = 6_000
 # The queues, and the modules with schedules, that are remembered of a release.
 PART_COUNT_MAX = 200
+# Packages that a module is inside: more than any project has.
+_DEPTH_MAX = 20
 
 
 class AppRecord(NamedTuple):
@@ -191,7 +197,7 @@ class Program:
         """Remembers tasks and schedules."""
         self.marks = list(dict.fromkeys([*marks, *self.marks]))[:MARK_COUNT_MAX]
 
-    def standing(self, state: State, command: DeclareRelease) -> Standing:
+    def standing(self, state: State, command: Deploy) -> Standing:
         """Versions decide. If they do not, code that the cluster has not seen is the newest."""
         order = 1 if command.force else compare(command.version, self.version)
         if order:
@@ -212,7 +218,7 @@ class Program:
         has_ended = self.workers and not any(map(state.workers.find, self.workers))
         return Standing.UNCERTAIN if has_ended and any(command.worker_id) else Standing.EARLIER
 
-    def note(self, state: State, command: DeclareRelease, standing: Standing) -> None:
+    def note(self, state: State, command: Deploy, standing: Standing) -> None:
         """Remembers a declaration, whether it counts or not."""
         this = release_id(command)
         known = self.release(this) or Release(this, command.version)
@@ -235,7 +241,48 @@ class Program:
             self.workers = [*alive, command.worker_id][-WORKER_COUNT_MAX:]
 
 
-def release_id(command: DeclareRelease) -> bytes:
+def merged(programs: list[Program]) -> Program:
+    """One program for all that have turned out to be the same; a new one if there are none."""
+    program = max(programs, key=lambda one: one.started, default=Program())
+    for one in programs:
+        if one is not program:
+            program.absorb(one)
+    return program
+
+
+class Process:
+    """The process that declares. It may lack things that its release has."""
+
+    def __init__(self, command: Deploy) -> None:
+        self._version = command.version
+        self._imported, self._unloaded = set(command.imported), set(command.unloaded)
+        self._queues = set(map(mark, command.queues))
+        self._modules = set(map(mark, command.modules))
+
+    def is_unloaded(self, module: str) -> bool:
+        """Whether the module exists, or may exist, and the process has not imported it."""
+        packages = accumulate(
+            module.split(".", _DEPTH_MAX), lambda package, name: f"{package}.{name}"
+        )
+        return module not in self._imported and not self._unloaded.isdisjoint(["*", *packages])
+
+    def is_part(
+        self, module: str, queue: str, release: Release | None, known: Iterable[str] = ()
+    ) -> bool:
+        """Whether it may have only a part of the code, as in an image for one service. It lacks a
+        `module` of `release`, and has something that this release lacked: a queue instead of
+        `queue`, or another module under the same version. `known` stands for the queues of a
+        release that is forgotten."""
+        if module in self._imported:
+            return False
+        is_same_version = release and release.version == self._version != ""
+        if release and is_same_version and not self._modules.issubset(release.modules):
+            return True
+        queues = release.queues if release else map(mark, known)
+        return mark(queue) not in self._queues and not self._queues.issubset(queues)
+
+
+def release_id(command: Deploy) -> bytes:
     """The same for the same code with the same version."""
     return sha256(command.fingerprint + b"\0" + command.version.encode()).digest()[:8]
 

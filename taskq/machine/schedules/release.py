@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from enum import Enum
-from itertools import accumulate
 
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import BATCH_COUNT_MAX, CLAIM_QUEUE_COUNT_MAX
@@ -21,12 +20,14 @@ from taskq.machine.schedules.programs import (
     APP_COUNT_MAX,
     AppRecord,
     Owner,
+    Process,
     Program,
     Standing,
     is_another_program,
     is_taken,
     load_app,
     mark,
+    merged,
     puts_of,
     release_id,
     save_app,
@@ -40,8 +41,6 @@ from taskq.messages.schedules import WARNING_COUNT_MAX, Declared, DeclareRelease
 PROGRAM_COUNT_MAX = 8
 # Schedules that a warning names.
 _NAMED_COUNT = 10
-# Packages that a module is inside: more than any project has.
-_DEPTH_MAX = 20
 
 
 class Fate(Enum):
@@ -100,9 +99,7 @@ class _Declaration:
         self._release = release_id(command)
         self._puts = puts_of(command)
         self._modules = dict(zip((one.name for one in self._puts), command.modules, strict=True))
-        self._imported, self._unloaded = set(command.imported), set(command.unloaded)
-        self._queues = set(map(mark, command.queues))
-        self._module_marks = set(map(mark, command.modules))
+        self._process = Process(command)
         self._marks = sorted({*map(mark, command.tasks), *_marks_of(self._puts)})
         self._program, self._others = self._choose(_programs(state, command, known))
         self._standing = self._program.standing(state, command)
@@ -115,13 +112,9 @@ class _Declaration:
             is_own = self._command.force or one.release(self._release) or one.resembles(self._marks)
             is_own = is_own or one.is_continued_by(self._command.version, self._modules.keys())
             (own if is_own else others).append(one)
-        program = max(own, key=lambda one: one.started, default=Program())
-        for one in own:
-            if one is not program:
-                program.absorb(one)
         if len(others) >= PROGRAM_COUNT_MAX:
             others = [one for one in others if one.owners]
-        return program, others
+        return merged(own), others
 
     def carry_out(self) -> Declared | Refusal:
         state, command, program = self._state, self._command, self._program
@@ -169,7 +162,7 @@ class _Declaration:
         if owner is None:
             return is_taken(self._state, put.name, self._command)
         # Two modules of one release that no process imports together.
-        twice = owner.release == self._release and self._is_unloaded(owner.module)
+        twice = owner.release == self._release and self._process.is_unloaded(owner.module)
         stored = self._state.memory(Schedules).by_name[put.name]
         return twice and stored.task != put.task and not self._command.force
 
@@ -178,7 +171,7 @@ class _Declaration:
         owner, schedule = program.owners[name], self._state.memory(Schedules).by_name[name]
         if command.force:
             return Fate.DELETED
-        if self._is_unloaded(owner.module):
+        if self._process.is_unloaded(owner.module):
             return Fate.ELSEWHERE if owner.release == self._release else Fate.NOT_IMPORTED
         if self._standing is Standing.CURRENT and owner.release == self._release:
             # Settings decide about it, and those of another worker may differ.
@@ -187,27 +180,10 @@ class _Declaration:
         certain = self._standing is Standing.NEW or (
             self._standing is Standing.CURRENT and program.certain
         )
-        return Fate.DELETED if certain and not self._is_part(owner, schedule) else Fate.UNCERTAIN
-
-    def _is_unloaded(self, module: str) -> bool:
-        """Whether the module exists, or may exist, and the process has not imported it."""
-        packages = accumulate(
-            module.split(".", _DEPTH_MAX), lambda package, name: f"{package}.{name}"
-        )
-        return module not in self._imported and not self._unloaded.isdisjoint(["*", *packages])
-
-    def _is_part(self, owner: Owner, schedule: Schedule) -> bool:
-        """Whether the process may have only a part of the code, as in an image for one service. It
-        lacks the schedule's module, and has something that the schedule's release lacked: a queue
-        instead of the schedule's, or another module with schedules under the same version."""
-        if owner.module in self._imported:
-            return False
-        release = self._program.release(owner.release)
-        is_same_version = release and release.version == self._command.version != ""
-        if release and is_same_version and not self._module_marks.issubset(release.modules):
-            return True
-        queues = release.queues if release else map(mark, self._known.queues if self._known else [])
-        return mark(schedule.queue) not in self._queues and not self._queues.issubset(queues)
+        known = self._known.queues if self._known else []
+        release = program.release(owner.release)
+        is_part = self._process.is_part(owner.module, schedule.queue, release, known)
+        return Fate.DELETED if certain and not is_part else Fate.UNCERTAIN
 
     def _why_not(self, puts: list[PutSchedule], kept_count: int) -> Refusal | None:
         app = self._command.app

@@ -28,6 +28,7 @@ from taskq.functions.target import (
     target_of,
     target_of_object,
 )
+from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import DeclareRelease
 from taskq.messages.steps import GRAPH_NAME, STEPS_SUFFIX
 from taskq.results import ClaimedTask
@@ -45,7 +46,7 @@ class TaskSource(Protocol):
 
     It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
     its functions. True says that it has such a function now. With `worker_graph() -> Task`, it
-    also runs graphs.
+    also runs graphs. With `worker_catalogue(release) -> PublishFunctions`, it is published.
     """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
@@ -184,6 +185,19 @@ class Workload:
     def schedules(self) -> DeclareRelease | None:
         """What the worker declares; None without an app."""
         return None if self._source is None else self._source.worker_schedules()
+
+    def catalogue(self, release: DeclareRelease | None) -> PublishFunctions | None:
+        """What the worker publishes; None without an app."""
+        describe = getattr(self._source, "worker_catalogue", None)
+        return None if describe is None or release is None else describe(release)
+
+    def safeguards(self) -> dict[str, frozenset[str]]:
+        """`Rules.safeguards` of the tasks that have any."""
+        return {
+            name: one.rules.safeguards
+            for name, one in self._by_name.items()
+            if one.rules.safeguards
+        }
 
     @property
     def metered_queues(self) -> set[str]:

@@ -26,7 +26,7 @@ PROGRAM = f"""
 import inspect
 import taskq
 from click.testing import CliRunner
-from cluster.gateway.http.pacing import finish
+from taskq.primitives.slices import finish
 from cluster.gateway.rest.submits import read_task
 from cluster.gateway.rest.fields import TERM_SCHEMAS, shown_terms
 from docs.generate.reference import render

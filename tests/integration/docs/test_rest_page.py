@@ -24,6 +24,14 @@ def test_the_page(reader: Callable[..., Reader]) -> None:
     assert sum(line.startswith("curl ") for line in somebody.commands) >= 5
 
 
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed: NOT tested")
+@pytest.mark.slow
+def test_the_page_about_functions(reader: Callable[..., Reader]) -> None:
+    somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
+    somebody.follow((DOCS / "functions.md").read_text("utf-8"))
+    assert len(somebody.commands) >= 6
+
+
 def test_the_main_routes_exist() -> None:
     table = PAGE.partition("## Resources")[2].partition("\n## ")[0]
     named = set(re.findall(r"(/v1/[^`?]+)", table))

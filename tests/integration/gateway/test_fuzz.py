@@ -2,11 +2,12 @@
 
 schemathesis makes the requests, good and bad. Half of those that name a task, a claim or a worker
 get one that is there, so that they reach the state of the cluster. With FUZZ_SHORT=1 each route
-gets only a few requests.
+gets only a few requests. The document of an app's functions is tried in the same way.
 """
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from typing import Any
@@ -23,8 +24,12 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
+import taskq
+from cluster.gateway.rest.functions_openapi import Document
 from cluster.gateway.rest.openapi import openapi
+from taskq.primitives.slices import finish
 from tests.integration.gateway.rest_node import rest_node
+from tests.unit.catalogue.apps import published, shop
 
 CHECKS = [
     not_a_server_error,
@@ -36,14 +41,20 @@ CHECKS = [
 IS_SHORT = bool(os.environ.get("FUZZ_SHORT"))
 WAIT_SECS = 0.02
 WORKER = "0197f0a1-b2c3-7d4e-8f90-a1b2c3d4e5f6"
+PUBLICATION = published(shop(queue="typed"))
 
 
 def document() -> dict[str, Any]:
     """What the node serves, except that no request may wait for long, nor change the members."""
     found = openapi("test")
     paths = {path: one for path, one in found["paths"].items() if "/cluster/" not in path}
+    own = Document(found, lambda _: None)
+    finish(own.add(PUBLICATION.functions))
+    described = json.loads(finish(own.text("")))
+    paths = described["paths"] | paths
+    found["components"]["schemas"] |= described["components"]["schemas"]
     del paths["/v1/events"], paths["/v1/tasks/{task_id}/stream"]  # they need not end
-    for schema in _schemas(paths):
+    for schema in _schemas([paths, found["components"]]):
         if "wait" in schema.get("properties", {}):
             schema["properties"]["wait"]["maximum"] = WAIT_SECS
         if schema.get("name") == "wait":
@@ -67,7 +78,9 @@ SCHEMA = schemathesis.openapi.from_dict(document(), config=CONFIG)
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory: pytest.TempPathFactory) -> Iterator[httpx.Client]:
-    with rest_node(tmp_path_factory.mktemp("fuzz")) as (_, found):
+    with rest_node(tmp_path_factory.mktemp("fuzz")) as (node, found):
+        with taskq.Client(node.url) as worker:
+            worker.call(PUBLICATION)
         found.put(f"/v1/workers/{WORKER}", json={"heartbeat_interval": 3600})
         yield found
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import taskq
+from taskq.messages.catalogue import ListFunctions
 from tests.nodes import serving_node
 from tests.waiting import until
 
@@ -62,6 +63,12 @@ class Site:
     def schedules(self):
         return {one.name: one.cron for one in self.client.schedules.list()}
 
+    def publishes(self, names):
+        def published():
+            return " ".join(one.name for one in self.client.call(ListFunctions()).functions)
+
+        until(lambda: published() == names, within_secs=30, seen=published)
+
 
 def stop(worker):
     worker.terminate()
@@ -77,14 +84,19 @@ def site(tmp_path):
 def test_older_dates_a_restart_and_a_rollback(site):
     site.build("old", {"shop.py": APP + periodic("report") + periodic("tidy")}, date=10**9)
     site.build("new", {"shop.py": APP + periodic("report", "*/90 * * * *")})
+    site.build("other", {"mail.py": APP})
+    site.start("other", "mail:app", says="Published")
     site.start("old", "shop:app")
     new = site.start("new", "shop:app", says="in the code: tidy")
     assert "WARNING Schedule report: */90 means minute 0" in site.log
-    site.start("old", "shop:app", says="from a later deploy")
+    site.start("old", "shop:app", says="schedules of shop from a later deploy")
+    site.wait_for("functions of shop from a later deploy")
+    site.publishes("mail.ping mail.pong shop.ping shop.pong shop.report")
     assert site.schedules == {"report": "*/90 * * * *"}
     stop(new)
     site.wait_for("earlier release again")
     assert site.schedules == {"report": "@daily", "tidy": "@daily"}
+    site.publishes("mail.ping mail.pong shop.ping shop.pong shop.report shop.tidy")
 
 
 @pytest.mark.parametrize("package", ["shop.", ""])

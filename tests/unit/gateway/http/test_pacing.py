@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from cluster.gateway.http import pacing
-from cluster.gateway.http.pacing import Pacer, Steps
+from cluster.gateway.http.pacing import Pacer
+from taskq.primitives.slices import Steps
 
 
 @pytest.mark.parametrize("heavy", [False, True])

@@ -14,7 +14,6 @@ from typing import Any
 import msgpack
 import pytest
 
-from cluster.gateway.http.pacing import finish
 from cluster.gateway.rest import json_text
 from cluster.gateway.rest.contents import write_content
 from cluster.gateway.rest.json_text import (
@@ -26,6 +25,7 @@ from cluster.gateway.rest.json_text import (
     write_json,
 )
 from cluster.gateway.rest.requests import inflated
+from taskq.primitives.slices import finish
 
 TEXTS = ("", "a", "é,😀", '",]}', "\\", "\\u0041\n", "😀\\" * 40, "x" * 150)
 LEAVES = (None, True, False, 0, -12, 1.5e300, 10**25, *TEXTS)

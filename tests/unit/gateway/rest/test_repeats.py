@@ -4,10 +4,10 @@ import asyncio
 from hashlib import sha256
 from types import SimpleNamespace
 
-from cluster.gateway.http.pacing import finish
 from cluster.gateway.rest.repeats import Repeats, with_key
 from cluster.gateway.upstream.broker import GATEWAY
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.primitives.slices import finish
 from taskq.results import BatchReply
 
 

@@ -14,7 +14,7 @@ from taskq import commands as c
 from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, flow, mailbox, maps, output, schedules, search, steps
+from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.output import PIECE, OutputWorld
@@ -41,6 +41,13 @@ FILTERS = {
     "failure": lambda w: {"error": "OSError"},
     "text": lambda w: {"text": "nowhere"},
 }
+
+
+def publishing(w):
+    return catalogue.PublishFunctions("app", b"", [["ready", "f", "m", w.new_name().encode()]])
+
+
+
 
 # A name -> what makes the request of a world; or that, and the scope of a limited key.
 # The rows run in this order on the same world.
@@ -107,6 +114,10 @@ ROWS = {
     "ListSchedules": lambda w: schedules.ListSchedules(limit=5),
     "ListSchedules queue": lambda w: schedules.ListSchedules("tenant.a", limit=5),
     "ListSchedules limited": lambda w: (schedules.ListSchedules(limit=5), TENANT),
+    "ListFunctions": lambda w: w.after(publishing(w), then=catalogue.ListFunctions(limit=1)),
+    "GetFunction": lambda w: w.after(publishing(w), then=catalogue.GetFunction("ready", "f")),
+    "PublishFunctions": publishing,
+    "DeleteFunction": lambda w: w.after(publishing(w), then=catalogue.DeleteFunction("ready", "f")),
     "GetSchedule": lambda w: schedules.GetSchedule(w.one("schedule")),
     "SubmitTask": lambda w: c.SubmitTask(*w.task("ready")),
     "SubmitTask new queue": lambda w: c.SubmitTask(*w.task(w.new_name())),

@@ -15,7 +15,7 @@ from taskq.levels import LEVEL_MAX
 from taskq.limits import ADVANCE_LIMIT, BATCH_COUNT_MAX, ENTRY_WEIGHT, KIB, LEASES_PER_WORKER_MAX
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.schedules.planner import Planner
-from taskq.messages import actions, flow, maps, output, schedules, steps
+from taskq.messages import actions, catalogue, flow, maps, output, schedules, steps
 from taskq.registry import MESSAGE_OF, weigh
 from tests.unit.machine.flow.twins import NotingView
 from tests.unit.machine.growth.states import DAY, WORKER, World, counted
@@ -104,6 +104,10 @@ class Heavy(Counting, World):
     def puts(self, count=FULL):
         return [schedules.PutSchedule(self.new_name(), "q", every_ms=DAY) for _ in range(count)]
 
+    def publication(self):
+        functions = [["q", self.new_name()] for _ in range(FULL)]
+        return catalogue.PublishFunctions("app", b"", functions, force=True)
+
     def schedule(self):
         self.do(*(puts := self.puts(1)))
         return puts[0].name
@@ -156,6 +160,10 @@ LARGEST = {
     "DeclareRelease": lambda w: w.after(
         schedules.DeclareRelease("app", w.puts(), modules=["m"] * FULL),
         then=schedules.DeclareRelease("app", [], force=True),
+    ),
+    "PublishFunctions": lambda w: w.after(w.publication(), then=w.publication()),
+    "DeleteFunction": lambda w: w.after(
+        made := w.publication(), then=catalogue.DeleteFunction(*made.functions[0])
     ),
     "PutSteps": lambda w: steps.PutSteps(*w.lease(), [], w.children()),
     "PutSteps results": lambda w: steps.PutSteps(*w.lease(), [[str(n)] for n in range(FULL)]),

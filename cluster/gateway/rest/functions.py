@@ -1,0 +1,182 @@
+"""Calls of published functions, and the check of a signal against its published type.
+
+The gateway reads the definition with the caller's key, and submits an ordinary task with that key.
+So a definition can make no task that its caller could not have submitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+import msgspec
+from starlette.requests import Request
+from starlette.responses import Response
+
+from cluster.gateway.http.body import body_of
+from cluster.gateway.http.caller import caller_of
+from cluster.gateway.http.problem import JSON_TYPE, BadRequest, Problem
+from cluster.gateway.rest import repeats
+from cluster.gateway.rest.documents import fields_by_name, read_command, reply_text
+from cluster.gateway.rest.fields import TERM_FIELDS, rename_aliases
+from cluster.gateway.rest.json_text import JsonParser, TooLarge, Written, text_of
+from cluster.gateway.rest.requests import bytes_wanted, names_in_path, read_body
+from cluster.gateway.rest.streams import unless_gone
+from cluster.gateway.rest.submits import Submits, location_of
+from cluster.gateway.upstream.broker import Broker, Caller
+from taskq import sealed
+from taskq.catalogue.function import ALL_NAMES, PublishedFunction, read_function, with_similar
+from taskq.client.calls.moment import datetime_of
+from taskq.commands import QueryStatus
+from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
+from taskq.messages.catalogue import GetFunction
+from taskq.messages.flow import NewTask
+from taskq.messages.mailbox import Deliver
+from taskq.messages.steps import Signal
+from taskq.primitives.slices import Steps
+
+CALL_PATTERN = "/v1/queues/{queue}/functions/{name:any}"
+CALL_PATH = CALL_PATTERN.replace(":any", "")
+DOCUMENT_PATH = "/v1/functions/openapi.json"
+# The property of a signal that asks for its check.
+CHECK = "check"
+WAIT = fields_by_name(QueryStatus)["wait"]
+# What a call with `wait` tells of its task.
+OUTCOME = ("state", "reason", "result", "result_base64")
+OPTION_FIELDS = {
+    name: field
+    for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items()
+    if name not in ("queue", "name")
+}
+_NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
+
+Ask = Callable[[Any], Awaitable[Any]]
+
+
+class Calls:
+    """Answers `POST` for a function."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self._submits = Submits(broker)
+
+    async def answer(self, request: Request) -> Response:
+        """Raises Problem, or what `Broker.call` raises."""
+        caller, body = caller_of(request), body_of(request)
+        await body.admit(caller)
+        given = await read_body(request)
+        try:
+            key, wait = repeats.key_of(request), given.pop("wait", None)
+            wait_ms = None if wait is None else WAIT.read(wait)
+            function = await self._find(request, caller)
+            task = await body.paced(_task_of(function, given, key, body.charge))
+        except TooLarge as error:
+            raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"kwargs: {error}") from None
+        except ValueError as error:
+            raise BadRequest(str(error)) from error
+        document, status = await self._submits.send(request, caller, task, key)
+        document.setdefault("joined", False)
+        if wait_ms is not None:
+            del task
+            body.release()
+            with suppress(TaskqError):  # an error would make the client call again
+                document |= await self._outcome(request, caller, document["task_id"], wait_ms)
+        where = location_of(request, document)
+        return Response(msgspec.json.encode(document), status, where, JSON_TYPE)
+
+    async def _find(self, request: Request, caller: Caller) -> PublishedFunction:
+        question = read_command(GetFunction, names_in_path(request), {})
+        try:
+            return read_function(await self._broker.call(caller, question))
+        except NotFound as error:
+            body = body_of(request)
+            page = await self._broker.call(caller, ALL_NAMES, room=body.answer.room)
+            raise await body.paced(with_similar(error, question.name, page.functions)) from None
+
+    async def _outcome(
+        self, request: Request, caller: Caller, task_id: str, wait_ms: int
+    ) -> dict[str, Any]:
+        body, question = body_of(request), QueryStatus(UUID(task_id).bytes, wait_ms)
+        view = await unless_gone(
+            request, self._broker.call(caller, question, room=body.answer.room)
+        )
+        text = await body.paced(reply_text(view, as_bytes=bytes_wanted(request)))
+        shown = msgspec.json.decode(text, type=dict[str, msgspec.Raw])
+        return {
+            name: shown[name]
+            for name in (OUTCOME if view.has_result else OUTCOME[:2])
+            if name in shown
+        }
+
+
+def _task_of(
+    function: PublishedFunction,
+    given: dict[str, Any],
+    key: str | None,
+    charge: Callable[[int], None],
+) -> Steps[NewTask]:
+    named = given.pop("kwargs", None)
+    if isinstance(named, Written):
+        named = yield from JsonParser(text_of([named], "utf-8"), charge).document(())
+    if not isinstance(named, dict | None):
+        raise ValueError("kwargs: must be an object")
+    options = _options_of(given, function)
+    spec = yield from function.spec(named or {}, options)
+    task = NewTask(*spec.command())
+    if "task_id" in options:
+        if key is not None:
+            raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
+        return task
+    task = task._replace(id=None)
+    return task if key is None else (yield from repeats.with_key(task, key))
+
+
+def _options_of(given: dict[str, Any], function: PublishedFunction) -> dict[str, Any]:
+    """The options as Python has them. Some clients send null for all that they do not set, so null
+    never takes away an option that the node could apply."""
+    rename_aliases(given, OPTION_FIELDS)
+    options = {}
+    for name, value in given.items():
+        if (field := OPTION_FIELDS.get(name)) is None:
+            advice = 'arguments are given by name, as {"kwargs": {...}}. The other fields are: wait'
+            raise ValueError(f"{name[:60]}: unknown field; {advice}, {', '.join(OPTION_FIELDS)}")
+        if name in function.computed and value in (None, ""):
+            options[name] = [] if name == "tags" else None
+        elif value is not None:
+            read = field.read(value)
+            options[name] = datetime_of(read) if name == "run_at" else field.write(read)
+    return options
+
+
+async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
+    """A function, or None if nothing is known of it."""
+    try:
+        return read_function(await ask(GetFunction(queue, name))) if name else None
+    except RequestRefused as error:
+        if error.code not in _NOT_KNOWN:
+            raise
+    return None
+
+
+def take_check(given: dict[str, Any]) -> bool:
+    """Takes `CHECK` out of the properties of a signal. Raises ValueError."""
+    if not isinstance(value := given.pop(CHECK, None), bool | None):
+        raise ValueError(f"{CHECK}: must be true or false")
+    return bool(value)
+
+
+async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
+    """The work that raises ValueError if the signal does not fit the type that its receiver has."""
+    receiver = signal.start if isinstance(signal, Deliver) else None
+    if receiver is None and signal.task_id is not None:
+        receiver = await ask(QueryStatus(signal.task_id, 0, False))
+    function = receiver and await find_function(ask, receiver.queue, receiver.name)
+
+    def check() -> Steps[None]:
+        if function and signal.name in function.signals and not sealed.key_id_of(signal.value):
+            value = yield from JsonParser(text_of([signal.value or b"null"], "utf-8")).document(())
+            yield from function.check_signal(signal.name, value)
+
+    return check()

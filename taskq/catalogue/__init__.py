@@ -1,0 +1,1 @@
+"""Calls of published functions by programs that lack the app: the gateway and the command line."""

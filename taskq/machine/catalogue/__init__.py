@@ -1,0 +1,1 @@
+"""The functions that workers have published. Their definitions are opaque bytes here."""

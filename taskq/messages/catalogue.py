@@ -1,0 +1,148 @@
+"""Messages about the functions that workers publish. Handlers: `taskq/machine/catalogue`."""
+
+from __future__ import annotations
+
+from typing import Annotated, NamedTuple
+
+from taskq.commands import ListLimit, MaybeQueue, Stale
+from taskq.fields import Bytes, Content, ListOf, Maybe, Position, Record, Text
+from taskq.levels import CATALOGUE
+from taskq.limits import BATCH_COUNT_MAX, KIB, MIB, TASK_NAME_SIZE_MAX
+from taskq.messages.schedules import (
+    MODULE_NAME_SIZE_MAX,
+    Age,
+    AppName,
+    AppVersion,
+    Declarer,
+    Fingerprint,
+    Force,
+    Imported,
+    Unloaded,
+    Written,
+)
+from taskq.registry import By, Role, Sort, message, route
+from taskq.results import Count, Done, Flag, QueueName
+
+# A gateway reads a definition at once, which takes some milliseconds at this size.
+DEFINITION_SIZE_MAX = 64 * KIB
+# Bytes of all records of the catalogue. No retention ever frees them.
+CATALOGUE_SIZE_MAX = 64 * MIB
+# Of these, what the keys with one pattern of queues may fill, and what one command may bring.
+SHARE_SIZE_MAX = 4 * MIB
+
+FunctionName = Annotated[str, Text(TASK_NAME_SIZE_MAX, 1), "name of the function's tasks"]
+After = Annotated[bytes | None, Maybe(Position(2 * KIB)), "where the next page begins; nil: none"]
+
+
+class Function(NamedTuple):
+    """A task or workflow of an app."""
+
+    queue: QueueName
+    name: FunctionName
+    module: Annotated[str, Text(MODULE_NAME_SIZE_MAX), "the module that defines it"] = ""
+    definition: Annotated[
+        bytes, Content(DEFINITION_SIZE_MAX), "its options and JSON Schemas, as a JSON object"
+    ] = b""
+
+
+Functions = Annotated[list[Function], ListOf(Record(Function), BATCH_COUNT_MAX), "the functions"]
+
+
+class FunctionPage(NamedTuple):
+    """A page of functions."""
+
+    functions: Functions
+    after: After
+
+
+class Published(NamedTuple):
+    """What has become of a publication."""
+
+    wanted: Annotated[Flag, "true: send it again, with its functions"] = False
+    outdated: Annotated[Flag, "true: the cluster keeps the functions of a later deploy"] = False
+    repeat: Annotated[Flag, "true: it counts once the workers of that deploy have stopped"] = False
+    changed: Annotated[Count, "functions that were added, changed or removed"] = 0
+
+
+@message(
+    0x6C,
+    Sort.COMMAND,
+    role=Role.WORKER,
+    reply=Published,
+    since=CATALOGUE,
+    scope=By.WORKER,
+    weight=lambda command: 2 * BATCH_COUNT_MAX if command.functions else 1,
+)
+class PublishFunctions(NamedTuple):
+    """The functions that one process found in one release of an app's code. Which release counts
+    is decided as in `DeclareRelease`. Of a limited key, the functions of other queues are left out.
+
+    Without `functions` it asks whether the cluster already has those of this `digest`.
+    """
+
+    app: AppName
+    digest: Annotated[bytes, Bytes(32), "hash of the release, its functions and its modules"]
+    functions: Functions = []
+    version: AppVersion = ""
+    written_wall_ms: Written = 0
+    force: Force = False
+    fingerprint: Fingerprint = b""
+    imported: Imported = []
+    unloaded: Unloaded = []
+    worker_id: Declarer = bytes(16)
+    age_ms: Age = 0
+    tenant: Annotated[str, Text(1_000), "set by the node: the pattern of a limited key"] = ""
+
+    @property
+    def queues(self) -> list[str]:
+        """The queue of each function."""
+        return [Function(*fields).queue for fields in self.functions]
+
+    @property
+    def modules(self) -> list[str]:
+        """The module of each function."""
+        return [Function(*fields).module for fields in self.functions]
+
+
+def digest_only(command: PublishFunctions) -> PublishFunctions:
+    """What is sent first. Most workers start with what the cluster has, and need send no more."""
+    return command._replace(functions=[], imported=[], unloaded=[])
+
+
+@route("GET /v1/functions", "List the functions that workers have published")
+@message(0x6D, Sort.READ, role=Role.PRODUCER, reply=FunctionPage, scope=By.QUEUE, listing=True)
+class ListFunctions(NamedTuple):
+    """Published functions, in the order of their queues and names."""
+
+    queue: MaybeQueue = None
+    after: After = None
+    limit: ListLimit = 100
+    names_only: Annotated[Flag, "true: leave out modules and definitions"] = False
+    stale: Stale = False
+
+
+@route("GET /v1/queues/{queue}/functions/{name:any}", "Show a function's options and types")
+@message(0x6E, Sort.READ, role=Role.PRODUCER, reply=Function, scope=By.QUEUE)
+class GetFunction(NamedTuple):
+    """A published function."""
+
+    queue: QueueName
+    name: FunctionName
+    stale: Stale = False
+
+
+@route("DELETE /v1/queues/{queue}/functions/{name:any}", "Remove a function of a retired app")
+@message(
+    0x6F,
+    Sort.COMMAND,
+    role=Role.ADMIN,
+    reply=Done,
+    since=CATALOGUE,
+    scope=By.QUEUE,
+    weight=BATCH_COUNT_MAX,
+)
+class DeleteFunction(NamedTuple):
+    """Removes a function from the catalogue, until a worker that has it starts. Its tasks stay."""
+
+    queue: QueueName
+    name: FunctionName

@@ -1,0 +1,47 @@
+"""A new worker beside released nodes, and while the cluster waits for feature level 4."""
+
+import pytest
+
+import taskq
+from chaos.live.released import RELEASES, NoHistory
+from chaos.live.upgrade import environment
+from taskq.cli.main import run
+from taskq.commands import UpgradeCluster
+from taskq.worker import declaration
+from tests.integration.gateway.page.orders import working
+from tests.integration.gateway.rest_node import rest_node
+from tests.nodes import serving_node
+from tests.waiting import until
+
+
+def app_at(url, **options):
+    """It has more tasks than old nodes take in a list of a message that they do not know."""
+    app = taskq.App(url)
+    for number in range(40):
+        app.task(name=f"f{number}", max_retries=0, **options)(lambda: 7)
+    return app
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", RELEASES)
+def test_it_works_and_publishes_after_the_upgrade(version, tmp_path, monkeypatch, caplog, capfd):
+    try:
+        old = environment(RELEASES[version].unpack(tmp_path / "release"))
+    except NoHistory as error:
+        pytest.skip(str(error))
+    monkeypatch.setattr(declaration, "RETRY_SECS", 0.05)
+    options = {} if version == "0.1.0" else {"unique": True}
+    with (
+        serving_node(tmp_path, environment=old) as node,
+        app_at(node.url, **options) as app,
+        working(app),
+    ):
+        assert app.submit("f1").result(timeout=20) == 7
+        assert run(["submit", "--function", "default", "f1", "--url", node.url]) == 1
+        assert "upgrade" in capfd.readouterr().err
+    with rest_node(tmp_path) as (node, rest), app_at(node.url) as app, working(app):
+        assert app.submit("f1").result(timeout=20) == 7
+        assert rest.post("/v1/queues/default/functions/f1").status_code == 501
+        app.client.call(UpgradeCluster())
+        until(lambda: rest.post("/v1/queues/default/functions/f1").is_success)
+    assert [one.message for one in caplog.records if one.levelname in ("WARNING", "ERROR")] == []
