@@ -41,6 +41,14 @@ _ONLY_PYTHON = "whose exact form only Python knows, as for all floats, objects a
 _KINDS = {one.name.lower(): one for one in type(Parameter.KEYWORD_ONLY)}
 
 
+class MustBeGiven(ValueError):
+    """A call lacks `options` that only Python could make of its arguments."""
+
+    def __init__(self, options: list[str], why: str) -> None:
+        super().__init__(f"{', '.join(options)}: must be given with this call, because {why}")
+        self.options = options
+
+
 class Argument(NamedTuple):
     """A parameter. `*args` is given as an array under its name, `**kwargs` as further names."""
 
@@ -91,7 +99,7 @@ class PublishedFunction:
         )
         listed = [Argument.of(one) for one in data["arguments"][:ARGUMENT_COUNT_MAX]]
         types = Types(None)
-        types.signature = Signature([one.bindable() for one in listed])
+        types.signature = self._signature = Signature([one.bindable() for one in listed])
         # That of `**kwargs`, which is not among `arguments`.
         self.further: Argument | None = None
         if listed and listed[-1].parameter.kind is Parameter.VAR_KEYWORD:
@@ -118,10 +126,10 @@ class PublishedFunction:
             raise ValueError(f"{self.name} is encrypted, so only its app can submit it")
         yield from self._check(named)
         if missing := [one for one in self.computed if one not in options]:
-            raise ValueError(
-                f"{', '.join(missing)}: must be given with the call, or be empty for none: the app"
-                f" of {self.name} computes that in Python, by a function or a submit hook"
+            why = (
+                "the app may compute that by a function or a submit hook. An empty value means none"
             )
+            raise MustBeGiven(missing, why)
         try:
             settings = self._settings.changed(options, self.name)
             if options:
@@ -180,13 +188,10 @@ class PublishedFunction:
                 args += value if one.kind is one.VAR_POSITIONAL else [value]
         return args, kwargs
 
-    def by_name(self, args: list[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments of a payload, as `spec` takes them. Raises TypeError."""
-        named = self._keys.by_name(args, kwargs)
-        further = named.pop(self.further.parameter.name, {}) if self.further else {}
-        return {
-            key: list(one) if type(one) is tuple else one for key, one in named.items()
-        } | further
+    def by_name(self, args: list[Any]) -> dict[str, Any]:
+        """Positional arguments as `spec` takes them. Raises TypeError if there are too many."""
+        named = self._signature.bind_partial(*args).arguments
+        return {name: list(one) if type(one) is tuple else one for name, one in named.items()}
 
     # --- unique key, lane and tags ----------------------------------------------------------------
 
@@ -206,8 +211,8 @@ class PublishedFunction:
                     data |= self._key_data(name, named, room)
                 except Mismatch as mismatch:
                     if not (option == "tags" and has_tags):
-                        text = f"{option}: must be given with this call, because it is made of"
-                        raise ValueError(f"{text} {name[:60]}, {mismatch.problem}") from None
+                        why = f"it is made of {name[:60]}, {mismatch.problem}"
+                        raise MustBeGiven([option], why) from None
                     tags = [one for one in tags if one != name]
         carried = self._carry.in_keys(spec.headers or {})
         keys = CallKeys(self.name, self._keys, *self._placed(data), carried)

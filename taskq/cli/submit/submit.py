@@ -196,7 +196,7 @@ def _function_spec(
         raise finish(with_similar(error, question.name, known)) from None
     options = {name: None if value in ("", ("",)) else value for name, value in given.items()}
     try:
-        named = arguments if isinstance(arguments, dict) else function.by_name(arguments, {})
+        named = arguments if isinstance(arguments, dict) else function.by_name(arguments)
         return finish(function.spec(named, options))
     except (TypeError, ValueError) as error:
         raise click.UsageError(f"{error}.") from None

@@ -159,7 +159,10 @@ def test_secret_defaults_are_not_published():
 
     def enter(login: Login, pin: str = "hunter2"): ...
 
-    hiding, encrypting = taskq.App(), taskq.App(codec=taskq.Encrypted([urlsafe_b64encode(bytes(range(32)))]))
+    hiding, encrypting = (
+        taskq.App(),
+        taskq.App(codec=taskq.Encrypted([urlsafe_b64encode(bytes(range(32)))])),
+    )
     for app, why in ((hiding, "pin, whose default is not"), (encrypting, "is encrypted")):
         task = app.task(name="f", unique="pin", hide_args=app is hiding)(enter)
         assert "hunter2" not in repr(published(app))

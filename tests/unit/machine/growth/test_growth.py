@@ -47,8 +47,6 @@ def publishing(w):
     return catalogue.PublishFunctions("app", b"", [["ready", "f", "m", w.new_name().encode()]])
 
 
-
-
 # A name -> what makes the request of a world; or that, and the scope of a limited key.
 # The rows run in this order on the same world.
 ROWS = {
