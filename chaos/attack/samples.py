@@ -33,7 +33,10 @@ def request(row: Message) -> Any:
 def publication(queue: str, name: str, schema: Any = None, **parts: Any) -> PublishFunctions:
     """Publishes a function whose one argument, `value`, has this schema. `parts` replace those of
     its definition."""
-    definition = definition_of(App().task(name=name)(lambda value=None: value)) | parts
+
+    def take(value: Any = None) -> None: ...
+
+    definition = definition_of(App().task(name=name)(take)) | parts
     definition["arguments"][0]["schema"] = schema or {}
     function = Function(queue, name, "shop", json.dumps(definition).encode())
     return PublishFunctions("shop", b"", [function])

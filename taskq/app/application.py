@@ -225,11 +225,12 @@ class App:
         return self._periodic
 
     def sync_schedules(self, *, force: bool = False) -> Declared:
-        """Declares the schedules in code and publishes the functions, as a worker does: for tests
-        and deploys. With `force` they become the app's only ones, whatever the cluster has."""
+        """Declares the schedules in code as a worker does: for tests and deploys. With `force`
+        the app has only this code's schedules and published functions, whatever the cluster had."""
         release = self.worker_schedules()._replace(force=force)
         declared = send_declaration(self.client, release)
-        send_publication(self.client, self.worker_catalogue(release))
+        if force:
+            send_publication(self.client, self.worker_catalogue(release))
         for text in declared.warnings:
             warn_caller(text)
         return declared

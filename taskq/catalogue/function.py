@@ -38,7 +38,6 @@ ARGUMENT_COUNT_MAX = 255
 # From 0 to 1, as `difflib` counts.
 _SIMILARITY = 0.6
 _ONLY_PYTHON = "whose exact form only Python knows, as for all floats, objects and models"
-_KINDS = {one.name.lower(): one for one in type(Parameter.KEYWORD_ONLY)}
 
 
 class MustBeGiven(ValueError):
@@ -65,7 +64,7 @@ class Argument(NamedTuple):
     @staticmethod
     def of(data: Mapping[str, Any]) -> Argument:
         """Reads its part of a definition."""
-        kind, schema = _KINDS[data["kind"]], cleaned(data["schema"])
+        kind, schema = getattr(Parameter, data["kind"].upper()), cleaned(data["schema"])
         return Argument(
             Parameter(data["name"], kind, default=data.get("default", Parameter.empty)),
             bool(data["required"]),

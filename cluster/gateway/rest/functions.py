@@ -137,7 +137,7 @@ def _options_of(given: dict[str, Any], function: PublishedFunction) -> dict[str,
     """The options as Python has them. Some clients send null for all that they do not set, so null
     never takes away an option that the node could apply."""
     rename_aliases(given, OPTION_FIELDS)
-    options = {}
+    options: dict[str, Any] = {}
     for name, value in given.items():
         if (field := OPTION_FIELDS.get(name)) is None:
             advice = 'arguments are given by name, as {"kwargs": {...}}. The other fields are: wait'

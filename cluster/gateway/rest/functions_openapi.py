@@ -83,9 +83,9 @@ class Document:
     def text(self, prefix: str) -> Steps[bytes]:
         """The whole document. `prefix` is the sub-path of a proxy."""
         general = self._general
-        for name, schemas in self._signals.items():
+        for name, types in self._signals.items():
             path = _SIGNAL.replace("{name}", quote(name, safe=""))
-            self._paths[path] = self._kept({"post": self._signal(name, schemas)})
+            self._paths[path] = self._kept({"post": self._signal(name, types)})
             yield
         paths = {path: general["paths"][path] for path in _GENERAL}
         components = general["components"]

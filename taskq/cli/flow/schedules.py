@@ -311,14 +311,15 @@ def sync_schedules(
 ) -> None:
     """Declare the schedules in an app's code, as a worker does.
 
-    It also publishes the app's functions. The exit code is 1 if the cluster does not have all
-    schedules afterwards.
+    The exit code is 1 if the cluster does not have them all afterwards. With --force, the app's
+    published functions also become those of this code.
     """
     app = load_app(target)
     command = app.worker_schedules()._replace(force=force)
     with connected(url_of(app, url), request_timeout) as client:
         answer = send_declaration(client, command)
-        send_publication(client, app.worker_catalogue(command))
+        if force:
+            send_publication(client, app.worker_catalogue(command))
     for text in answer.warnings:
         warn(text)
     if as_json:

@@ -34,11 +34,9 @@ from taskq.client.core import finish, thread_core
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.errors import NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
-from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
-from taskq.primitives import slices
 from taskq.text.duration import duration_text
 from taskq.typed.codec import JSON
 
@@ -54,7 +52,6 @@ from taskq.typed.codec import JSON
 @click.option("--start", metavar="WORKFLOW", help="Instead of ID: this workflow of --app, which is"
               " submitted unless a task with its unique key takes the signal.")  # fmt: skip
 @click.option("--json-args", metavar="JSON", help="The arguments of --start, as for submit.")
-@click.option("--check", is_flag=True, help="Refuse a VALUE that does not fit the published type.")
 @click.option("--ask", is_flag=True, help="Wait for the workflow's answer and print it.")
 @click.option("--timeout", type=DURATION, help="How long --ask waits.")
 @cluster_options
@@ -68,7 +65,6 @@ def signal_command(
     is_clear: bool,
     start: str | None,
     json_args: str | None,
-    check: bool,
     ask: bool,
     timeout: float | None,
     url: str | None,
@@ -113,9 +109,6 @@ def signal_command(
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     with connected(url, request_timeout) as client:
         signal = Deliver(name, key, value, None, new, ask, queue, unique or "")
-        if check:
-            to = new or client.status(_receiver(client, words[0], queue, unique), args=False)
-            _check_type(client, GetFunction(to.queue, to.name), name, value)
         task_id, is_known = _send(
             client, _addressed(client, signal, words[0], encryption, is_clear)
         )
@@ -225,18 +218,6 @@ def _refuse_if_encrypted(client: Client, task_id: UUID) -> None:
             f"Task {task_id} is encrypted. Pass --app with its app, "
             "or --clear if that app has accept_clear=True."
         )
-
-
-def _check_type(client: Client, receiver: GetFunction, name: str, value: bytes) -> None:
-    from taskq.catalogue.function import read_function
-
-    try:
-        function = read_function(client.call(receiver))
-        slices.finish(function.check_signal(name, JSON.decode(value)))
-    except NotFound:
-        note(f"{receiver.name} is not published, so the value is not checked.")
-    except ValueError as error:
-        raise click.UsageError(f"{error}.") from None
 
 
 def _check(name: str, key: str) -> None:

@@ -138,7 +138,6 @@ def submit_command(
     if is_function:
         if app_name is not None or not name:
             raise click.UsageError("--function requires QUEUE and NAME, and excludes --app.")
-        arguments = _function_arguments(json_args, None if file is None else payload)
     elif app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
@@ -151,6 +150,7 @@ def submit_command(
         options["headers"] = with_headers(headers, options["headers"])
     with connected(url, request_timeout) as client:
         if is_function:
+            arguments = _function_arguments(json_args, None if file is None else payload)
             spec = _function_spec(client, GetFunction(queue, name), arguments, said)
         if spec is None:
             handle = client.submit(queue, payload, name=name, **options)

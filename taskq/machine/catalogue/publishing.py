@@ -1,10 +1,11 @@
 """`PublishFunctions` and `DeleteFunction`.
 
 Which release counts, and what a process may lack without having removed it, is decided by the
-`Program` of schedules. The catalogue has programs of its own, and differs in three ways:
+`Program` of schedules. The catalogue has programs of its own, and differs in four ways:
 
 - Each tenant has its own, so that no key can hold back the deploys of another.
 - The same code with other queues is another program, such as a staging system.
+- Other functions in the same queues are the same program, such as after a module was renamed.
 - A rollback also removes functions. Unlike a schedule, a function has no state to lose.
 
 Several apps may have one function. The last to publish defines it, and the last to drop it removes
@@ -43,6 +44,8 @@ from taskq.results import Done
 HOLDER_COUNT_MAX = 8
 # Kinds of worker of one app that can start without sending their functions.
 DIGEST_COUNT_MAX = 32
+# Unrelated apps share this queue by accident.
+_UNCHOSEN = {"default"}
 
 
 class _Publisher:
@@ -64,12 +67,15 @@ class _Publisher:
         return pack(self.tenant, programs, revision, digests) if programs else None
 
     def choose(self, names: list[str], *, force: bool) -> Program:
-        """The program that has about these functions. With `force`, a common queue is enough."""
-        marks, queues = list(map(mark, names)), set(map(_queue_of, names) if force else ())
+        """The program with about these functions or queues. With `force`, one queue is enough."""
+        marks, queues = list(map(mark, names)), set(map(_queue_of, names))
         own: list[Program] = []
         others: list[Program] = []
         for one in self.programs:
-            is_own = one.resembles(marks) or not queues.isdisjoint(map(_queue_of, one.owners))
+            theirs = set(map(_queue_of, one.owners))
+            common = queues & theirs
+            is_continued = common in (queues, theirs) and common - _UNCHOSEN
+            is_own = one.resembles(marks) or (common if force else is_continued)
             (own if is_own else others).append(one)
         self.programs = [*others, merged(own)]
         return self.programs[-1]

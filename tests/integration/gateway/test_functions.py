@@ -104,7 +104,6 @@ def test_a_signal_is_checked_on_request(rest):
         *(("/v1/signals/approved", one) for one in ({"task_id": task_id}, new)),
     ):
         assert rest.post(to, json=wrong | more).json()["detail"] == "value.item: must be a string"
-    assert run(["signal", task_id, "approved", "true", "--check", "--url", rest.url]) == 2
     assert rest.post(path, json={"value": {"item": "tea"}, "check": True}).is_success
     assert rest.get(f"/v1/tasks/{task_id}?wait=20").json()["result"] == "tea"
     assert rest.post(f"/v1/tasks/{start()}/signals/approved", json={"value": 1}).is_success

@@ -90,10 +90,19 @@ def test_two_apps_with_a_common_function(cluster):
 
 
 def test_apps_of_one_name_and_one_code_in_two_queues(cluster):
-    for command in (release("1", "ab"), release("1", "ab", queue="staging"), release("7", "xy")):
-        cluster.start(command)
-    cluster.start(release("2", "a", queue="staging"))
-    assert (cluster.has("q"), cluster.has("staging")) == ("a1 b1 x7 y7", "a2")
+    for code, names, queue in ("1", "ab", "default"), ("1", "ab", "test"), ("7", "xy", "default"):
+        cluster.start(release(code, names, queue=queue))
+    cluster.start(release("2", "a", queue="test"))
+    assert (cluster.has("default"), cluster.has("test")) == ("a1 b1 x7 y7", "a2")
+
+
+@pytest.mark.parametrize("module", ["shop", "moved"])
+def test_a_deploy_that_renames_all_functions(cluster, module):
+    cluster.start(old := release("1", "ab"))
+    cluster.start(release("2", "xy", module=module), worker=2)
+    assert (cluster.start(old).outdated, cluster.has()) == (True, "x2 y2")
+    cluster.stop(2)
+    assert (cluster.start(old).outdated, cluster.has()) == (False, "a1 b1")
 
 
 def test_a_module_that_is_not_imported_keeps_its_functions(cluster):
