@@ -148,6 +148,7 @@ def page_actions(queue: str, task_id: str, worker_id: str) -> dict[str, Any]:
         **dict.fromkeys(("pause", "resume"), of_queue),
         **dict.fromkeys(("cancel", "redrive", "delete"), of_task),
         "signal": {**of_task, "name": "approved", "key": "click"},
+        "run_again": {**of_task, "kwargs": "{}", "key": "click"},
         "redrive_from": {"task_id": task_id},
         **dict.fromkeys(("pause_schedule", "resume_schedule", "trigger_schedule"), named),
         **dict.fromkeys(("block", "unblock"), named),

@@ -18,29 +18,39 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from hashlib import sha256
 from typing import Any
+from uuid import UUID
 
 import structlog
 
-from cluster.gateway.http.problem import Problem, problem_from
+from cluster.gateway.http.problem import BadRequest, Problem, problem_from
 from cluster.gateway.page.asking import Asker, command_of, cursor_of, cursor_text, id_of
 from cluster.gateway.page.failures import select_group
+from cluster.gateway.page.functions import new_task, paced
 from cluster.gateway.page.search import filter_from
+from cluster.gateway.rest.functions import signal_check
 from cluster.gateway.rest.json_text import is_short, read_json, write_json
+from cluster.gateway.rest.repeats import id_of_key
+from taskq.app.given_options import MADE_OF_ARGUMENTS
+from taskq.catalogue.function import read_function
+from taskq.client.submission import task_in
 from taskq.commands import (
     CancelTask,
     DeleteDead,
     PauseQueue,
+    QueryStatus,
     RedriveDead,
     ResumeQueue,
 )
-from taskq.errors import ErrorCode, Refusal, TaskqError, as_exception
+from taskq.errors import ErrorCode, NotFound, Refusal, TaskqError, as_exception
 from taskq.limits import WALL_MS_MAX
 from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
-from taskq.messages.flow import BlockTasks, CloseLimit, PutLimit, UnblockTasks, WeighLane
+from taskq.messages.catalogue import GetFunction
+from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
 from taskq.messages.steps import RedriveFrom, Signal
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import TaskState
+from taskq.roles import may_send
 
 audit = structlog.get_logger("audit")
 
@@ -114,7 +124,32 @@ async def signal(asker: Asker, asked: Asked) -> dict[str, Any]:
     except ValueError:
         text = 'the value must be JSON, such as "Ann" with its quotes, 17 or {"by": "Ann"}'
         raise Problem(400, ErrorCode.INVALID_REQUEST, text) from None
-    return {"known": (await _audited(asker, command_of(Signal, about, value=value), about)).known}
+    command = command_of(Signal, about, value=value)
+    try:
+        await paced(await signal_check(asker.act, command))
+    except ValueError as error:
+        raise BadRequest(f"the signal was not sent: {error}") from None
+    except NotFound:
+        pass  # the send tells that, and is audited
+    return {"known": (await _audited(asker, command, about)).known}
+
+
+async def run_again(asker: Asker, asked: Asked) -> dict[str, Any]:
+    """Calls the function of `task` with the fields of `again_form`, once for each `key`."""
+    if (role := (await asker.rights())[0]) and not may_send(role, MESSAGE_OF[Enqueue]):
+        raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
+    old = await asker.act(QueryStatus(id_of(_text(asked, "task")), 0, False))
+    function = read_function(
+        await asker.act(command_of(GetFunction, {"queue": old.queue, "name": old.name}))
+    )
+    form = {name: _text(asked, name) for name in ("kwargs", *asked.keys() & MADE_OF_ARGUMENTS)}
+    try:
+        task = await paced(new_task(function, old, form))
+    except ValueError as error:
+        raise BadRequest(f"check the arguments: {error}") from None
+    command = Enqueue([task._replace(id=id_of_key(old.queue, _text(asked, "key")))], True)
+    task_id, joined = task_in(await _audited(asker, command, {"again": asked["task"]}))
+    return {"id": str(UUID(bytes=task_id)), "joined": joined}
 
 
 async def redrive(asker: Asker, asked: Asked) -> dict[str, Any]:
@@ -152,6 +187,7 @@ ACTIONS: dict[str, Action] = {
     "redrive": redrive,
     "delete": delete,
     "signal": signal,
+    "run_again": run_again,
     "redrive_from": _sending(RedriveFrom),
     "pause_schedule": _sending(PauseSchedule),
     "resume_schedule": _sending(ResumeSchedule),

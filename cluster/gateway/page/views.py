@@ -25,6 +25,7 @@ from cluster.gateway.page.asking import (
     queue_of,
 )
 from cluster.gateway.page.failures import failure_groups, failures
+from cluster.gateway.page.functions import functions_named, queues_by_name
 from cluster.gateway.page.rows import brief, why_text, why_words
 from cluster.gateway.page.search import lookup
 from cluster.gateway.page.survey import (
@@ -41,7 +42,7 @@ from cluster.gateway.page.task import task
 from taskq.client.notation import FILTER_WORDS, PAGE, converted
 from taskq.commands import ExplainTasks, ListTasks, ListWorkers
 from taskq.errors import ErrorCode
-from taskq.levels import WAIT_INDEX
+from taskq.levels import CATALOGUE, WAIT_INDEX
 from taskq.limits import HISTORY_QUEUE_COUNT_MAX, LIST_LIMIT_MAX
 from taskq.messages.actions import LEVEL, ListTaskNames, TaskNameView
 from taskq.messages.flow import ListBlocks, ListLanes, ListLimits
@@ -88,6 +89,8 @@ _NAME_ORDERS = {name: name for name in ("ready", "scheduled", "leased", "retryin
     "p95": "p95_ms",
     "max": "max_ms",
 }
+# The row of a function that is only published.
+_NO_TASKS = TaskNameView._make([0] * len(TaskNameView._fields))._replace(durations=[])
 
 
 async def head(_asker: Asker, _survey: Survey, _asked: Asked) -> dict[str, Any]:
@@ -248,12 +251,22 @@ async def names(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
             break
         page = await asker.ask(question._replace(after=page.after))
         found += page.names
+    queues = await queues_by_name(asker, question.queue) if survey.status.level >= CATALOGUE else {}
+    if page.after is None and not (page.unlisted or page.counting):
+        found += [
+            _NO_TASKS._replace(name=name) for name in queues.keys() - {one.name for one in found}
+        ]
+        found.sort()
     find = asked.get("find", "").lower()
     chosen = [one for one in found if find in one.name.lower()]
     _sort_names(chosen, asked.get("by", ""))
     shown, pages = page_of(chosen, asked)
     return {
-        "names": [converted(one, PAGE) for one in shown],
+        "names": [
+            converted(one, PAGE)
+            | {"functions": await functions_named(asker, one.name, queues.get(one.name, []))}
+            for one in shown
+        ],
         **pages,
         "complete": page.after is None,
         "unlisted": page.unlisted,

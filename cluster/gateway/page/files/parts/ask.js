@@ -61,5 +61,8 @@ export const act = (name, asked) => send(`act/${name}`, "POST", asked).catch(una
 
 const unanswered = (text) => (error) => { throw error instanceof Refused ? error : new Error(text); };
 
+// One key for a question: if its answer is lost, the action can be sent again.
+export const newKey = () => [...crypto.getRandomValues(new Uint32Array(4))].map((one) => one.toString(16)).join("");
+
 export const logIn = (key) => send("session", "POST", { key });
 export const logOut = () => send("session", "DELETE");

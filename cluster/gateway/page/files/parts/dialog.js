@@ -1,7 +1,7 @@
 // Asks before something is done, does it, and says what came of it.
 
 import { act as send } from "./ask.js";
-import { h, patch } from "./dom.js";
+import { h, own, patch } from "./dom.js";
 import { progress } from "./pieces.js";
 
 // A button for an action that is one request. What is typed into `ask.fields` goes with `given`.
@@ -42,7 +42,7 @@ export function confirmed({ prepare = null, ...question }, act, done) {
     patch(dialog, [
       h("h2", { id: "dialog-title" }, title),
       h("p", { key: "text" }, text),
-      ...fields.map(({ label, ...input }) => h("label", {}, label, h("input", { ...input, onkeydown: enter }))),
+      ...fields.map(field),
       bar,
       h("p", { key: "said", role: "status", class: failed ? "err" : "soft" }, said),
       h("div", { key: "choice", class: "choice" },
@@ -51,14 +51,30 @@ export function confirmed({ prepare = null, ...question }, act, done) {
     ]);
   }
 
+  const inputs = () => [...dialog.querySelectorAll("input, textarea")];
+
+  // With `rows` it has several lines. `choices` fill it in. `hint(texts)` follows what is typed.
+  function field({ label, hint, choices = [], ...input }) {
+    const texts = Object.fromEntries(inputs().map((one) => [one.name, one.value.trim()]));
+    const choose = (value) => {
+      inputs().find((one) => one.name === input.name).value = value;
+      draw({});
+    };
+    const choice = (one) => h("button", { type: "button", "aria-pressed": String(one === (texts[input.name] ?? input.value)), onclick: () => choose(one) }, own(one));
+    const id = hint && `hint-${input.name}`;
+    return h("div", { key: `field ${input.name}`, class: "field" },
+      h("label", {}, label, h(input.rows ? "textarea" : "input", { ...input, "aria-describedby": id, oninput: () => draw({}), onkeydown: input.rows ? null : enter })),
+      choices.length > 1 && h("div", { class: "choices" }, choices.map(choice)),
+      hint && h("small", { id }, hint(texts)));
+  }
+
   function enter(event) {
     if (event.key === "Enter" && !event.isComposing && !state.acting) run();
   }
 
   async function run() {
-    const inputs = [...dialog.querySelectorAll("input")];
-    if (!inputs.every((one) => one.reportValidity())) return;
-    const typed = Object.fromEntries(inputs.filter((one) => one.value).map((one) => [one.name, valueOf(one)]));
+    if (!inputs().every((one) => one.reportValidity())) return;
+    const typed = Object.fromEntries(inputs().filter((one) => one.value).map((one) => [one.name, valueOf(one)]));
     draw({ acting: true, failed: false, said: "Working…" });
     try {
       const result = await act({ ...work, typed });

@@ -1,7 +1,7 @@
 // The steps of a workflow on a time line, and what can be done to them.
 
 import { at, taskAt } from "./address.js";
-import { act } from "./ask.js";
+import { act, newKey } from "./ask.js";
 import { h, own } from "./dom.js";
 import { empty, link, note, numbered, table } from "./pieces.js";
 import { count, duration, ENDED, growth, lookOf, moment, short, size, STATES, stateCounts } from "./words.js";
@@ -12,11 +12,13 @@ const ENCRYPTED = "application/vnd.taskq.encrypted";
 
 export function signalButton(page, task, awaited) {
   const onclick = () => {
-    // One key for the question: if its answer is lost, the signal can be sent again.
-    const key = [...crypto.getRandomValues(new Uint32Array(4))].map((one) => one.toString(16)).join("");
+    const key = newKey();
+    const types = new Map(page.data.function?.signals);
+    const choices = [...new Set([...awaited, ...types.keys()])];
+    const hint = ({ name = choices[0] }) => (types.has(name) ? ["Its type: ", h("code", {}, own(types.get(name)))] : "Its type is not known, so it is not checked. A wrong value can fail the workflow.");
     const fields = [
-      { label: "Name", name: "name", value: awaited[0] ?? "", required: true, maxlength: 200, autocomplete: "off" },
-      { label: "Value, as JSON", name: "value", placeholder: 'true, "text", or null for none', required: true, autocomplete: "off", spellcheck: "false" },
+      { label: "Name", name: "name", value: choices[0] ?? "", choices: awaited.length ? awaited : choices, required: true, maxlength: 200, autocomplete: "off" },
+      { label: "Value, as JSON", name: "value", hint, required: true, autocomplete: "off", spellcheck: "false" },
     ];
     const text = task.headers["content-type"]?.startsWith(ENCRYPTED)
       ? "This workflow is encrypted, and the page has no key. The signal is stored unencrypted, and makes the workflow a dead letter unless its app has accept_clear=True. To encrypt it, use taskq signal --app."

@@ -2,6 +2,7 @@
 
 import { at } from "../parts/address.js";
 import { h, own } from "../parts/dom.js";
+import { definition } from "../parts/functions.js";
 import { countLink, empty, findField, link, note, numbered, table, upgradeNotice } from "../parts/pieces.js";
 import { count, counted, dateText, duration, figure, least, short } from "../parts/words.js";
 
@@ -22,13 +23,14 @@ function row(page, one) {
   const brief = [one.leased > 0 && `${count(one.leased)} running`, one.scheduled > 0 && `${count(one.scheduled)} scheduled`,
     one.retrying > 0 && `${count(one.retrying)} retrying`, one.failed_runs > 0 && `${count(one.failed_runs)} of ${count(one.failed_runs + one.completed_runs)} runs failed`, one.completed_runs > 0 && `median ${duration(one.p50)}`];
   return h("tr", { key: one.name },
-    h("th", { scope: "row" }, h("a", { href: at("tasks", filter) }, short(one.name) || h("span", { class: "soft" }, "No name")), h("small", { class: "narrow" }, brief.filter(Boolean).join(" · "))),
+    h("th", { scope: "row" }, h("a", { href: at("tasks", filter) }, short(one.name) || h("span", { class: "soft" }, "No name")), h("small", { class: "narrow" }, brief.filter(Boolean).join(" · ")),
+      one.functions.length > 0 && h("details", { class: "function" }, h("summary", {}, own(one.functions[0].summary) || "Arguments and options"), one.functions.map(definition))),
     h("td", { class: "num" }, tasks("ready")),
     h("td", { class: "num widest" }, tasks("scheduled")),
     h("td", { class: "num wide" }, tasks("leased")),
     h("td", { class: "num wide warn" }, tasks("retrying")),
     h("td", { class: "num err" }, tasks("dead")),
-    h("td", { class: "num wide first", title: `Since ${dateText(one.since)}` }, figure(one.completed_runs)),
+    h("td", { class: "num wide first", title: one.since > 0 && `Since ${dateText(one.since)}` }, figure(one.completed_runs)),
     h("td", { class: "num wide" }, figure(one.failed_runs), failures(one)),
     h("td", { class: "num wide" }, time(one.p50)),
     h("td", { class: "num wide" }, time(one.p95)),

@@ -5,6 +5,7 @@ import { at, go, queueAt, taskAt } from "../parts/address.js";
 import { act } from "../parts/ask.js";
 import { actOnOne, onTasks } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
+import { definition, runAgainButton } from "../parts/functions.js";
 import { graph } from "../parts/graph.js";
 import { Output, outputSection } from "../parts/output.js";
 import { empty, facts, link, note } from "../parts/pieces.js";
@@ -131,7 +132,7 @@ function offerSignal(page) {
 export const task = {
   tab: "tasks",
   title: (page) => (page.data ? taskName(page.data.task) : own(page.asked.id)),
-  acts: (page) => page.data && acts(page),
+  acts: (page) => page.data && [page.data.again && page.may("produce") && runAgainButton(page), acts(page)],
   open: () => new Output(),
   close: (page) => page.local.close(),
   refresh(page) {
@@ -163,6 +164,7 @@ export const task = {
       block(page, "Arguments", one.arguments && argumentText(one.arguments), one.arguments_hidden ? "Hidden: only workers can read them." : gone, one.arguments_cut && one.size),
       block(page, "Result", one.result, one.state === "completed" ? "It returned nothing, or its result is not kept." : ended ? "None." : "None yet.", one.result_cut && one.result_size),
       h("section", { key: "details" }, h("h2", {}, "Details"), facts(details, "words")),
+      page.data.function && h("section", { key: "function" }, h("h2", {}, "Function", h("span", {}, own(page.data.function.summary))), definition(page.data.function)),
     ];
   },
 };

@@ -1,0 +1,83 @@
+"""Published functions in the browser: their types, a signal that is checked, and a second run."""
+
+from datetime import date
+from types import SimpleNamespace
+from uuid import UUID
+
+import pytest
+
+import taskq
+from tests.integration.gateway.page.looking import NARROW, confirm, looking
+from tests.integration.gateway.page.orders import at_rest, working
+from tests.integration.gateway.rest_node import rest_node
+from tests.unit.catalogue.apps import Address, Line, approved, shop
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+rejected = taskq.Signal("rejected", str)
+
+
+@pytest.fixture(scope="module")
+def site(browser, tmp_path_factory):
+    with rest_node(tmp_path_factory.mktemp("site")) as (node, rest), shop(node.url) as app:
+
+        @app.workflow(name="review", unique=lambda number: number, unique_for=600, keep_args=True)
+        def review(number: int) -> str:
+            for _, value in taskq.each(approved, rejected):
+                return f"{number} {value}"
+
+        with working(app):
+            until(lambda: rest.get("/v1/functions").json()["functions"])
+            yield SimpleNamespace(app=app, url=f"{rest.base_url}/", rest=rest)
+
+
+def test_a_function_is_shown_under_its_name(browser, site):
+    with looking(browser, f"{site.url}#/names", viewport=NARROW) as page:
+        page.get_by_text("Sends a parcel.").click()
+        page.get_by_text("to: {city: string, floor?: integer}").wait_for()
+        page.get_by_text("max_retries: 5").wait_for()
+        assert page.evaluate("document.documentElement.scrollWidth") <= NARROW["width"]
+        assert "secret-default" not in page.content()
+
+
+def test_a_task_runs_again_with_edited_arguments(browser, site):
+    send = site.app.by_name("send").options(headers={"tenant": "north"})
+    old = send.submit(UUID(int=7), date(2027, 1, 31), Address(city="Ulm"), [Line("tea")])
+    hidden = site.app.submit("charge", 1, "4242")
+    assert (old.result(timeout=20), hidden.result(timeout=20)) == (1, "receipt-1")
+    view = site.rest.get(f"/page/view/task?id={hidden.id}", headers={"Taskq-Page": "1"})
+    assert view.json()["again"] is None
+    with looking(browser, f"{site.url}#/tasks/{old.id}") as page:
+        page.get_by_role("button", name="Edit and run again").click()
+        field = page.get_by_label("Arguments, as JSON")
+        text = field.input_value()
+        field.fill(text.replace("01-31", "02-31"))
+        page.get_by_role("button", name="Run again", exact=True).click()
+        page.get_by_text("day: must be a valid date").wait_for()
+        field.fill(text.replace("01-31", "02-01"))
+        confirm(page, "Run again")
+        page.get_by_text("day:2027-02-01").wait_for()
+        new = site.app.handle(page.url.rpartition("/")[2])
+    assert (new.result(timeout=20), new.status().headers) == (1, {"tenant": "north"})
+
+
+def test_signals_are_offered_and_checked_and_a_computed_key_can_be_edited(browser, site):
+    handle = site.app.submit("review", 2**60 + 1)
+    with looking(browser, f"{site.url}#/tasks/{at_rest(handle, 'signal')}") as page:
+        page.get_by_role("button", name="Send signal").click()
+        page.get_by_text("Its type: {item: string").wait_for()
+        page.get_by_role("button", name="rejected").click()
+        page.get_by_text("Its type: string").wait_for()
+        page.get_by_label("Value, as JSON").fill("true")
+        page.keyboard.press("Enter")
+        page.get_by_text("must be a string").wait_for()
+        page.get_by_label("Value, as JSON").fill('"late"')
+        confirm(page, "Send")
+        assert handle.result(timeout=20) == f"{2**60 + 1} late"
+        page.get_by_role("button", name="Edit and run again").click()
+        page.get_by_role("button", name="Run again", exact=True).click()
+        page.get_by_text("still has the unique key").wait_for()
+        page.get_by_label("Unique").fill("another")
+        confirm(page, "Run again")
+        page.get_by_text(f"number={2**60 + 1}").wait_for()
