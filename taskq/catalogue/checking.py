@@ -22,6 +22,7 @@ DEPTH_MAX = 60
 # Longer than any date, id or duration.
 _PARSED_LENGTH_MAX = 100
 _SHOWN_LENGTH_MAX = 200
+_SPELLED_COUNT_MAX = 4
 # As in Python, true is an integer.
 _WIDER = {"boolean": ("integer", "number"), "integer": ("number",)}
 
@@ -134,15 +135,16 @@ def _members(schema: JsonSchema, data: Any) -> Iterator[tuple[str, JsonSchema, A
 
 
 def type_text(schema: JsonSchema, definitions: Mapping[str, JsonSchema]) -> str:
-    """A schema for people, much as in TypeScript. Only the first classes are spelled out."""
-    room = 3
+    """A schema for people, much as in TypeScript. The first classes are spelled out, once."""
+    spelled: set[str] = set()
 
     def text(one: JsonSchema) -> str:
-        nonlocal room
         if "$ref" in one:
             name: str = one["$ref"].removeprefix(DEFINITIONS)
-            room -= 1
-            return text(definitions[name]) if room >= 0 and name in definitions else name
+            if name in spelled or name not in definitions or len(spelled) == _SPELLED_COUNT_MAX:
+                return name
+            spelled.add(name)
+            return text(definitions[name])
         if "anyOf" in one or "enum" in one:
             return " | ".join(_values_of(one) if "enum" in one else map(text, one["anyOf"][:20]))
         if "properties" in one:

@@ -128,7 +128,7 @@ async def signal(asker: Asker, asked: Asked) -> dict[str, Any]:
     try:
         await paced(await signal_check(asker.act, command))
     except ValueError as error:
-        raise BadRequest(f"the signal was not sent: {error}") from None
+        raise BadRequest(f"the signal was not sent ({error})") from None
     except NotFound:
         pass  # the send tells that, and is audited
     return {"known": (await _audited(asker, command, about)).known}
@@ -146,7 +146,7 @@ async def run_again(asker: Asker, asked: Asked) -> dict[str, Any]:
     try:
         task = await paced(new_task(function, old, form))
     except ValueError as error:
-        raise BadRequest(f"check the arguments: {error}") from None
+        raise BadRequest(f"the arguments are not valid ({error})") from None
     command = Enqueue([task._replace(id=id_of_key(old.queue, _text(asked, "key")))], True)
     task_id, joined = task_in(await _audited(asker, command, {"again": asked["task"]}))
     return {"id": str(UUID(bytes=task_id)), "joined": joined}

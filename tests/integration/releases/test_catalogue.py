@@ -32,7 +32,7 @@ def test_it_works_and_publishes_after_the_upgrade(version, tmp_path, monkeypatch
     monkeypatch.setattr(declaration, "RETRY_SECS", 0.05)
     options = {} if version == "0.1.0" else {"unique": True}
     with (
-        serving_node(tmp_path, environment=old) as node,
+        serving_node(tmp_path, environment=old, knows_gateway=version != "0.1.0") as node,
         app_at(node.url, **options) as app,
         working(app),
     ):

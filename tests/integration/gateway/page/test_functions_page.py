@@ -26,6 +26,7 @@ def site(browser, tmp_path_factory):
         def review(number: int) -> str:
             for _, value in taskq.each(approved, rejected):
                 return f"{number} {value}"
+            return ""
 
         with working(app):
             until(lambda: rest.get("/v1/functions").json()["functions"])

@@ -15,7 +15,7 @@ from cluster.gateway.rest.openapi import fixed_fields, openapi
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import flow, mailbox, output, steps
+from taskq.messages import catalogue, flow, mailbox, output, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -43,6 +43,7 @@ LEFT_OUT = {
         ),
         "only the run of a workflow sends it",
     ),
+    catalogue.PublishFunctions: "only the workers of a Python app can write definitions",
     output.WriteValues: "`values` in the body of a write",
     commands.CreateQueue: "PutQueue without caps",
     commands.Ack: "complete without a result",
@@ -77,7 +78,7 @@ def test_the_document_refers_to_what_is_there() -> None:
     for schema in DOCUMENT["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)
     names = [one["operationId"] for path in DOCUMENT["paths"].values() for one in path.values()]
-    assert len(names) == len(set(names)) == len(ROUTES) + 1
+    assert len(names) == len(set(names)) == len(ROUTES) + 3  # events, a call, and its document
 
 
 def test_the_units_of_people() -> None:

@@ -88,6 +88,7 @@ export function confirmed({ prepare = null, ...question }, act, done) {
 
   document.body.append(dialog);
   draw({});
+  dialog.querySelector("textarea")?.setSelectionRange(0, 0);
   dialog.showModal();
   prepare?.(work).then((change) => draw({ ...change, ready: true, said: "", bar: null }), fail);
 }

@@ -15,7 +15,7 @@ export function definition(one) {
 export function runAgainButton(page) {
   const { task, again: { kwargs, ...options }, function: published } = page.data;
   const onclick = () => {
-    const key = newKey();
+    let key = newKey();
     const fields = [
       { label: "Arguments, as JSON", name: "kwargs", value: kwargs, rows: Math.min(kwargs.split("\n").length + 1, 12), required: true, spellcheck: "false", hint: () => lines(published.arguments) },
       ...Object.entries(options).map(([name, value]) => ({ label: upper(name), name, value, autocomplete: "off", hint: () => "The app computes this. Adjust it if you change the arguments." })),
@@ -24,6 +24,7 @@ export function runAgainButton(page) {
     const emptied = Object.fromEntries(Object.keys(options).map((name) => [name, ""]));
     page.confirm({ title: `Run ${own(task.name)} again?`, text, yes: "Run again", fields }, async ({ typed }) => {
       const { id, joined } = await act("run_again", { task: task.id, key, ...emptied, ...typed });
+      key = newKey(); // the old one would give the same task, whatever is edited
       if (id === task.id) throw new Error("This task still has the unique key of these arguments, so no new task was created.");
       go(taskAt(id));
       return joined ? "This earlier task has the same unique key. No new task was created." : "The new task is submitted.";
