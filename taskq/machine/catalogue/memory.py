@@ -1,9 +1,9 @@
 """The records of the catalogue, and the names of its functions in memory.
 
-    7                       the revision, and the bytes that each tenant has
-    7 a <hash 16>           a publisher: the programs of one app's name and one tenant
-    7 d <queue> 20 <name>   the module and the definition of a function
-    7 h <queue> 20 <name>   the publishers that have this function
+    6                       the revision, and the bytes that each tenant has
+    6 a <hash 16>           a publisher: the programs of one app's name and one tenant
+    6 d <queue> 20 <name>   the module and the definition of a function
+    6 h <queue> 20 <name>   the publishers that have this function
 
 A tenant is the pattern of a limited key; it is empty for all other keys. Each record but the first
 begins with the tenant that has written it, and counts towards that tenant's share.
@@ -22,8 +22,8 @@ from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.messages.catalogue import CATALOGUE_SIZE_MAX, SHARE_SIZE_MAX
 
-FAMILY = COUNTS = b"7"
-PUBLISHER, DEFINITION, HOLDERS = b"7a", b"7d", b"7h"
+FAMILY = COUNTS = b"6"
+PUBLISHER, DEFINITION, HOLDERS = b"6a", b"6d", b"6h"
 # A publisher's record is read whole whenever one of its workers starts.
 RECORD_SIZE_MAX = MIB // 2
 # What a record costs beside its bytes. It bounds their number.

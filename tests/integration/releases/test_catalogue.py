@@ -1,8 +1,11 @@
 """A new worker beside released nodes, and while the cluster waits for feature level 4."""
 
+from contextlib import ExitStack
+
 import pytest
 
 import taskq
+from chaos.live.node import LiveNode
 from chaos.live.released import RELEASES, NoHistory
 from chaos.live.upgrade import environment
 from taskq.cli.main import run
@@ -10,7 +13,7 @@ from taskq.commands import UpgradeCluster
 from taskq.worker import declaration
 from tests.integration.gateway.page.orders import working
 from tests.integration.gateway.rest_node import rest_node
-from tests.nodes import serving_node
+from tests.nodes import bring_up
 from tests.waiting import until
 
 
@@ -31,11 +34,12 @@ def test_it_works_and_publishes_after_the_upgrade(version, tmp_path, monkeypatch
         pytest.skip(str(error))
     monkeypatch.setattr(declaration, "RETRY_SECS", 0.05)
     options = {} if version == "0.1.0" else {"unique": True}
-    with (
-        serving_node(tmp_path, environment=old, knows_gateway=version != "0.1.0") as node,
-        app_at(node.url, **options) as app,
-        working(app),
-    ):
+    with ExitStack() as stack:
+        node = stack.enter_context(LiveNode(tmp_path, environment=old))
+        node.knows_gateway = version != "0.1.0"
+        bring_up(node)
+        app = stack.enter_context(app_at(node.url, **options))
+        stack.enter_context(working(app))
         assert app.submit("f1").result(timeout=20) == 7
         assert run(["submit", "--function", "default", "f1", "--url", node.url]) == 1
         assert "upgrade" in capfd.readouterr().err

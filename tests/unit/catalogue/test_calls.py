@@ -82,6 +82,7 @@ KEYS = LANES | {
 }
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=150)
 def test_generated_arguments_give_the_same_unique_key_lane_and_tags(data):
