@@ -152,13 +152,15 @@ def _default(parameter: Parameter, shape: Shape, *, is_secret: bool) -> dict[str
         return {}
     if is_secret or isinstance(default, bytes | bytearray):
         return {"default_withheld": True}
-    with suppress(Exception):  # its class may raise anything
-        if type(default) is object:
-            return {}
+    if type(default) is object:
+        return {}
+    try:
         data = default if is_scalar(default) and not shape.converts else shape.write(default)
         is_simple = is_scalar(data) or data in ([], {}) or (shape.key_form() and type(data) is list)
         if is_simple and len(json.dumps(data)) <= SUMMARY_LENGTH_MAX:
             return {"default": JSON.decode(JSON.encode(data))}
+    except Exception as error:  # noqa: BLE001 - its class may raise anything
+        _log.debug("The default of %s is not published: %s", parameter.name, error)
     return {"default_withheld": True}
 
 

@@ -134,7 +134,7 @@ class PublishedFunction:
             if options:
                 settings.check(self.name, self._keys)
             yield
-            spec = settings.spec(self.name, self._payload(named), self._payloads.headers)
+            spec = settings.spec(self.name, self._packed(named), self._payloads.headers)
             yield
             self._add_keys(spec, settings, named, has_tags="tags" in options)
         except (TypeError, RecursionError) as error:
@@ -154,7 +154,7 @@ class PublishedFunction:
             if argument.required and name not in named:
                 raise ValueError(f"{name}: is a required argument of {self.name}")
 
-    def _payload(self, named: Mapping[str, Any]) -> bytes:
+    def _packed(self, named: Mapping[str, Any]) -> bytes:
         named = dict(named)
         for name, value in named.items():
             argument = self.arguments.get(name, self.further)

@@ -50,12 +50,11 @@ async def other_tenant(scene: Scene, tries: Tries) -> None:
             await owner.ask(heartbeat)
         await _page(scene, tries, http, theirs)
         await _idempotency_keys(scene, tries, http)
-        await owner.ask(heartbeat)
-        await _functions(scene, tries, http, theirs)
         events = await http.send("GET", EVENTS, scene.keys["our_producer"])
         stream = await end_of(await rpc.work(scene.keys["our_worker"], QUEUE))
         expect(tries, (events, stream), DENIED)
         await queues.is_untouched(owner, theirs)
+        await _functions(scene, tries, http, theirs)
 
 
 async def _by_name_and_id(scene: Scene, tries: Tries, caller: Http | Grpc, theirs: Theirs) -> None:

@@ -55,7 +55,7 @@ _NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_ST
 Ask = Callable[[Any], Awaitable[Any]]
 
 
-class Calls:
+class FunctionCalls:
     """Answers `POST` for a function."""
 
     def __init__(self, broker: Broker) -> None:

@@ -36,7 +36,7 @@ from cluster.gateway.rest.events import Events
 from cluster.gateway.rest.functions import (
     CALL_PATTERN,
     DOCUMENT_PATH,
-    Calls,
+    FunctionCalls,
     signal_check,
     take_check,
 )
@@ -89,7 +89,7 @@ def rest_routes(context: Context, streams: Streams) -> list[routing.BaseRoute]:
     methods: dict[str, dict[str, Handler]] = {}
     for route in ROUTES:
         methods.setdefault(route.pattern, {})[route.method] = partial(handlers.answer, route)
-    methods[CALL_PATTERN]["POST"] = Calls(context.broker).answer
+    methods[CALL_PATTERN]["POST"] = FunctionCalls(context.broker).answer
     parts = openapi(context.settings.version)
     document = {name: msgspec.Raw(msgspec.json.encode(part)) for name, part in parts.items()}
 

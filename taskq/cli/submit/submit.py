@@ -128,24 +128,20 @@ def submit_command(
     then the first argument is the task. Otherwise the task has only the options of the flags.
     """
     payload, headers = payload_of(json_args, file)
-    if timeout is not None and not wait:
-        raise click.UsageError("--timeout requires --wait.")
-    if no_output and not wait:
-        raise click.UsageError("--no-output requires --wait.")
+    _check_waiting(wait, timeout, no_output)
     spec: TaskSpec | None = None
     keys = AppKeys()
     said = {option: value for option, value in options.items() if on_command_line(option)}
-    if is_function:
-        if app_name is not None or not name:
-            raise click.UsageError("--function requires QUEUE and NAME, and excludes --app.")
-    elif app_name is not None:
+    if is_function and (app_name is not None or not name):
+        raise click.UsageError("--function requires QUEUE and NAME, and excludes --app.")
+    if app_name is not None:
         if file is not None:
             raise click.UsageError("--app requires the arguments as --json-args, not --file.")
         arguments = [] if json_args is None else json_arguments(json_args)
         spec, app = app_spec(app_name, (queue, name), arguments, said)
         url = url_of(app, url)
         keys = AppKeys(app.encryption)
-    else:
+    elif not is_function:
         _check_terms(options)
         options["headers"] = with_headers(headers, options["headers"])
     with connected(url, request_timeout) as client:
@@ -171,6 +167,13 @@ def submit_command(
         print_json(result_document(handle.id, result) | joined)
     else:
         write_result(result)
+
+
+def _check_waiting(wait: bool, timeout: float | None, no_output: bool) -> None:
+    if timeout is not None and not wait:
+        raise click.UsageError("--timeout requires --wait.")
+    if no_output and not wait:
+        raise click.UsageError("--no-output requires --wait.")
 
 
 def _function_arguments(json_args: str | None, file: bytes | None) -> list[Any] | dict[str, Any]:
