@@ -174,10 +174,6 @@ class AgentRuns:
         """A run that has begun."""
         return self._runs[agent, ctx.run_id]
 
-    def owns(self, step: str) -> bool:
-        """Whether a stored step is one of an agent."""
-        return any(step == label or step.startswith(f"{label}: ") for label in self._steps)
-
     def reach(self, number: int) -> None:
         """An agent has got the stored result with this number."""
         self._reached = max(self._reached, number)

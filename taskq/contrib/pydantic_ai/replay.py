@@ -179,25 +179,35 @@ class CallReplay(Companion):
                 note_shown(self.agent, ctx, call_id, deferral["args"])
             # Another handler has approved it, and may have changed its mind.
             is_made = stored and stored.last and not (stored.was_asked or own.has_tokens)
-            if stored and is_made and part in requests.approvals and not _has_steps_before(stored):
+            if is_made and part in requests.approvals:
                 results.approvals[call_id] = True
             else:
                 are_asked.append(stored is not None and stored.was_asked)
-        if asker is not None and are_asked and all(are_asked):  # or it has passed them on
+        has_passed_on = asker is not None and are_asked and all(are_asked)
+        if results.approvals or has_passed_on:
+            answers = await _answers_of_handlers(ctx, requests)
+            if not has_passed_on:
+                answers.approvals |= results.approvals
+                return answers
             left = requests.remaining(results)
             assert left is not None
             results.update(await asker.handle_deferred_tool_calls(ctx, requests=left) or results)
         return results
 
 
-def _has_steps_before(call: StoredCall) -> bool:
-    """Whether steps of the workflow's own lie between here and the call. A handler that has made
-    them must pass them again, or its wait for a later call would find this approval."""
-    run, runs = agent_runs()
-    steps, position = run.history.steps, run.steps.position
-    end = steps[call.last].made if call.last in steps else 0
-    between = [one.name for one in run.steps.unreached() if position < one.made < end]
-    return not all(map(runs.owns, between))
+async def _answers_of_handlers(
+    ctx: RunContext[Any], requests: DeferredToolRequests
+) -> DeferredToolResults:
+    """The workflow's own handlers see each call in each run, also if its outcome is stored. One
+    that takes decisions from signals would otherwise use this approval again for a later call."""
+    answers = DeferredToolResults()
+    for name, one in ctx.capabilities.items():
+        if isinstance(one, Companion | Asker) or name not in ctx.active_capability_ids:
+            continue
+        if left := requests.remaining(answers):
+            own = await one.handle_deferred_tool_calls(ctx.attributed_to(one), requests=left)
+            answers.update(own or answers)
+    return answers
 
 
 def _find(agent: str, ctx: RunContext[Any]) -> tuple[AgentRun | None, StoredCall | None]:
