@@ -36,7 +36,7 @@ from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.children import ChildOfRun, H, named
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.receiving import AnswerWait, SignalLoop
-from taskq.workflows.runs.history import OK, SIGNAL, WAIT, note_of
+from taskq.workflows.runs.history import CHILD, OK, SIGNAL, WAIT, note_of
 from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.results import signal_value
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
@@ -368,11 +368,15 @@ class _Ask:
         return key
 
     def result(self, run: Run, name: str, timer: Step) -> Any:
-        """If an error kills the workflow, a redrive asks again with the same key."""
-        signal, steps = self.signal.name, (name, timer.name)
+        """If an error kills the workflow, a redrive asks again with the same key. A receiver that
+        is a dead child is redriven, too."""
+        signal, steps = self.signal.name, [name, timer.name]
         if timer.child_id is None:
             raise run.final(TimeoutError(f'the answer to "{signal}" has timed out'), steps)
         if timer.outcome != OK:
+            for one in run.history.steps.values():
+                if (one.kind, one.child_id, one.outcome) == (CHILD, timer.child_id, timer.outcome):
+                    steps.append(one.name)
             raise run.final(not_answered(timer.child_id, signal, timer.error), steps)
         schema = self._type.schema._replace(encryption=self.signal.addressee.encryption)
         answer = timer._replace(name=signal + SEPARATOR + timer.child_name)

@@ -6,7 +6,6 @@ restart may drop it in the next entry, so it also leaves a *receipt* for the rep
 A program waits with `ReadAnswer`. A workflow waits with a timer, which is noted in the signal
 (`StoredStep.askers`). That timer gets the answer as its result, or the reason why there is none.
 It goes on waiting while the receiver is dead: an undo would be wrong after that one's redrive.
-Only the death of a child is final, as it is for its parent.
 """
 
 from __future__ import annotations
@@ -116,26 +115,24 @@ def _own_answer(
     return refuse(ErrorCode.NOT_FOUND, f'task {shown(task_id)} has no signal "{name}"')
 
 
-def is_final(answer: Answer) -> bool:
-    """Whether the signal has its answer, or will never get one."""
-    return answer.outcome not in ("", RECEIVER_DEAD)
+def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:
+    """Whether a workflow that has asked is to wait no longer. A dead child cannot be redriven while
+    its parent waits."""
+    if answer.outcome != RECEIVER_DEAD:
+        return bool(answer.outcome)
+    receiver = state.tasks.load(answer.task_id)
+    return receiver is not None and receiver.parent == asker_id
 
 
 def _answer_in(task_id: bytes, step: StoredStep) -> Answer:
     return Answer(task_id, step.outcome, step.value, step.error, step.name)
 
 
-def stands_alone(state: State, task: Task) -> bool:
-    """Whether no parent will ever take the task's outcome. A dead parent may be redriven."""
-    parent = state.tasks.load(task.parent) if task.parent else None
-    return parent is None or parent.state == COMPLETED
-
-
 def _without_answer(state: State, task: Task, head: StepsHead, name: str, number: int) -> Answer:
     leaving = state.memory(Workflows).step_at(task.id, number) if head.hands_on else None
     if task.state < COMPLETED or (leaving and leaving.start):
         return Answer(task.id)
-    if task.state == DEAD and stands_alone(state, task):
+    if task.state == DEAD:
         return Answer(task.id, RECEIVER_DEAD, error="it has died, and may answer after a redrive")
     missed = "reading the signal" if is_unread(state, head, name) else "answering"
     text = f"it has ended as {TaskState(task.state).name.lower()} without {missed}"
@@ -181,7 +178,7 @@ def tell_askers(state: State) -> None:
         answer = find_answer(state, task_id, name)
         if isinstance(answer, Refusal):
             answer = Answer(task_id, FAILED, error="it was deleted")
-        if is_final(answer) and (head := memory.find_head(state, asker[0])):
+        if is_final(state, answer, asker[0]) and (head := memory.find_head(state, asker[0])):
             memory.timers[timer.due_clock].remove(timer.due_ms, timer_rest(head.id, timer))
             memory.resolve(state, head, timer, _with_answer(state, head, timer, answer))
             head.told += 1
@@ -193,7 +190,7 @@ def _with_answer(state: State, head: StepsHead, timer: StoredStep, answer: Answe
         text = f"its answer does not fit: the steps of a task may have {steps.STEPS_SIZE_MAX} bytes"
         answer = Answer(answer.task_id, FAILED, error=text)
     return timer._replace(
-        outcome=answer.outcome,
+        outcome=FAILED if answer.outcome == RECEIVER_DEAD else answer.outcome,
         ended_wall=state.wall,
         value=answer.value,
         error=answer.error,

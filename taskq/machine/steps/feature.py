@@ -209,7 +209,8 @@ def _can_wait(state: State, task: Task) -> bool:
     head = state.memory(Workflows).read_head(task.id) if task.steps else None
     if head is not None and head.phase != EARLY:
         return False
-    return answers.stands_alone(state, task)
+    parent = state.tasks.load(task.parent) if task.parent else None
+    return parent is None or parent.state == COMPLETED
 
 
 STEPS = Feature(

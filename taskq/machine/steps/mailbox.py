@@ -253,7 +253,7 @@ def _why_deadlock(state: State, command: DeliverFromRun) -> Refusal | None:
 
 def _note_asker(state: State, task_id: bytes, name: str, asker: list[Any]) -> Refusal | None:
     memory, answer = state.memory(Workflows), answers.find_answer(state, task_id, name)
-    if isinstance(answer, Refusal) or answers.is_final(answer):
+    if isinstance(answer, Refusal) or answers.is_final(state, answer, asker[0]):
         memory.asks.append((task_id, name, asker))
         return None
     found = memory.find(answer.task_id, name_key(answer.task_id, name, SIGNAL))

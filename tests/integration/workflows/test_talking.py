@@ -308,10 +308,15 @@ def test_a_death_is_no_final_answer(app, account, divisors, after, verb, result)
     assert handle.result(0) == result
 
 
-def test_a_parent_does_not_wait_for_the_answer_of_its_dead_child(app, account, work):
-    handle = app.workflow(name="flow")(lambda: added.ask(account.submit(0), 5)).submit()
+def test_only_the_parent_of_a_dead_child_stops_waiting(app, account, divisors, work):
+    handle = app.workflow(name="flow")(lambda: str(added.ask(account.submit(0), 5))).submit()
+    other = app.workflow(name="other")(lambda: str(added.ask(account.spec(0), 5))).submit()
     work()
-    assert "ended as dead without answering" in error_of(handle)
+    assert ("it has died" in error_of(handle), state_of(other)) == (True, "SCHEDULED")
+    divisors.clear()
+    app.client.redrive([handle.id])
+    work()
+    assert {handle.result(0), other.result(0)} == {"5", "10"}
 
 
 @pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
