@@ -167,11 +167,12 @@ async def queue(asker: Asker, survey: Survey, asked: Asked) -> dict[str, Any]:
 
 
 def _urgency(survey: Survey) -> Order:
-    """Those that need attention first, then those with a backlog, then those with failures."""
+    """Those that need attention first, then by minutes behind, then by ready and failed tasks."""
 
     def key(queue: QueueView) -> tuple[Any, ...]:
-        urgent = queue.name not in survey.stuck, *backlog(queue), not queue.dead + queue.retrying
-        return (*urgent, -queue.leased, -queue.scheduled - queue.retrying, queue.name)
+        load = ready(queue) + queue.dead + queue.retrying
+        urgent = queue.name not in survey.stuck, backlog(queue)[0], -load
+        return (*urgent, -queue.leased, -queue.scheduled, queue.name)
 
     return key
 

@@ -49,6 +49,8 @@ REWORDED = {
     "(?= leads| ended| is started|": "(?= is (?:now )?the leader| exited|",
     # taskq dead list --group
     "order #...\n  the latest: ...\n": "order 47...\n  the latest: ...\n...\n",
+    # Times are followed by their zone.
+    "until 2027-02-03 10:15:04\n": "until 2027-02-03 10:15:04 ...\n",
     # taskq cluster
     "members serve; the cluster goes on without any one of them": "nodes are healthy; one may fail",
     "members serve; the loss of another one stops the cluster": (

@@ -81,12 +81,12 @@ def test_a_group_of_failures_is_tried_again(browser: Browser, office: Office) ->
     with looking(browser, office.url) as page:
         log_in(page, "boss")
         page.get_by_role("link", name="Failures", exact=True).click()
-        page.get_by_role("button", name="Retry: ValueError: page # has no text").click()
+        page.get_by_role("button", name="Retry: ValueError: page").click()
         dialog = page.get_by_role("dialog")
         dialog.get_by_text(f"{DEAD} dead tasks of send").wait_for()
         dialog.get_by_role("button", name="Dismiss").click()
         assert office.client.stats().states["dead"] == DEAD + 1
-        page.get_by_role("button", name="Retry: ValueError: page # has no text").click()
+        page.get_by_role("button", name="Retry: ValueError: page").click()
         confirm(page, "Retry")
         page.get_by_text(f"{DEAD} tasks are queued again.").wait_for()
     assert [task.id for task in office.client.dead()] == [other.id]

@@ -149,6 +149,8 @@ def test_which_queue_is_behind_and_since_when(scene: Scene, page: Page, tmp_path
     age = r"1 d.*since \d+ \w+.* GMT\+9" if scene.size == FULL else r"\d (s|min)\b"
     assert re.match(f"reports.*{age}", first.inner_text(), re.DOTALL)
     assert ("one queue needs attention" in page.inner_text("h1")) == (scene.size == FULL)
+    names = page.locator("tbody th a").all_inner_texts()
+    assert set(names[1:3]) == {"billing", "thumbnails"}
     first.get_by_role("link", name="reports").click()
     assert re.match(f"Behind.*{age}", page.locator(".figures div").first.inner_text(), re.DOTALL)
     look(page, tmp_path / "queue")
@@ -182,7 +184,7 @@ def test_what_the_last_deploy_broke_and_on_which_workers(page: Page, tmp_path: P
     page.get_by_role("heading", name=re.compile(f"Matching tasks ?{count}")).wait_for()
     look(page, tmp_path / "dead")
     page.get_by_role("link", name="shop.invoice").first.click()
-    page.get_by_text(re.compile("Worker web-7f9c-[ab], release 42")).wait_for()
+    page.get_by_text(re.compile("Worker web-7f9c-[ab], release 42")).first.wait_for()
     look(page, tmp_path / "task")
 
 

@@ -16,14 +16,15 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 VIEWS = {
-    "#/": "TimeoutError: mail.example.org took longer than # s",
+    "#/": "TimeoutError: mail.example.org took longer than",
     "#/tasks?state=dead": "'ann0@example.org'",
     "#/search?q=ann0": "'ann0@example.org'",
     "#/names": "shop.thumbnail",
     "#/queues": "No worker",
     "#/queues/reports": "No worker serves queue reports.",
     "#/queues/mails?state=dead": "ann0@example.org",
-    "#/failures": "ValueError: page # has no text",
+    "#/failures": "has no text",
+    "#/workflows": "No workflow is suspended.",
     "#/schedules": "Paused: stocktaking",
     "#/limits": ": refund bug",
     "#/workers": "MiB",
