@@ -18,7 +18,7 @@ from taskq.client.core import Caller, Core, after_pipeline, blocks, for_caller, 
 from taskq.client.current_run import WaitingRun, current_run, runs_of
 from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.timeouts import timed_out
+from taskq.client.timeouts import explaining
 from taskq.client.views import outcome_of, wait_reason
 from taskq.commands import ExplainTasks, ListWorkers, QueryStatus
 from taskq.errors import ConnectionFailed, InvalidRequest, TaskqError
@@ -50,7 +50,10 @@ async def wait_for_result(
 
     async def wait(own: Core) -> bytes | None:
         run = current_run.get(None) if seconds else None
-        with nullcontext() if run is None else RunWait(own, run, task) as run_wait:
+        with (
+            nullcontext() if run is None else RunWait(own, run, task) as run_wait,
+            explaining(own, task, seconds, deadline),
+        ):
             return await _ask_until_end(own, task, seconds, deadline, run_wait)
 
     return await switch(core, wait(for_caller(core, Caller.OWN_LOOP)), stall)
@@ -82,14 +85,14 @@ async def _ask_until_end(
             view = await core.send(QueryStatus(task, int(wait * 1000)), seconds)
         except ConnectionFailed:
             if seconds == rest and channel.connected:
-                raise await _still_running(core, task, timeout) from None
+                raise _still_running(task, timeout) from None
             raise
         if view.state in FINAL_STATES:
             if run is not None:
                 run.has_ended = True
             return outcome_of(view)
         if loop.time() >= deadline:
-            raise await _still_running(core, task, timeout)
+            raise _still_running(task, timeout)
         if run is not None:
             await run.look(view.state, min(deadline - loop.time(), channel.timeout))
 
@@ -99,9 +102,8 @@ def time_left(deadline: float) -> float:
     return round(max(deadline - time.monotonic(), 0.001), 3)
 
 
-async def _still_running(core: Core, task: bytes, timeout: float) -> TimeoutError:
-    text = f"task {UUID(bytes=task)} has not ended within {timeout} s"
-    return await timed_out(core, task, timeout, text)
+def _still_running(task: bytes, timeout: float) -> TimeoutError:
+    return TimeoutError(f"task {UUID(bytes=task)} has not ended within {timeout} s")
 
 
 class RunWait:

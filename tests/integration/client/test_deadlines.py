@@ -60,7 +60,9 @@ async def test_the_shorter_of_two_deadlines_ends_first():
 async def test_result_gives_up_in_time():
     async with ScriptedNode() as node, AsyncClient(node.url) as client:
         handle = await client.submit("q")
-        node.script = lambda command: Delayed(command.wait_ms / 1000)
+        node.script = lambda command: (
+            Delayed(command.wait_ms / 1000) if isinstance(command, c.QueryStatus) else Silent()
+        )
         seconds, error = await timed(handle.result(timeout=0.3))
         assert isinstance(error, TimeoutError)
         assert "has not ended within 0.3 s" in str(error)
