@@ -33,7 +33,9 @@ def meeting(kind: Kind, name: str) -> st.SearchStrategy[Any]:
     match kind:
         case Bytes(16, 16):
             return st.sampled_from(SIXTEEN)
-        case Text() if kind.pattern is not None and name != "waits_for":
+        case Text() if name == "waits_for":
+            return st.sampled_from(["other", "signal:a"])
+        case Text() if kind.pattern is not None:
             return st.sampled_from(["q", "Q", "q" * 200])
         case Text() if name == "action":
             return st.sampled_from([*(one.value for one in Action), "other"])
