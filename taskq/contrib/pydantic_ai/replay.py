@@ -205,8 +205,7 @@ async def _answers_of_handlers(
         if isinstance(one, Companion | Asker) or name not in ctx.active_capability_ids:
             continue
         if left := requests.remaining(answers):
-            own = await one.handle_deferred_tool_calls(ctx.attributed_to(one), requests=left)
-            answers.update(own or answers)
+            answers.update(await one.handle_deferred_tool_calls(ctx, requests=left) or answers)
     return answers
 
 
