@@ -22,7 +22,7 @@ from taskq.commands import (
     TaskResults,
 )
 from taskq.errors import Refusal
-from taskq.results import TaskState, TaskView
+from taskq.results import Attempt, TaskState, TaskView
 
 DAY_MS = 86_400_000
 WORKER = b"w" * 16
@@ -110,8 +110,14 @@ def counts(client: Client) -> dict[str, int]:
     return {name: count for name, count in states.items() if count}
 
 
+# The first release knew an attempt up to its error.
+ATTEMPT_FIELD_COUNT = Attempt._fields.index("error") + 1
+
+
 def told(view: TaskView | Refusal) -> list[Any]:
     """All that the first release knew of a task, or that it is not known, as JSON has it."""
+    if isinstance(view, TaskView):
+        view = view._replace(attempts=[one[:ATTEMPT_FIELD_COUNT] for one in view.attempts])
     return [_plain(value) for value in view[: TaskView._fields.index("attempts") + 1]]
 
 
