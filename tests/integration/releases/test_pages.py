@@ -51,6 +51,7 @@ REWORDED = {
     "order #...\n  the latest: ...\n": "order 47...\n  the latest: ...\n...\n",
     # Times are followed by their zone.
     "until 2027-02-03 10:15:04\n": "until 2027-02-03 10:15:04 ...\n",
+    "every 2 s  10:18:20\n": "every 2 s  10:18:20 ...\n",
     # taskq cluster
     "members serve; the cluster goes on without any one of them": "nodes are healthy; one may fail",
     "members serve; the loss of another one stops the cluster": (
