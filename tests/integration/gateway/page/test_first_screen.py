@@ -1,6 +1,6 @@
 """Three questions of a person on call, each answered within three clicks from the overview.
 
-The full size has 100,000 tasks and a backlog from yesterday. Each view is saved as a picture in the
+The full size has 100,000 tasks and a backlog from yesterday. Its views are saved as pictures in the
 test's folder; choose that with `--basetemp`.
 """
 
@@ -136,15 +136,15 @@ def page(request: pytest.FixtureRequest, browser: Browser, scene: Scene) -> Iter
         yield tab
 
 
-def look(page: Page, path: Path) -> None:
-    page.screenshot(
-        path=path.with_name(f"{path.name}-{page.evaluate('innerWidth')}.png"), full_page=True
-    )
+def look(scene: Scene, page: Page, path: Path) -> None:
+    if scene.size == FULL:
+        name = f"{path.name}-{page.evaluate('innerWidth')}.png"
+        page.screenshot(path=path.with_name(name), full_page=True)
     assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
 
 
 def test_which_queue_is_behind_and_since_when(scene: Scene, page: Page, tmp_path: Path) -> None:
-    look(page, tmp_path / "overview")
+    look(scene, page, tmp_path / "overview")
     first = page.locator("tbody tr").first
     age = r"1 d.*since \d+ \w+.* GMT\+9" if scene.size == FULL else r"\d (s|min)\b"
     assert re.match(f"reports.*{age}", first.inner_text(), re.DOTALL)
@@ -153,7 +153,7 @@ def test_which_queue_is_behind_and_since_when(scene: Scene, page: Page, tmp_path
     assert set(names[1:3]) == {"billing", "thumbnails"}
     first.get_by_role("link", name="reports").click()
     assert re.match(f"Behind.*{age}", page.locator(".figures div").first.inner_text(), re.DOTALL)
-    look(page, tmp_path / "queue")
+    look(scene, page, tmp_path / "queue")
 
 
 def test_rest_and_prometheus_have_the_same_figure(scene: Scene) -> None:
@@ -171,10 +171,12 @@ def test_rest_and_prometheus_have_the_same_figure(scene: Scene) -> None:
     assert queues["newsletter"]["oldest_ready"] == float(ages["newsletter"]) == 0
 
 
-def test_what_the_last_deploy_broke_and_on_which_workers(page: Page, tmp_path: Path) -> None:
+def test_what_the_last_deploy_broke_and_on_which_workers(
+    scene: Scene, page: Page, tmp_path: Path
+) -> None:
     page.get_by_role("link", name="All failures").click()
     page.get_by_role("heading", name="By queue").wait_for()
-    look(page, tmp_path / "failures")
+    look(scene, page, tmp_path / "failures")
     broken, old = page.locator(".rows li").all()
     assert re.match(r"RangeError: \w+.png is too large \(worker.js", old.inner_text())
     assert re.search(r"no VAT rate for \w+@.*\n.*began \S+ GMT\+9", broken.inner_text())
@@ -182,10 +184,10 @@ def test_what_the_last_deploy_broke_and_on_which_workers(page: Page, tmp_path: P
     count = broken.locator(".pill").inner_text().split()[0]
     broken.locator(".pill").click()
     page.get_by_role("heading", name=re.compile(f"Matching tasks ?{count}")).wait_for()
-    look(page, tmp_path / "dead")
+    look(scene, page, tmp_path / "dead")
     page.get_by_role("link", name="shop.invoice").first.click()
     page.get_by_text(re.compile("Worker web-7f9c-[ab], release 42")).first.wait_for()
-    look(page, tmp_path / "task")
+    look(scene, page, tmp_path / "task")
 
 
 def test_which_orders_wait_for_approval(scene: Scene, page: Page, tmp_path: Path) -> None:
@@ -194,15 +196,15 @@ def test_which_orders_wait_for_approval(scene: Scene, page: Page, tmp_path: Path
     buttons = page.get_by_role("button", name="Send signal")
     buttons.first.wait_for()
     assert buttons.count() == page.locator("tbody tr").count() == len(waiting) >= 5
-    look(page, tmp_path / "waiting")
+    look(scene, page, tmp_path / "waiting")
     buttons.first.click()
     page.get_by_role("dialog").get_by_label("Value").fill('"Ann"')
-    look(page, tmp_path / "approve")
+    look(scene, page, tmp_path / "approve")
     confirm(page, "Send")
     assert scene.client.result(waiting[0].id, timeout=30) == b'"approved by Ann"'
     page.get_by_role("link", name="Workflows").click()
     page.get_by_role("link", name="The end of a sleep").wait_for()
-    look(page, tmp_path / "workflows")
+    look(scene, page, tmp_path / "workflows")
 
 
 def test_long_arguments_can_be_read_whole(scene: Scene, page: Page) -> None:
