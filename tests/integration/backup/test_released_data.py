@@ -16,6 +16,7 @@ from taskq import Client, TaskSpec, commands
 from taskq.levels import LEVEL_MAX
 from taskq.messages import flow, maps, schedules
 from taskq.results import Upgraded
+from tests.formats.work import told
 from tests.nodes import bring_up
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
@@ -78,7 +79,7 @@ def everything(client):
     views = client.call(schedules.ListSchedules()).schedules
     return {
         # The date of a delay moves by the time for which no node runs.
-        "tasks": [one._replace(due_wall_ms=0)[:22] for one in tasks],
+        "tasks": [told(one._replace(due_wall_ms=0)) for one in tasks],
         "payloads": [client.call(commands.DescribeTask(one.task_id, 99)).payload for one in tasks],
         "limits": [one[:7] for one in client.call(flow.ListLimits()).limits],
         "lanes": [one[:6] for one in client.call(flow.ListLanes()).lanes],

@@ -11,7 +11,7 @@ import pytest
 from cluster.server.access.scope import Scope
 from cluster.storage.state.gaps.revision import SAMPLE_COUNT
 from taskq import commands as c
-from taskq.levels import LEVEL_MAX
+from taskq.levels import CATALOGUE, LEVEL_MAX
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
 from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
@@ -320,6 +320,7 @@ PIECES = {
 DELETED_SPARE = 7 * 2 * SAMPLE_COUNT
 # With random ids a listing of tasks passes from 0 to about 1,000 by chance; without gaps, 15,000.
 LISTING_SPARE = 7 * 3 * SAMPLE_COUNT
+LISTINGS = ("ListTasks", "FindTasks")
 
 
 def make_pieces_small(patch):
@@ -336,6 +337,8 @@ def costs(world):
     found = {}
     for name, row in ROWS_OF[type(world)].items():
         if name.startswith("ListTaskNames") and not world.machine.runs(actions.LEVEL):
+            continue
+        if "Function" in name and not world.machine.runs(CATALOGUE):
             continue
         made = row(world)
         request, scope = made if type(made) is tuple else (made, None)
@@ -373,7 +376,7 @@ def growing(make_id, level, patch, kind=World):
         for place, (low, high) in both.items()
         if high.keys > 2 * low.keys + 100
         or high.deleted
-        > low.deleted + (LISTING_SPARE if "ListTasks" in place[1] else DELETED_SPARE)
+        > low.deleted + (LISTING_SPARE if place[1].startswith(LISTINGS) else DELETED_SPARE)
         or high.lines > 2 * low.lines + 1_000
     }
 
