@@ -84,6 +84,11 @@ def answer_name(signal: str, number: int) -> str:
     return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(answer {number})"
 
 
+def read_name(signal: str, number: int) -> str:
+    """The name of the step by which a loop has read the signal `name/key` with this number."""
+    return f"{signal.partition(SEPARATOR)[0]}{SEPARATOR}(read {number})"
+
+
 def close_name(signal: str) -> str:
     """The name of the step that closes the signals of this name."""
     return f"{signal}{SEPARATOR}(closed)"
@@ -478,7 +483,8 @@ class RedriveFrom(NamedTuple):
 @message(0x0E, Sort.READ, role=Role.PRODUCER, reply=KeyHolder, scope=By.QUEUE)
 class FindKey(NamedTuple):
     """Finds the unfinished task with a unique key, or is refused with `NOT_FOUND`. If it is
-    being cancelled and has a successor, the answer is the successor."""
+    being cancelled and has a successor, the answer is the successor. From level 4 on, a free key
+    finds the workflow that has died with an open mailbox."""
 
     queue: QueueName
     unique: UniqueKey

@@ -106,6 +106,12 @@ def _outcome_of(answer: Any) -> RowOutcome:
     return RowOutcome(fate, str(with_upgrade_hint(answer)))
 
 
+def _outcome_of_signal(answer: Any) -> RowOutcome:
+    if isinstance(answer, RequestRefused) and answer.retry_after:
+        return RowOutcome(Fate.WAITS, str(answer))  # for the receiver's redrive, or for room
+    return _outcome_of(answer)
+
+
 class Delivery:
     """One attempt to send rows. `outcomes` has those that it got to, by id. `failure` is the error
     that has ended it early, if the cluster is away."""
@@ -240,7 +246,7 @@ class Delivery:
                 answer = await _ask(channel, signal._replace(task_id=found[0]))
         if isinstance(answer, NotFound):
             return RowOutcome(Fate.UNRECEIVED, str(answer))
-        return _outcome_of(answer)
+        return _outcome_of_signal(answer)
 
     async def _start(self, row: Row, entry: StartEntry) -> RowOutcome:
         """The unique key remembers a signal only for the repeat window, but its receiver for as
@@ -255,8 +261,6 @@ class Delivery:
             if row.age > self._max_age:
                 return RowOutcome(Fate.REFUSED, _TOO_OLD)
             answer = await _ask(channel, Deliver(name, key, value, start=task))
-        if isinstance(answer, RequestRefused) and (
-            answer.code == ErrorCode.UNKNOWN_MESSAGE or answer.retry_after
-        ):
-            return RowOutcome(Fate.WAITS, str(answer))  # for an upgrade, or the receiver's redrive
-        return _outcome_of(answer)
+        if isinstance(answer, RequestRefused) and answer.code == ErrorCode.UNKNOWN_MESSAGE:
+            return RowOutcome(Fate.WAITS, str(answer))  # for an upgrade
+        return _outcome_of_signal(answer)

@@ -30,6 +30,8 @@ from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState
 
 FAILED: Final[str] = StepOutcome.FAILED.value
+# In place of a signal's name, the receipt of the workflow that has died with a unique key.
+DIED: Final = SEPARATOR
 
 # A question follows so many moves of a signal (`mailbox.py`). Its asker then goes on from there.
 _MOVE_COUNT_MAX: Final = 16
@@ -58,6 +60,13 @@ def fields_of(state: State, digest: bytes) -> list[Any]:
     """The same by the id of the receipt."""
     note = state.tasks.forgotten_ids.note_of(digest)
     return unpack(note[ID_SIZE:]) if note.startswith(digest) else []
+
+
+def dead_holder(state: State, key: bytes) -> Task | None:
+    """The last workflow of a unique key, if it is a dead letter."""
+    died = find_receipt(state, key, DIED)
+    task = state.tasks.load(died[0]) if died else None
+    return task if task is not None and task.state == DEAD else None
 
 
 def _digest(owner: bytes, name: str) -> bytes:
@@ -116,8 +125,8 @@ def _own_answer(
 
 
 def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:
-    """Whether a workflow that has asked is to wait no longer. A dead child cannot be redriven while
-    its parent waits."""
+    """Whether a workflow that has asked is to wait no longer. A parent always learns of the
+    death of its child."""
     if answer.outcome != RECEIVER_DEAD:
         return bool(answer.outcome)
     receiver = state.tasks.load(answer.task_id)

@@ -185,7 +185,8 @@ def _keeps_id(state: State, task_id: bytes) -> bool:
 
 
 def _why_no_redrive(state: State, task: Task) -> Refusal | None:
-    """The parent has the end of its child, and redrives it if it is redriven itself."""
+    """The parent has the end of its child, and redrives it if it is redriven itself. But the
+    senders of a shared child must not have to wait for its parent's end."""
     if task.id == state.memory(Workflows).wanted_child:
         return None
     if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
@@ -193,6 +194,8 @@ def _why_no_redrive(state: State, task: Task) -> Refusal | None:
         return refuse(ErrorCode.WRONG_STATE, f"{text}, so it would repeat work: delete it instead")
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
+        return None
+    if signals.is_shared(state, task):
         return None
     advice = "redrive that instead" if parent.state == DEAD else "it has not ended"
     text = f"task {shown(task.id)} is a child of task {shown(parent.id)}: {advice}"

@@ -41,22 +41,18 @@ from taskq.machine.steps.records import (
     name_key,
 )
 from taskq.machine.steps.runs import put_steps
-from taskq.machine.steps.signals import is_closed
+from taskq.machine.steps.signals import is_closed, is_shared
 from taskq.machine.store.task import BEGUN, COMPLETED, DEAD, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
 from taskq.messages.steps import SEPARATOR, FindKey, PutSteps, Signal, Signalled, Timer
 from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 
-# In place of a signal's name, the receipts of the task that hands a unique key's signals on, and of
-# the one that has died with that key.
+# In place of a signal's name, the receipt of the task that hands a unique key's signals on.
 _HANDING: Final = ""
-_DIED: Final = SEPARATOR
 # A move costs as much as looking at so many steps.
 _MOVE_WORK: Final = 7
 _RETRY_AFTER_MS: Final = 10
-# Any hint tells the outbox that its row should wait.
-_DEAD_RETRY_AFTER_MS: Final = 60_000
 
 
 def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
@@ -129,12 +125,14 @@ def _receiver(state: State, new: NewTask, signal: str, *, needs_room: bool) -> b
 
 
 def _why_dead(state: State, key: bytes, signal: str) -> Refusal | None:
-    died = answers.find_receipt(state, key, _DIED)
-    if not died or not _is_dead(state, died[0]) or is_closed(state, died[0], signal):
+    dead = answers.dead_holder(state, key)
+    if dead is None or is_closed(state, dead.id, signal):
         return None
-    text = f"task {shown(died[0])} has died with this unique key; a new one would lack its state"
+    if dead.parent and not is_shared(state, dead):  # it cannot be redriven alone
+        return None
+    text = f"task {shown(dead.id)} has died with this unique key; a new one would lack its state"
     advice = "redrive it, or delete it to start anew"
-    return refuse(ErrorCode.WRONG_STATE, f"{text}: {advice}", _DEAD_RETRY_AFTER_MS)
+    return refuse(ErrorCode.WRONG_STATE, f"{text}: {advice}", waking.DEAD_RETRY_AFTER_MS)
 
 
 def _is_dead(state: State, task_id: bytes) -> bool:
@@ -308,9 +306,9 @@ def note_end(state: State, task: Task, head: StepsHead) -> None:
         return
     key = key_in(task.queue, task.terms.unique)
     if task.state == DEAD and not head.cancel:
-        answers.keep_receipt(state, key, _DIED, task.id, state.elapsed)
-    elif answers.find_receipt(state, key, _DIED):
-        answers.keep_receipt(state, key, _DIED)
+        answers.keep_receipt(state, key, answers.DIED, task.id, state.elapsed)
+    elif answers.find_receipt(state, key, answers.DIED):
+        answers.keep_receipt(state, key, answers.DIED)
     if head.start_count and (task.state == COMPLETED or was_displaced(task)):
         _begin_handing_on(state, key, task, head)
 

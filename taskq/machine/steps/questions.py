@@ -13,10 +13,11 @@ from taskq.machine.live.state import State
 from taskq.machine.reads.causes import due_wall_ms
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.rules.outcome import stale
+from taskq.machine.steps.answers import dead_holder
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
-from taskq.machine.steps.signals import is_unread
+from taskq.machine.steps.signals import is_shared, is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
     ROOM_NOTE,
@@ -192,7 +193,11 @@ def _due_wall_ms(state: State, step: StoredStep | None) -> int:
 
 def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHolder | Refusal:
     """Refused: NOT_FOUND."""
-    hold = find_hold(state, key_in(question.queue, question.unique))
+    key = key_in(question.queue, question.unique)
+    hold = find_hold(state, key)
+    dead = dead_holder(state, key) if hold is None and covers(scope, question.queue) else None
+    if dead is not None and is_shared(state, dead):
+        return KeyHolder(dead.id)
     if hold is None or hold.kept_until or not covers(scope, question.queue):
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)

@@ -165,6 +165,8 @@ class StepsHead:
         self.hands_on = False
         # Whether `chores.py` is telling its children that a redrive has replaced an ancestor.
         self.is_replaced = False
+        # Whether it has got a signal with `start`, or read one in a loop, since it last closed one.
+        self.has_mailbox = False
 
     @property
     def whole_size(self) -> int:
@@ -175,6 +177,7 @@ class StepsHead:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
         latest: list[Any] = [self.has_askers, self.start_count, self.is_replaced, self.hands_on]
+        latest.append(self.has_mailbox)
         if self.reads or self.read_count or self.key_high or any(latest):
             later += [self.read_count, self.reads, self.key_low, self.key_high]
             later += latest if any(latest) else []
@@ -216,6 +219,7 @@ class StepsHead:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         if len(later) > 9:
             head.has_askers, head.start_count, head.is_replaced, head.hands_on = later[9:13]
+            head.has_mailbox = any(later[13:14])
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

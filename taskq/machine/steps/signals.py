@@ -41,6 +41,7 @@ from taskq.messages.steps import (
     SEPARATOR,
     StepKind,
     close_name,
+    read_name,
 )
 
 CLOSE: Final[str] = StepKind.CLOSE.value
@@ -56,6 +57,7 @@ def mark_read(state: State, head: StepsHead, result: StoredStep) -> None:
             state.view.put(key, record[:8] + keys.u64(result.made))
             head.read_count += len(record) == 8
             memory, number = state.memory(Workflows), keys.from_u64(record[:8])
+            head.has_mailbox |= len(record) == 8 and result.name == read_name(name, number)
             if head.start_count and (signal := memory.step_at(head.id, number)) and signal.start:
                 memory.change(state, head, signal, start=b"")
 
@@ -71,6 +73,12 @@ def unread_count(state: State, task: Task) -> int:
     if head is None or head.reads != KNOWN:
         return 0
     return head.signal_count - head.read_count - head.hands_on * head.start_count
+
+
+def is_shared(state: State, task: Task) -> bool:
+    """Whether a task has an open mailbox that others reach by its unique key."""
+    head = state.memory(Workflows).read_head(task.id) if task.terms and task.terms.unique else None
+    return head is not None and head.has_mailbox and not head.cancel
 
 
 def is_closed(state: State, task_id: bytes, signal: str) -> bool:
@@ -94,6 +102,7 @@ def close(state: State, head: StepsHead, value: bytes | None) -> None:
     for _, step in memory.steps_after(head, int(seen)):
         if step.kind == SIGNAL and step.name.partition(SEPARATOR)[0] in names:
             return
+    head.has_mailbox = False
     for name in map(close_name, names):
         if not memory.position_at(name_key(head.id, name)):
             step = StoredStep(name, CLOSE, head.last + 1, state.wall, OK, state.wall)

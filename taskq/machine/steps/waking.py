@@ -6,6 +6,8 @@ LEASED --Wait--> SCHEDULED without a time, SUSPENDED --a count is reached--> REA
 
 from __future__ import annotations
 
+from typing import Final
+
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.traffic import let_go
@@ -36,6 +38,7 @@ from taskq.machine.store.task import (
     BY_WALL,
     CANCEL_STORED,
     COMPLETED,
+    DEAD,
     DID_WAIT,
     EARLY,
     LEASED,
@@ -56,6 +59,9 @@ from taskq.messages.steps import (
     Signalled,
 )
 from taskq.results import TaskState
+
+# Any hint tells the outbox that its row should wait.
+DEAD_RETRY_AFTER_MS: Final = 60_000
 
 
 def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
@@ -161,6 +167,7 @@ def signal(
     if not head.signal_count and head.reads != SEARCHING and state.runs(levels.UNREAD_SIGNALS):
         head.reads = KNOWN
     memory.add(state, head, step)
+    head.has_mailbox |= bool(start)
     head.told += 1
     state.step_counts.signals += 1
     wake_if_reached(state, head)
@@ -212,6 +219,9 @@ def knows_signal(state: State, head: StepsHead, name: str) -> bool:
 
 
 def _why_no_signal(task: Task, head: StepsHead | None, step: StoredStep) -> Refusal | None:
+    if task.state == DEAD and head is not None and head.has_mailbox and not head.cancel:
+        text = f"task {shown(task.id)} is dead: it takes no signals until it is redriven"
+        return refuse(ErrorCode.WRONG_STATE, text, DEAD_RETRY_AFTER_MS)
     if task.state >= COMPLETED:
         text = f"task {shown(task.id)} is {TaskState(task.state).name.lower()}: it takes no signals"
         return refuse(ErrorCode.WRONG_STATE, text)

@@ -9,7 +9,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage
+from taskq.messages.steps import SEPARATOR, Step, StepKind, StepOutcome, StepPage, read_name
 
 # The kinds of step, as plain strings: a member of an Enum takes longer to look up.
 CHILD: Final = StepKind.CHILD.value
@@ -56,7 +56,7 @@ def mark_of(signal: Step) -> str:
 
 def read_of(signal: Step) -> str:
     """The name of the step by which a loop has taken a signal."""
-    return note_of(signal.name.partition(SEPARATOR)[0], f"read {signal.number}")
+    return read_name(signal.name, signal.number)
 
 
 def note_of(name: str, subject: str) -> str:

@@ -100,7 +100,8 @@ def test_an_encrypted_row(shop, db, url):
         assert added.ask(ann, 0, key="click", timeout=0) == 987654321
 
 
-def test_rows_wait_in_order_while_their_workflow_is_dead(shop, db, url):
+@pytest.mark.parametrize("start", [False, True])
+def test_rows_wait_in_order_while_their_workflow_is_dead(shop, db, url, start):
     divisors, booked = [1, 1, 1, 0], []
 
     @shop.app.workflow(unique=True, max_retries=0)
@@ -110,10 +111,10 @@ def test_rows_wait_in_order_while_their_workflow_is_dead(shop, db, url):
 
     added.send(handle := account.submit(), 1)
     shop.run()
-    add(db, added.spec(account.spec(), 2, start=True))
+    add(db, added.spec(account.spec(), 2, start=start))
     assert (shop.drain(url), states(url)) == (0, [WAITING])
     shop.app.client.redrive([handle.id])
-    add(db, added.spec(account.spec(), 3, start=True))
+    add(db, added.spec(account.spec(), 3, start=start))
     assert shop.drain(url) == 2
     shop.run()
     assert booked == [1, 2, 3]

@@ -319,6 +319,45 @@ def test_only_the_parent_of_a_dead_child_stops_waiting(app, account, divisors, w
     assert {handle.result(0), other.result(0)} == {"5", "10"}
 
 
+@pytest.mark.parametrize("start", [False, True])
+def test_a_child_with_a_mailbox_is_redriven_alone(app, account, divisors, after, start):
+    @app.workflow
+    def customer():
+        account.submit(100)
+        taskq.sleep("long", 100 * HOUR)
+
+    customer.submit()
+    after()
+    added.send(account.spec(0), 5, start=start)
+    after(HOUR)
+    with pytest.raises(taskq.RequestRefused, match="redrive"):
+        added.send(account.spec(0), 1, start=start)
+    divisors.clear()
+    assert app.client.redrive([one.id for one in app.client.dead()]) == [None]
+    added.send(account.spec(0), 1, start=start, key="a")
+    after()
+    assert ask(account.spec(0), 0, "a") == 106
+
+
+@pytest.mark.parametrize("pause", [1, 2 * HOUR], ids=["open", "completed"])
+def test_a_redriven_parent_goes_on_with_such_a_child(app, divisors, after, pause):
+    @app.workflow(unique=True, max_retries=0)
+    def total() -> int:
+        return sum(item // divisors.get(item, 1) for item in added.each(idle=HOUR))
+
+    parent = app.workflow(name="parent")(lambda: total.submit().result()).submit()
+    after()
+    added.send(total.spec(), 5)
+    after(1)
+    divisors.clear()
+    (child,) = {one.id for one in app.client.dead()} - {parent.id}
+    for task_id in (child, parent.id):
+        assert app.client.redrive([task_id]) == [None]
+        after(pause)
+    after(2 * HOUR)
+    assert (parent.result(0), len(list(app.client.tasks()))) == (5, 2)
+
+
 @pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])
 def test_no_signal_starts_a_workflow_beside_a_dead_one(
     app, account, divisors, after, verb, balance
