@@ -33,6 +33,8 @@ STAYS = re.compile(
     r"^(taskq (up|dev|worker|top(?! .*--(once|json)))|python manage.py taskq_worker"
     r"|flask .* run|uvicorn|celery .* (worker|beat))\b"
 )
+# What a wait says only if the worker that was just started takes some seconds to connect.
+SLOW_WORKER = re.compile(r"^Still waiting\. .*\n", re.MULTILINE)
 # What is learnt: the page's word stands for what was seen.
 LEARNT = {
     "id": r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}",
@@ -156,7 +158,7 @@ class Reader:
         text = "".join(self._pattern(line, names) for line in output.splitlines())
         wanted = re.compile(rf"\A{text}\s*\Z" if whole else text)
         if whole:
-            found = wanted.search(self.terminal.text)
+            found = wanted.search(SLOW_WORKER.sub("", self.terminal.text))
             assert found, f"{self.commands[-1]}\nwrote:\n{self.terminal.text}\nnot:\n{output}"
         else:
             found = self.terminal.shows(wanted)
