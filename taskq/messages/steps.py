@@ -301,6 +301,7 @@ class KeyHolder(NamedTuple):
     """The task that has a unique key."""
 
     task_id: TaskId
+    dead: Annotated[Flag, "true: it has died, and another task may take the key"] = False
 
 
 @message(

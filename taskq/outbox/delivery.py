@@ -235,7 +235,10 @@ class Delivery:
         if entry.unique and not row.receiver:
             answer = await _ask(channel, FindKey(entry.queue, entry.unique))
             if not isinstance(answer, TaskqError):
-                return RowOutcome(Fate.PINNED, str(UUID(bytes=answer.task_id)))
+                holder = str(UUID(bytes=answer.task_id))
+                if answer.dead:  # not pinned, because it may be replaced
+                    return RowOutcome(Fate.WAITS, f"task {holder} is dead: redrive or replace it")
+                return RowOutcome(Fate.PINNED, holder)
         else:
             to = UUID(row.receiver).bytes if entry.unique else entry.to
             signal = Signal(to, entry.name, entry.key, entry.value)

@@ -21,7 +21,7 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import SIGNAL, StepsHead, StoredStep, name_key, timer_rest
-from taskq.machine.steps.signals import is_unread, was_dropped
+from taskq.machine.steps.signals import awaits_redrive, is_unread, was_dropped
 from taskq.machine.steps.waking import wake_if_reached
 from taskq.machine.store.task import COMPLETED, DEAD, Task, no_task, shown
 from taskq.messages import steps
@@ -125,12 +125,12 @@ def _own_answer(
 
 
 def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:
-    """Whether a workflow that has asked is to wait no longer. A parent always learns of the
-    death of its child."""
+    """Whether a workflow that has asked is to wait no longer. Most dead children cannot be redriven
+    while their parent waits."""
     if answer.outcome != RECEIVER_DEAD:
         return bool(answer.outcome)
     receiver = state.tasks.load(answer.task_id)
-    return receiver is not None and receiver.parent == asker_id
+    return bool(receiver and receiver.parent == asker_id and not awaits_redrive(state, receiver))
 
 
 def _answer_in(task_id: bytes, step: StoredStep) -> Answer:

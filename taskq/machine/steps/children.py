@@ -18,7 +18,7 @@ from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
-from taskq.machine.steps.signals import is_shared
+from taskq.machine.steps.signals import awaits_redrive
 from taskq.machine.steps.waking import wake_if_reached
 from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Draft, Task, shown
 from taskq.messages import steps
@@ -60,36 +60,20 @@ def redrive_child(state: State, head: StepsHead, child: Child, dropped: StoredSt
     dead task goes on under a new step. So its own steps are not repeated, and no dead letter stays
     for work that was done. Returns whether it does."""
     task = None if dropped.child_id is None else state.tasks.load(dropped.child_id)
-    if task is None or task.parent != head.id:
-        return False
-    if task.state != DEAD and not _was_redriven_alone(state, task, dropped):
+    if task is None or task.parent != head.id or task.state != DEAD:
         return False
     new, memory = child.task, state.memory(Workflows)
-    if not _is_same_work(state, task, new):
+    own = memory.read_head(task.id)
+    is_same = (own is not None and own.has_restarted) or state.tasks.payload_of(task) == new.payload
+    if not is_same or (task.queue, task.name) != (new.queue, new.name):
         return False
     memory.wanted_child = task.id
-    refusal = redrive(state, task) if task.state == DEAD else None
+    refusal = redrive(state, task)
     memory.wanted_child = b""
     if refusal is None:
         step = StoredStep(child.name, CHILD, head.last + 1, state.wall, child_id=task.id)
         memory.add(state, head, step._replace(child_name=task.name))
-        if task.state == COMPLETED:
-            note_end(state, task, state.tasks.result_of(task) if task.result_size >= 0 else None)
     return refusal is None
-
-
-def _was_redriven_alone(state: State, task: Task, dropped: StoredStep) -> bool:
-    had_died = dropped.outcome == _OUTCOMES[DEAD]
-    return had_died and task.state <= COMPLETED and state.runs(levels.MAILBOX)
-
-
-def _is_same_work(state: State, task: Task, new: NewTask) -> bool:
-    """A shared child is known by its unique key: its restarts change its arguments."""
-    if (task.queue, task.name) != (new.queue, new.name):
-        return False
-    if task.state == DEAD and not is_shared(state, task):
-        return state.tasks.payload_of(task) == new.payload
-    return task.terms is not None and task.terms.unique == new.terms.get("unique")
 
 
 def note_replaced(state: State, head: StepsHead, step: StoredStep) -> None:
@@ -168,6 +152,13 @@ def note_end(state: State, task: Task, result: bytes | None) -> None:
     end = ChildEnd(task.parent, task.id, _OUTCOMES[task.state], result, error)
     state.memory(Workflows).ends.append(end)
     state.step_counts.is_changed = True
+
+
+def give_up(state: State, task: Task) -> None:
+    """If the parent of this task waits for its redrive, it is told of the death after all."""
+    if task.parent and awaits_redrive(state, task):
+        state.memory(Workflows).head_of(state, task).has_mailbox = False
+        note_end(state, task, None)
 
 
 def store_ends(state: State) -> None:

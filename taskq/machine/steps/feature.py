@@ -22,7 +22,7 @@ from taskq.machine.steps import (
     signals,
     waking,
 )
-from taskq.machine.steps.children import REPLACED, note_end, store_ends
+from taskq.machine.steps.children import REPLACED, give_up, note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
@@ -145,7 +145,7 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
 
 def _ended(state: State, task: Task, result: bytes | None) -> None:
     """Children outlive a parent that completes or dies."""
-    if task.parent:
+    if task.parent and not signals.awaits_redrive(state, task):
         note_end(state, task, result)
     if not task.steps:
         return
@@ -166,6 +166,7 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
 
 def _removed(state: State, task: Task, known_until: int) -> None:
     """The id gets a record of its own, so that `keeps_id` is asked about it."""
+    give_up(state, task)
     memory = state.memory(Workflows)
     head = memory.head_of(state, task)
     memory.set_phase(state, head, ERASED)
@@ -185,17 +186,14 @@ def _keeps_id(state: State, task_id: bytes) -> bool:
 
 
 def _why_no_redrive(state: State, task: Task) -> Refusal | None:
-    """The parent has the end of its child, and redrives it if it is redriven itself. But the
-    senders of a shared child must not have to wait for its parent's end."""
-    if task.id == state.memory(Workflows).wanted_child:
+    """The parent has the end of its child, and redrives it if it is redriven itself."""
+    if task.id == state.memory(Workflows).wanted_child or signals.awaits_redrive(state, task):
         return None
     if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
         text = f"task {shown(task.id)} was replaced when its workflow was redriven"
         return refuse(ErrorCode.WRONG_STATE, f"{text}, so it would repeat work: delete it instead")
     parent = state.tasks.load(task.parent) if task.parent else None
     if parent is None or (parent.state >= COMPLETED and parent.state != DEAD):
-        return None
-    if signals.is_shared(state, task):
         return None
     advice = "redrive that instead" if parent.state == DEAD else "it has not ended"
     text = f"task {shown(task.id)} is a child of task {shown(parent.id)}: {advice}"

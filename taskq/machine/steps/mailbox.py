@@ -41,7 +41,7 @@ from taskq.machine.steps.records import (
     name_key,
 )
 from taskq.machine.steps.runs import put_steps
-from taskq.machine.steps.signals import is_closed, is_shared
+from taskq.machine.steps.signals import awaits_redrive, is_closed
 from taskq.machine.store.task import BEGUN, COMPLETED, DEAD, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
@@ -128,7 +128,7 @@ def _why_dead(state: State, key: bytes, signal: str) -> Refusal | None:
     dead = answers.dead_holder(state, key)
     if dead is None or is_closed(state, dead.id, signal):
         return None
-    if dead.parent and not is_shared(state, dead):  # it cannot be redriven alone
+    if dead.parent and not awaits_redrive(state, dead):  # it cannot be redriven alone
         return None
     text = f"task {shown(dead.id)} has died with this unique key; a new one would lack its state"
     advice = "redrive it, or delete it to start anew"

@@ -17,7 +17,7 @@ from taskq.machine.steps.answers import dead_holder
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
-from taskq.machine.steps.signals import is_shared, is_unread
+from taskq.machine.steps.signals import awaits_redrive, is_unread
 from taskq.machine.store.task import BEGUN, BY_WALL, SUSPENDED, Task, no_task
 from taskq.messages.steps import (
     ROOM_NOTE,
@@ -196,8 +196,8 @@ def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHold
     key = key_in(question.queue, question.unique)
     hold = find_hold(state, key)
     dead = dead_holder(state, key) if hold is None and covers(scope, question.queue) else None
-    if dead is not None and is_shared(state, dead):
-        return KeyHolder(dead.id)
+    if dead is not None and awaits_redrive(state, dead):
+        return KeyHolder(dead.id, dead=True)
     if hold is None or hold.kept_until or not covers(scope, question.queue):
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)

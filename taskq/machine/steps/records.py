@@ -167,6 +167,8 @@ class StepsHead:
         self.is_replaced = False
         # Whether it has got a signal with `start`, or read one in a loop, since it last closed one.
         self.has_mailbox = False
+        # From feature level 4 on: its arguments are no longer those that its parent gave.
+        self.has_restarted = False
 
     @property
     def whole_size(self) -> int:
@@ -177,7 +179,7 @@ class StepsHead:
         """The record; must list the fields in the order of `decode`. New ones go at the end."""
         later: list[Any] = [self.counted, self.kept_to, self.read_to, self.read_since, self.passed]
         latest: list[Any] = [self.has_askers, self.start_count, self.is_replaced, self.hands_on]
-        latest.append(self.has_mailbox)
+        latest += [self.has_mailbox, self.has_restarted]
         if self.reads or self.read_count or self.key_high or any(latest):
             later += [self.read_count, self.reads, self.key_low, self.key_high]
             later += latest if any(latest) else []
@@ -219,7 +221,7 @@ class StepsHead:
             head.read_count, head.reads, head.key_low, head.key_high = later[5:9]
         if len(later) > 9:
             head.has_askers, head.start_count, head.is_replaced, head.hands_on = later[9:13]
-            head.has_mailbox = any(later[13:14])
+            head.has_mailbox, head.has_restarted = later[13:15]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

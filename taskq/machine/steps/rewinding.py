@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from taskq import sealed
+from taskq import levels, sealed
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
@@ -60,6 +60,7 @@ def restart(state: State, command: Restart) -> OutcomeReply | Refusal:
     if head.cancel_point:
         _forget_cancel(state, task, head)
     head.read_signals = command.read
+    head.has_restarted = bool(task.parent) and state.runs(levels.MAILBOX)
     _begin_drop(state, task, head, 1)
     task.outcome_state = task.state
     state.tasks.save(task)

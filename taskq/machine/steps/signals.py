@@ -33,7 +33,7 @@ from taskq.machine.steps.records import (
     name_key,
     signal_read_by,
 )
-from taskq.machine.store.task import COMPLETED, Task
+from taskq.machine.store.task import COMPLETED, DEAD, Task
 from taskq.messages import steps
 from taskq.messages.steps import (
     CLOSE_COUNT_MAX,
@@ -75,9 +75,12 @@ def unread_count(state: State, task: Task) -> int:
     return head.signal_count - head.read_count - head.hands_on * head.start_count
 
 
-def is_shared(state: State, task: Task) -> bool:
-    """Whether a task has an open mailbox that others reach by its unique key."""
-    head = state.memory(Workflows).read_head(task.id) if task.terms and task.terms.unique else None
+def awaits_redrive(state: State, task: Task) -> bool:
+    """Whether a task has died with a unique key and an open mailbox. Its senders depend on its
+    state, so it has not ended for them, nor for its parent."""
+    if task.state != DEAD or task.terms is None or not task.terms.unique:
+        return False
+    head = state.memory(Workflows).read_head(task.id)
     return head is not None and head.has_mailbox and not head.cancel
 
 

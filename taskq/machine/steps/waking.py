@@ -32,13 +32,12 @@ from taskq.machine.steps.records import (
     size_of,
     timer_rest,
 )
-from taskq.machine.steps.signals import is_closed, was_dropped
+from taskq.machine.steps.signals import awaits_redrive, is_closed, was_dropped
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
     CANCEL_STORED,
     COMPLETED,
-    DEAD,
     DID_WAIT,
     EARLY,
     LEASED,
@@ -153,7 +152,7 @@ def signal(
     step = StoredStep(
         name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
     )
-    if (refusal := _why_no_signal(task, head, step)) is not None:
+    if (refusal := _why_no_signal(state, task, head, step)) is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
         text = f'task {shown(task.id)} has closed the signal "{command.name}"'
@@ -218,8 +217,10 @@ def knows_signal(state: State, head: StepsHead, name: str) -> bool:
     return is_kept or was_dropped(state, head, name)
 
 
-def _why_no_signal(task: Task, head: StepsHead | None, step: StoredStep) -> Refusal | None:
-    if task.state == DEAD and head is not None and head.has_mailbox and not head.cancel:
+def _why_no_signal(
+    state: State, task: Task, head: StepsHead | None, step: StoredStep
+) -> Refusal | None:
+    if awaits_redrive(state, task):
         text = f"task {shown(task.id)} is dead: it takes no signals until it is redriven"
         return refuse(ErrorCode.WRONG_STATE, text, DEAD_RETRY_AFTER_MS)
     if task.state >= COMPLETED:

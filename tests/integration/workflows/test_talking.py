@@ -308,7 +308,13 @@ def test_a_death_is_no_final_answer(app, account, divisors, after, verb, result)
     assert handle.result(0) == result
 
 
-def test_only_the_parent_of_a_dead_child_stops_waiting(app, account, divisors, work):
+def test_only_the_parent_of_a_dead_child_stops_waiting(app, divisors, work):
+    @app.workflow(unique=True, max_retries=0)
+    def account(total: int):
+        for name in "ab":
+            total += added.wait(name=name) // divisors.get(5, 1)
+            added.answer(Decimal(total))
+
     handle = app.workflow(name="flow")(lambda: str(added.ask(account.submit(0), 5))).submit()
     other = app.workflow(name="other")(lambda: str(added.ask(account.spec(0), 5))).submit()
     work()
@@ -339,23 +345,51 @@ def test_a_child_with_a_mailbox_is_redriven_alone(app, account, divisors, after,
     assert ask(account.spec(0), 0, "a") == 106
 
 
-@pytest.mark.parametrize("pause", [1, 2 * HOUR], ids=["open", "completed"])
-def test_a_redriven_parent_goes_on_with_such_a_child(app, divisors, after, pause):
+@pytest.mark.parametrize(("verb", "result"), [("redrive", 5), ("delete", -1), ("cancel", -1)])
+def test_its_parent_waits_for_the_operator(app, divisors, after, verb, result):
+    seen = []
+
     @app.workflow(unique=True, max_retries=0)
     def total() -> int:
         return sum(item // divisors.get(item, 1) for item in added.each(idle=HOUR))
 
-    parent = app.workflow(name="parent")(lambda: total.submit().result()).submit()
+    @app.workflow
+    def parent():
+        child = total.submit()
+        with taskq.shield():
+            try:
+                seen.append(child.result())
+            except taskq.TaskFailed:
+                seen.append(-1)
+
+    handle = parent.submit()
     after()
     added.send(total.spec(), 5)
+    after(2 * HOUR)
+    assert not seen
+    divisors.clear()
+    (dead,) = app.client.dead()
+    getattr(app.client.actions, verb)([handle.id if verb == "cancel" else dead.id])
+    after(1, 2 * HOUR)
+    assert seen == [result]
+
+
+def test_a_redrive_goes_on_with_a_child_that_has_restarted(app, divisors, after):
+    begun = []
+
+    @app.workflow(max_retries=0)
+    def child(total: int) -> int:
+        if not total:
+            taskq.step("begin", begun.append, 1)
+            taskq.restart(5)
+        return total // divisors.get(total, 1)
+
+    handle = app.workflow(name="parent")(lambda: child.submit(0).result()).submit()
     after(1)
     divisors.clear()
-    (child,) = {one.id for one in app.client.dead()} - {parent.id}
-    for task_id in (child, parent.id):
-        assert app.client.redrive([task_id]) == [None]
-        after(pause)
-    after(2 * HOUR)
-    assert (parent.result(0), len(list(app.client.tasks()))) == (5, 2)
+    app.client.redrive([handle.id])
+    after(1)
+    assert (handle.result(0), begun) == (5, [1])
 
 
 @pytest.mark.parametrize(("verb", "balance"), [("redrive", 106), ("delete", 1)])

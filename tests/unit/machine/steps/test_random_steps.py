@@ -10,7 +10,7 @@ from taskq.machine.steps import memory
 from taskq.machine.steps.answers import find_answer, open_ask
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import KNOWN, signal_read_by
-from taskq.machine.steps.signals import is_unread
+from taskq.machine.steps.signals import awaits_redrive, is_unread
 from taskq.machine.steps.waking import is_backing_off, is_reached
 from taskq.machine.store.task import COMPLETED, DEAD, SUSPENDED
 from taskq.messages import flow, mailbox, output, steps
@@ -177,8 +177,8 @@ class Lives(Runs):
                     place = task.id, head.origin, head.generation, step.kind, step.name
                     result = position, step.outcome, step.value
                     assert self.results.setdefault(place, result) == result
-                elif step.child_id:
-                    assert (task.id, step.child_id) in unended
+                elif step.child_id and (task.id, step.child_id) not in unended:
+                    assert awaits_redrive(state, state.tasks.load(step.child_id))
 
 
 @pytest.mark.parametrize(
