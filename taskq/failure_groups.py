@@ -20,7 +20,7 @@ def group_of_one(
     counts = int(state == TaskState.DEAD), int(state == TaskState.RETRYING)
     workers, releases = ([one] if one else [] for one in worker)
     first = name, cause.error, cause.message, *counts, last, last, task_id
-    return FailureGroup(*first, cause.place, cause.line, began, workers, releases)
+    return FailureGroup(*first, cause.place, cause.example, began, workers, releases)
 
 
 class FailureGroups:

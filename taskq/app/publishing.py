@@ -7,6 +7,7 @@ import json
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import Enum
 from hashlib import sha256
 from inspect import Parameter
 from types import CodeType, FunctionType, ModuleType
@@ -103,9 +104,10 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
     parameters = call.parameters
     if task.rules.types.signature is None:
         parameters = [(Parameter("args", Parameter.VAR_POSITIONAL), UNTYPED)]
+    in_keys = [task._settings.names_in(one, arguments) for one in MADE_OF_ARGUMENTS]
     described = [
         _argument(task, call, parameter, shape, definitions)
-        | _default(parameter, shape, is_secret=is_secret)
+        | _default(parameter, shape, in_keys, is_secret=is_secret)
         for parameter, shape in parameters
     ]
     text = inspect.cleandoc(getattr(innermost(task.function), "__doc__", None) or "")
@@ -113,7 +115,8 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
         "summary": text.partition("\n")[0][:SUMMARY_LENGTH_MAX],
         "workflow": task.rules.workflow is not None,
         "options": options,
-        "computed": list(MADE_OF_ARGUMENTS) if hooks.around_submit else computed,
+        "computed": computed,
+        "submit_hook": bool(hooks.around_submit),
         "carry": hooks.carry.as_data(),
         "codec": "raw" if arguments.raw else arguments.codec.name,
         "encrypted": arguments.encryption is not None,
@@ -144,9 +147,12 @@ def _argument(
     return found
 
 
-def _default(parameter: Parameter, shape: Shape, *, is_secret: bool) -> dict[str, Any]:
+def _default(
+    parameter: Parameter, shape: Shape, in_keys: list[list[str] | None], *, is_secret: bool
+) -> dict[str, Any]:
     """A default as a unique key has it, or the note that it is withheld. One that no submit could
-    give is no part of a key, and gets neither."""
+    give is no part of a key, and gets neither. Text may be a password from the environment, so it
+    is published only if it is among the names `in_keys`."""
     default = parameter.default
     if default is parameter.empty:
         return {}
@@ -157,7 +163,10 @@ def _default(parameter: Parameter, shape: Shape, *, is_secret: bool) -> dict[str
     try:
         data = default if is_scalar(default) and not shape.converts else shape.write(default)
         is_simple = is_scalar(data) or data in ([], {}) or (shape.key_form() and type(data) is list)
-        if is_simple and len(json.dumps(data)) <= SUMMARY_LENGTH_MAX:
+        text = json.dumps(data)
+        is_needed = any(names is None or parameter.name in names for names in in_keys)
+        is_public = is_needed or not data or '"' not in text or isinstance(default, Enum)
+        if is_simple and is_public and len(text) <= SUMMARY_LENGTH_MAX:
             return {"default": JSON.decode(JSON.encode(data))}
     except Exception as error:  # noqa: BLE001 - its class may raise anything
         _log.debug("The default of %s is not published: %s", parameter.name, error)
@@ -210,10 +219,11 @@ def _named_by(function: FunctionType) -> list[Any]:
         with suppress(ValueError):  # it is still empty
             found.append(cell.cell_contents)
     opened: set[int] = set()
-    for one in found:  # as in `shop.signals.approved`
-        if issubclass(type(one), ModuleType | type) and id(one) not in opened:
-            opened.add(id(one))
-            found += [vars(one)[name] for name in names if name in vars(one)]
+    for one in found:  # as in `shop.signals.approved`, or `approvals.ask()`
+        owner = one if issubclass(type(one), ModuleType | type) else type(one)
+        if id(owner) not in opened:
+            opened.add(id(owner))
+            found += [vars(owner)[name] for name in names if name in vars(owner)]
     return found
 
 

@@ -8,12 +8,13 @@ the worker has the last word. No message shows a value, because arguments may be
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from taskq.primitives.slices import Steps
 from taskq.typed.scalars import BY_FORMAT
-from taskq.typed.schemas import ACCEPTS, DEFINITIONS, KINDS, JsonSchema
+from taskq.typed.schemas import ACCEPTS, DEFINITIONS, KINDS, REQUIRED_ALIASES, JsonSchema
 from taskq.typed.shape import Mismatch
 
 # Comparisons in one check, and schemas inside each other. The rest is not checked.
@@ -21,6 +22,7 @@ WORK_MAX = 200_000
 DEPTH_MAX = 60
 # Longer than any date, id or duration.
 _PARSED_LENGTH_MAX = 100
+_NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
 _SHOWN_LENGTH_MAX = 200
 _SPELLED_COUNT_MAX = 4
 # As in Python, true is an integer.
@@ -105,13 +107,17 @@ def _values_of(schema: JsonSchema) -> list[str]:
 
 def _wrong_content(schema: JsonSchema, data: Any) -> Mismatch | None:
     if isinstance(data, dict):
-        missing = (name for name in schema.get("required", ()) if name not in data)
+        others, required = schema.get(REQUIRED_ALIASES, {}), schema.get("required", ())
+        missing = (name for name in required if name not in data and others.get(name) not in data)
         return next((Mismatch("is required", f".{name[:60]}") for name in missing), None)
     if isinstance(data, list):
         if len(data) < schema.get("minItems", 0):
             return Mismatch(f"must be an array of at least {schema['minItems']} items")
         if len(data) > schema.get("maxItems", len(data)):
             return Mismatch(f"must be an array of at most {schema['maxItems']} items")
+    elif schema.get("contentEncoding") == "base64" and isinstance(data, str):
+        if _NOT_BASE64.search(data, 0, _PARSED_LENGTH_MAX):
+            return Mismatch("must be base64")
     elif (shape := BY_FORMAT.get(schema.get("format", ""))) and len(
         str(data)
     ) <= _PARSED_LENGTH_MAX:

@@ -90,7 +90,8 @@ class PublishedFunction:
         self.summary, self.is_encrypted = str(data["summary"]), bool(data["encrypted"])
         self.options = dict(data["options"].items())
         # The options that code of the app makes, so that each call must bring them.
-        self.computed = [one for one in MADE_OF_ARGUMENTS if one in data["computed"]]
+        self._by_function = [one for one in MADE_OF_ARGUMENTS if one in data["computed"]]
+        self.computed = list(MADE_OF_ARGUMENTS) if data.get("submit_hook") else self._by_function
         self.result = cleaned(data["result"])
         self.definitions, self.signals, self.answers, self.values = (
             {key: cleaned(one) for key, one in data[part].items()}
@@ -125,10 +126,10 @@ class PublishedFunction:
             raise ValueError(f"{self.name} is encrypted, so only its app can submit it")
         yield from self._check(named)
         if missing := [one for one in self.computed if one not in options]:
-            why = (
-                "the app may compute that by a function or a submit hook. An empty value means none"
-            )
-            raise MustBeGiven(missing, why)
+            why = "the app may compute that by a function or a submit hook"
+            raise MustBeGiven(missing, f"{why}. An empty value does without that code")
+        of_hook = set(self.computed).difference(self._by_function)
+        options = {name: one for name, one in options.items() if one or name not in of_hook}
         try:
             settings = self._settings.changed(options, self.name)
             if options:

@@ -92,6 +92,7 @@ class PublishFunctions(NamedTuple):
     worker_id: Declarer = bytes(16)
     age_ms: Age = 0
     tenant: Annotated[str, Text(1_000), "set by the node: the pattern of a limited key"] = ""
+    again: Annotated[Flag, "true: only ask whether this release should count again"] = False
 
     @property
     def queues(self) -> list[str]:

@@ -40,6 +40,12 @@ _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
 # A workflow raises this one type for all its steps. The step's own error follows `STEP_RAISED`.
 _STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
 STEP_RAISED = "\nThe step raised "
+_CHILD_FAILED = re.compile(r"taskq\.errors\.TaskFailed: ([\w.<>]{1,100})(?=:| \()")
+# An exception group, and the first of its members that is not one.
+_GROUP = re.compile(r"(?:Base)?ExceptionGroup: ")
+_MEMBER = re.compile(
+    rf"\n\n1 of [0-9]+: (?!{_GROUP.pattern})([\w.<>]{{1,100}})(.*?)\n\n", re.DOTALL
+)
 _TRACEBACK = "Traceback (most recent call last):"
 _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:\r?\n   .*)*')
 _STACK_LINE = re.compile(r"\n[ \t]++at ([^\r\n]{1,1000})")
@@ -61,6 +67,12 @@ class ErrorCause(NamedTuple):
         """The `error` and `message` that select all failures of its group."""
         return self.error, any_message(self.place) or self.message
 
+    @property
+    def example(self) -> str:
+        """What people are shown. The line of an exception group does not name its cause."""
+        is_group = _GROUP.match(self.line) and " at " in self.place
+        return f"{self.error}: {self.place}" if is_group else self.line
+
     def matches(self, error: str | None, message: str | None) -> bool:
         """Whether it meets these conditions of a filter."""
         known = self.group, (self.error, self.message), split_error(self.line)
@@ -81,21 +93,34 @@ def cause_of(error: str, reason: str = "") -> ErrorCause:
     kind, message = split_error(line)
     place, raised = place_in(line) or place_in(error), line
     if not place and (frames := list(_PYTHON_FRAME.finditer(error.rpartition(_TRACEBACK)[2]))):
-        own = next((one for one in reversed(frames) if not _LIBRARY.search(one[1])), frames[-1])
-        place = f"{_file_name(own[1])}, in {own[2][:_NAME_LENGTH_MAX]}"
+        place = _place_among(frames)
         raised = frames[-1].string[frames[-1].end() :].strip()[:REASON_SIZE_MAX]
     if place and (found := _RAISED_TYPE.match(raised)):
         kind = found[0]
-    if step := _STEP_FAILED.match(line):
+    return ErrorCause(kind, message, _wrapped(error, line, place) or place, line)
+
+
+def _wrapped(error: str, line: str, place: str) -> str:
+    """The type and place of an error that another one only passes on; empty for other errors."""
+    if found := _STEP_FAILED.match(line):
         lines = error.partition(STEP_RAISED)[2].splitlines()
-        if inner := next(filter(None, map(place_in, lines)), ""):
-            place = f"{step[1]} at {inner}"
-    return ErrorCause(kind, message, place, line)
+        place = next(filter(None, map(place_in, lines)), "")
+    elif found := _MEMBER.search(error) if _GROUP.match(line) else None:
+        frames = list(_PYTHON_FRAME.finditer(found[2]))
+        place = _place_among(frames) if frames else place
+    else:
+        found = _CHILD_FAILED.match(line)
+    return f"{found[1]} at {place}" if found and place else ""
+
+
+def _place_among(frames: list[re.Match[str]]) -> str:
+    own = next((one for one in reversed(frames) if not _LIBRARY.search(one[1])), frames[-1])
+    return f"{_file_name(own[1])}, in {own[2][:_NAME_LENGTH_MAX]}"
 
 
 def tells_cause(reason: str) -> bool:
     """Whether `cause_of` needs nothing but this reason."""
-    return bool(place_in(reason)) and not _STEP_FAILED.match(reason)
+    return bool(place_in(reason)) and not (_STEP_FAILED.match(reason) or _GROUP.match(reason))
 
 
 def place_in(text: str) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from enum import Enum
 from typing import Any
 
-from taskq.typed.schemas import Definitions, JsonSchema, any_of, one_of, record
+from taskq.typed.schemas import REQUIRED_ALIASES, Definitions, JsonSchema, any_of, one_of, record
 
 _NULL: JsonSchema = {"type": "null"}
 _OF_PYDANTIC: dict[str, JsonSchema] = {
@@ -88,14 +88,14 @@ class PydanticInput:
         return _OF_PYDANTIC.get(node["type"], {})
 
     def _record(self, fields: dict[str, Any]) -> JsonSchema:
-        """A field with an alias may come under several names."""
-        own = {
-            name: one["schema"]
-            for name, one in fields.items()
-            if one.get("validation_alias", name) == name
-        }
-        required = [name for name, one in own.items() if not _has_default(one)]
-        return record({name: self.of(one) for name, one in own.items()}, required)
+        """A worker also takes a field by its own name. One with several aliases is left out."""
+        aliases = {name: one.get("validation_alias", name) for name, one in fields.items()}
+        names = {alias: name for name, alias in aliases.items() if isinstance(alias, str)}
+        own = {alias: fields[name]["schema"] for alias, name in names.items()}
+        required = [alias for alias, one in own.items() if not _has_default(one)]
+        others = {alias: names[alias] for alias in required if names[alias] != alias}
+        found = record({alias: self.of(one) for alias, one in own.items()}, required)
+        return found | ({REQUIRED_ALIASES: others} if others else {})
 
 
 def _has_default(node: dict[str, Any]) -> bool:

@@ -15,6 +15,8 @@ from typing import Any
 JsonSchema = dict[str, Any]
 
 ACCEPTS = "x-taskq-accepts"
+# Required fields with a second name: that name, by the first.
+REQUIRED_ALIASES = "x-taskq-required-aliases"
 DEFINITIONS = "#/$defs/"
 # Schemas inside each other. What is deeper accepts anything. A class starts anew, by its `$ref`.
 DEPTH_MAX = 16
@@ -110,6 +112,8 @@ def _is_valid(keyword: str, value: Any) -> bool:
             return all(map(is_scalar, value))
         case "required", [_, *_]:
             return all(isinstance(one, str) for one in value)
+        case _, dict() if keyword == REQUIRED_ALIASES:
+            return all(isinstance(one, str) for one in value.values())
         case "format" | "description" | "contentEncoding", str():
             return True
         case "minItems" | "maxItems", int():

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from taskq.errors import RETRYABLE, ErrorCode, RequestRefused, TaskqError
@@ -47,8 +48,15 @@ async def declare(send: Send, command: DeclareRelease, began: float) -> None:
 
 
 async def publish(send: Send, command: PublishFunctions, began: float) -> None:
-    """The same for the functions. A cluster below feature level 4 gets them after its upgrade."""
-    await _repeat(_Publication(send, command), began)
+    """The same for the functions. A cluster below feature level 4 gets them after its upgrade.
+    It never returns: if a later deploy is cancelled, this worker's functions count again."""
+    publication = _Publication(send, command)
+    await _repeat(publication, began)
+    while True:
+        await asyncio.sleep(RETRY_SECS_MAX)
+        with suppress(TaskqError):
+            if (await send(digest_only(command)._replace(again=True))).wanted:
+                await publication.attempt(0)
 
 
 async def _repeat(declaration: _Declaration | _Publication, began: float) -> None:

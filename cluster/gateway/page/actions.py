@@ -36,8 +36,8 @@ from taskq.client.submission import task_in
 from taskq.commands import (
     CancelTask,
     DeleteDead,
+    DescribeTask,
     PauseQueue,
-    QueryStatus,
     RedriveDead,
     ResumeQueue,
 )
@@ -138,13 +138,14 @@ async def run_again(asker: Asker, asked: Asked) -> dict[str, Any]:
     """Calls the function of `task` with the fields of `again_form`, once for each `key`."""
     if (role := (await asker.rights())[0]) and not may_send(role, MESSAGE_OF[Enqueue]):
         raise Problem(403, ErrorCode.PERMISSION_DENIED, "a submit needs the role producer")
-    old = await asker.act(QueryStatus(id_of(_text(asked, "task")), 0, False))
+    details = await asker.act(DescribeTask(id_of(_text(asked, "task"))))
+    old = details.tasks[0]
     function = read_function(
         await asker.act(command_of(GetFunction, {"queue": old.queue, "name": old.name}))
     )
     form = {name: _text(asked, name) for name in ("kwargs", *asked.keys() & MADE_OF_ARGUMENTS)}
     try:
-        task = await paced(new_task(function, old, form))
+        task = await paced(new_task(function, details, form))
     except ValueError as error:
         raise BadRequest(f"the arguments are not valid ({error})") from None
     command = Enqueue([task._replace(id=id_of_key(old.queue, _text(asked, "key")))], True)

@@ -132,6 +132,7 @@ def _group(one: Failure) -> dict[str, Any]:
         # Tasks that were not examined may have other messages.
         "message": any_message(one.place) or one.message,
         "example": one.example,
+        "varied": one.message == any_message(one.place) != "",
         "workers": one.workers,
         "releases": one.releases,
         "dead": one.dead,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -18,7 +18,7 @@ from taskq.functions.function import PayloadError, arguments
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.messages.flow import NewTask
 from taskq.primitives.slices import Steps, Value
-from taskq.results import FINAL_STATES, TaskDetails, TaskView
+from taskq.results import FINAL_STATES, TaskDetails
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
 from taskq.terms import read_tags
 from taskq.typed.codec import CONTENT_TYPE_HEADER
@@ -31,6 +31,14 @@ QUEUE_COUNT = 3
 SHOWN_COUNT = 40
 # Steps of a check between which other requests are served.
 _SLICE_COUNT = 200
+_KEPT_TERMS: dict[str, Callable[[str], Any]] = {
+    "lane": str,
+    "lane_concurrency": int,
+    "lane_rate": str,
+    "until_end": bool,
+    "limits": lambda text: text.split(","),
+    "tags": read_tags,
+}
 
 
 async def paced(steps: Steps[Value]) -> Value:
@@ -117,16 +125,19 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     with suppress(ValueError):  # the person may want to correct just that
         for _ in MADE_OF_ARGUMENTS:
             try:
-                await paced(new_task(function, view, form))
+                await paced(new_task(function, details, form))
                 break
             except MustBeGiven as error:
                 form |= {name: details.terms.get(name, "") for name in error.options}
     return form
 
 
-def new_task(function: PublishedFunction, old: TaskView, form: Mapping[str, str]) -> Steps[NewTask]:
-    """The call of such a form. It keeps the app's own headers, which may name a tenant. Raises
-    ValueError."""
+def new_task(
+    function: PublishedFunction, details: TaskDetails, form: Mapping[str, str]
+) -> Steps[NewTask]:
+    """The call of such a form. It keeps the app's own headers, which may name a tenant, and what
+    the old submit has added to the function's options. Raises ValueError."""
+    old, terms = details.tasks[0], details.terms
     named = yield from JsonParser(text_of([form["kwargs"].encode()], "utf-8")).document(())
     if not isinstance(named, dict):
         raise ValueError('they must be an object, such as {"order": 17}')
@@ -135,6 +146,9 @@ def new_task(function: PublishedFunction, old: TaskView, form: Mapping[str, str]
     }
     if "tags" in form:
         options["tags"] = read_tags(form["tags"])
+    kept: dict[str, Any] = {"priority": old.priority, "max_retries": old.max_retries}
+    kept |= {name: read(terms[name]) for name, read in _KEPT_TERMS.items() if name in terms}
+    options = {name: one for name, one in kept.items() if name not in function.options} | options
     options["headers"] = {
         name: value
         for name, value in old.headers.items()

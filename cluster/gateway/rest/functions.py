@@ -6,7 +6,7 @@ So a definition can make no task that its caller could not have submitted.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any
 from uuid import UUID
@@ -46,9 +46,7 @@ WAIT = fields_by_name(QueryStatus)["wait"]
 # What a call with `wait` tells of its task.
 OUTCOME = ("state", "reason", "result", "result_base64")
 OPTION_FIELDS = {
-    name: field
-    for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items()
-    if name not in ("queue", "name")
+    name: field for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items() if name != "name"
 }
 _NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
 
@@ -70,7 +68,7 @@ class FunctionCalls:
         try:
             key, wait = repeats.key_of(request), given.pop("wait", None)
             wait_ms = None if wait is None else WAIT.read(wait)
-            function = await self._find(request, caller)
+            function = await self._find(request, caller, names_in_path(request))
             task = await body.paced(_task_of(function, given, key, body.charge))
         except TooLarge as error:
             raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, f"kwargs: {error}") from None
@@ -86,8 +84,18 @@ class FunctionCalls:
         where = location_of(request, document)
         return Response(msgspec.json.encode(document), status, where, JSON_TYPE)
 
-    async def _find(self, request: Request, caller: Caller) -> PublishedFunction:
-        question = read_command(GetFunction, names_in_path(request), {})
+    async def start_of(self, request: Request, caller: Caller, start: dict[str, Any]) -> NewTask:
+        """The `start` of a signal as the call of a function. Raises ValueError."""
+        names: dict[str, Any] = {
+            name: start.pop(name) for name in ("queue", "name") if name in start
+        }
+        function, body = await self._find(request, caller, names), body_of(request)
+        return await body.paced(_task_of(function, start, None, body.charge))
+
+    async def _find(
+        self, request: Request, caller: Caller, names: Mapping[str, Any]
+    ) -> PublishedFunction:
+        question = read_command(GetFunction, names, {})
         try:
             return read_function(await self._broker.call(caller, question))
         except NotFound as error:

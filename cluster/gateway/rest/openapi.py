@@ -148,6 +148,7 @@ def _call(paths: dict[str, Any], schemas: dict[str, Schema]) -> dict[str, Any]:
     submit, view = schemas["Submit"]["properties"], schemas["TaskView"]["properties"]
     about = "How long to wait for the end of the task, to answer with its state and result"
     wait = WAIT.json_type.schema | {"description": about}
+    submit = {"queue": OPTION_FIELDS["queue"].json_type.schema} | submit
     options = {name: submit[name] for name in OPTION_FIELDS} | {"wait": wait}
     schemas["CallOptions"] = {"type": "object", "properties": options}
     called = schemas["Submitted"]["properties"] | {name: view[name] for name in OUTCOME}
@@ -342,6 +343,8 @@ def _body(route: Route, schemas: dict[str, Schema]) -> dict[str, Any]:
         schema = {"anyOf": [one, many]}
     if route.command in (Signal, Deliver):
         about = "true: refuse a value that does not fit the type that the workflow has published"
+        if route.command is Deliver:
+            about += ", and take `start` as the call of a function, with its options"
         schema["properties"][CHECK] = {"type": "boolean", "description": about}
     if route.way is Way.CLAIM:
         # Who has registered a worker gives all three; the gateway stands in for others.

@@ -183,7 +183,9 @@ class _Handlers:
         self, route: Route, request: Request, caller: Caller, given: dict[str, Any]
     ) -> Response:
         fixed = _fixed(route, names_in_path(request))
-        is_checked = take_check(given)
+        if (is_checked := take_check(given)) and isinstance(given.get("start"), dict):
+            calls = FunctionCalls(self._broker)
+            fixed = {**fixed, "start": await calls.start_of(request, caller, given.pop("start"))}
         *fields, wait_ms = await body_of(request).paced(command_of(NewSignal, given, fixed))
         command = repeatable(request, route.path, Deliver(*fields))
         if is_checked:

@@ -33,7 +33,7 @@ from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
-from taskq.text.error_text import cause_of
+from taskq.text.error_text import any_message, cause_of
 
 
 @click.group("dead", cls=CommandGroup)
@@ -161,6 +161,8 @@ def _show_failures(
         counts = ", ".join(f"{least}{count_text(n)} {word}" for word, n in numbers.items() if n)
         latest = f"the latest: {group.task_id}  {age_text(group.last_at)} ago"
         lines = [latest, f"began: {date_text(group.began_at)}" + " or earlier" * bool(least)]
+        if group.place and group.message == any_message(group.place):
+            lines.insert(0, "the messages differ; this is the latest")
         for title, names in (("releases", group.releases), ("workers", group.workers)):
             if names:
                 others = ", and maybe others" * (len(names) == FAILURE_WORKERS_SHOWN)

@@ -85,6 +85,10 @@ def publish_functions(state: State, command: PublishFunctions) -> Published | Re
     """Refused with WRONG_STATE if the catalogue is full."""
     key = PUBLISHER + sha256(pack(command.tenant, command.app)).digest()[:16]
     publisher, catalogue = _Publisher(state, key, command.tenant), state.memory(Catalogue)
+    if command.again:
+        own = [one for one in publisher.programs if one.release(release_id(command))]
+        taking_over = Standing.NEW, Standing.UNCERTAIN
+        return Published(wanted=any(one.standing(state, command) in taking_over for one in own))
     if not command.functions:
         return _confirm(state, publisher, command)
     given = (Function(*fields) for fields in command.functions)

@@ -90,6 +90,16 @@ def test_limited_keys_see_and_publish_only_their_queues(rest):
         )
 
 
+def test_a_checked_start_is_a_call_and_a_call_may_name_another_queue(rest):
+    call = {"kwargs": {"order": 990, "card": "4242"}, "delay": 600}
+    body = {"start": {"queue": "shop", "name": "charge"} | call, "check": True}
+    started = rest.post("/v1/signals/go", json=body).json()["task_id"]
+    assert rest.post(CALL + "charge", json=call).json()["task_id"] == started
+    moved = rest.post(CALL + "charge", json=call | {"queue": "shop.eu"})
+    assert rest.get(moved.headers["Location"]).json()["queue"] == "shop.eu"
+    assert rest.post(CALL + "charge", json=call | {"queue": "theirs"}).status_code == 403
+
+
 def test_a_signal_is_checked_on_request(rest):
     def start():
         return rest.post(CALL + "order", json={"kwargs": {"number": 1}, "unique": None}).json()[
@@ -98,7 +108,7 @@ def test_a_signal_is_checked_on_request(rest):
 
     task_id, wrong = start(), {"value": {"item": 1}, "check": True}
     path = f"/v1/tasks/{task_id}/signals/approved"
-    new = {"start": {"queue": "shop", "name": "order", "unique": "1"}}
+    new = {"start": {"queue": "shop", "name": "order", "kwargs": {"number": 1}, "unique": "1"}}
     for to, more in (
         (path, {}),
         *(("/v1/signals/approved", one) for one in ({"task_id": task_id}, new)),

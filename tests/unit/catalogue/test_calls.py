@@ -154,6 +154,33 @@ def test_a_submit_hook_may_set_any_key():
     assert called(task, {"value": 1}, unique=None, lane="a", tags=[]).lane == "a"
 
 
+def test_a_submit_hook_does_not_cost_a_call_the_keys_of_its_decorator():
+    app = taskq.App()
+    app.around_submit(lambda submission, call_next: call_next(submission))
+    task = task_of(int, app, unique="value", lane="value")
+    spec, own = called(task, {"value": 1}, unique=None, lane=None, tags=[]), task.spec(1)
+    assert (spec.unique, spec.lane) == (own.unique, "1")
+
+
+def test_a_default_that_is_text_is_published_only_for_a_key():
+    def mail(to: str = "everybody", token: str = "hunter2", more: list[str] = ["hunter2"]): ...  # noqa: B006
+
+    task = (app := taskq.App()).task(name="f", unique="to")(mail)
+    assert "hunter2" not in repr(published(app))
+    assert called(task, {}).unique == task.spec().unique
+
+
+def test_fields_with_an_alias_and_bytes_are_checked():
+    class Order(pydantic.BaseModel):
+        order_id: int = pydantic.Field(alias="orderId")
+
+    for kind, wrong in (Order, {}), (Order, {"orderId": []}), (bytes, "plain text"):
+        with pytest.raises(ValueError, match=r"^value(.orderId|: must be base64)"):
+            called(task_of(kind), {"value": wrong})
+    for name in ("orderId", "order_id"):
+        assert name.encode() in called(task_of(Order), {"value": {name: 1}}).payload
+
+
 def test_secret_defaults_are_not_published():
     class Login(pydantic.BaseModel):
         password: str = pydantic.Field("hunter2", examples=["hunter2"])
@@ -281,7 +308,12 @@ def test_signals_and_values_are_found_through_modules_and_functions():
     def wait():
         return [apps.approved.wait() for _ in range(2)]
 
-    function = function_of(taskq.App().workflow(name="f")(lambda: apps.stage.set(wait())))
+    class Desk:
+        def ask(self):
+            return wait()
+
+    desk = Desk()
+    function = function_of(taskq.App().workflow(name="f")(lambda: apps.stage.set(desk.ask())))
     assert function.answers | function.values == {
         "approved": {"type": "boolean"},
         "stage": {"type": "string"},

@@ -64,6 +64,20 @@ def test_a_deploy_and_its_rollback(cluster):
     assert (cluster.start(new).changed, cluster.has()) == (4, "a2 b2 d2")
 
 
+def test_a_running_worker_takes_over_from_a_cancelled_rollout(cluster):
+    def is_wanted():
+        return cluster.apply(digest_only(old)._replace(again=True)).wanted
+
+    cluster.start(old := release("1", "a", worker_id=b"\1" * 16))
+    assert not is_wanted()
+    cluster.start(release("2", "b"), worker=2)
+    assert not is_wanted()
+    cluster.stop(2)
+    assert is_wanted()
+    cluster.apply(old)
+    assert (cluster.has(), is_wanted()) == ("a1", False)
+
+
 def test_a_lower_version_needs_force(cluster):
     cluster.start(release("2", "ab", version="2"))
     assert cluster.start(release("1", "a", version="1")) == Published(outdated=True)

@@ -8,7 +8,7 @@ import pytest
 
 from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
-from taskq.text.error_text import last_line, split_error
+from taskq.text.error_text import cause_of, last_line, split_error
 
 SQL = """(psycopg2.errors.UniqueViolation) duplicate key value violates unique constraint "users"
 DETAIL:  Key (name)=(ann) already exists.
@@ -142,3 +142,18 @@ def test_the_place_is_not_in_a_library() -> None:
     with pytest.raises(ValueError, match="Expecting") as caught:
         json.loads("")
     assert describe(caught.value).endswith("in test_the_place_is_not_in_a_library)")
+
+
+@pytest.mark.parametrize("kind", [KeyError, OSError])
+def test_an_error_that_is_passed_on_is_grouped_by_its_cause(kind):
+    def raised(error):
+        try:
+            raise error
+        except Exception as caught:  # noqa: BLE001
+            return caught
+
+    nested = ExceptionGroup("outer", [ExceptionGroup("inner", [raised(kind("tea"))])])
+    wanted = f"{kind.__name__} at test_failure.py, in raised"
+    assert cause_of(describe(raised(nested))).example == f"ExceptionGroup: {wanted}"
+    of_child = f"taskq.errors.TaskFailed: {kind.__name__}: tea (test_failure.py, line 1, in raised)"
+    assert cause_of(of_child).place == wanted

@@ -43,7 +43,9 @@ def test_a_function_is_shown_under_its_name(browser, site):
 
 
 def test_a_task_runs_again_with_edited_arguments(browser, site):
-    send = site.app.by_name("send").options(headers={"tenant": "north"})
+    send = site.app.by_name("send").options(
+        headers={"tenant": "north"}, priority=7, lane_concurrency=1, until_end=True
+    )
     old = send.submit(UUID(int=7), date(2027, 1, 31), Address(city="Ulm"), [Line("tea")])
     hidden = site.app.submit("charge", 1, "4242")
     assert (old.result(timeout=20), hidden.result(timeout=20)) == (1, "receipt-1")
@@ -61,6 +63,8 @@ def test_a_task_runs_again_with_edited_arguments(browser, site):
         page.get_by_text("day:2027-02-01").wait_for()
         new = site.app.handle(page.url.rpartition("/")[2])
     assert (new.result(timeout=20), new.status().headers) == (1, {"tenant": "north"})
+    terms = site.rest.get(f"/v1/tasks/{new.id}/details").json()["terms"]
+    assert (new.status().priority, terms["lane_concurrency"], terms["until_end"]) == (7, 1, True)
 
 
 def test_signals_are_offered_and_checked_and_a_computed_key_can_be_edited(browser, site):

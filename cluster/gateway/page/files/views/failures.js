@@ -20,6 +20,7 @@ function row(page, group, complete, queue) {
   const button = (action, text) => h("button", { type: "button", "aria-label": `${text}: ${cause}`, onclick: () => onMatching(page, action, filter, { states: ["dead"] }) }, text);
   return h("li", { key: JSON.stringify([name, error, message]) },
     h("div", {}, h("b", {}, h("a", { href: taskAt(group.task) }, cause)),
+      group.varied && h("small", {}, "The messages differ; this is the latest."),
       h("small", {}, short(name) || "no name", " · began ", moment(group.first, now), !complete && " or earlier", ` · last ${ago(group.last, now)}`),
       where.length > 0 && h("small", {}, where.join(" · "))),
     h("div", { class: "pills" }, tasks("retrying"), tasks("dead")),
