@@ -43,13 +43,18 @@ class FailureGroups:
                 first_wall_ms=min(group.first_wall_ms, other.first_wall_ms),
                 began_wall_ms=min(group.began_wall_ms, other.began_wall_ms),
                 workers=_joined(other.workers, group.workers),
-                releases=_joined(other.releases, group.releases),
+                releases=_releases(other.releases, group.releases),
             )
         self._known[key] = group
 
     def all(self) -> list[FailureGroup]:
         """The groups, in the order in which they came up."""
         return list(self._known.values())
+
+
+def _releases(known: list[str], more: list[str]) -> list[str]:
+    """One release alone would get the blame for the failures of workers that name none."""
+    return _joined(known or ["unknown"], more or ["unknown"]) if known or more else []
 
 
 def _joined(known: list[str], more: list[str]) -> list[str]:

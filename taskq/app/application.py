@@ -58,7 +58,7 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import TaskqError
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.encryption import Encrypted
-from taskq.functions.failure import describe
+from taskq.functions.failure import describe, note_own_code
 from taskq.functions.function import raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
@@ -74,7 +74,7 @@ from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
 from taskq.primitives.exact import exact
 from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.codec import Codec, codec_named
-from taskq.typed.decorators import layers
+from taskq.typed.decorators import innermost, layers
 from taskq.typed.signature import Types
 from taskq.warning import warn_caller
 from taskq.worker.worker import Worker
@@ -303,6 +303,7 @@ class App:
             if known is not None and made._registration.replace_task(known._registration, name):
                 self._replaced_queues.append(known.queue)
             self._tasks[name] = made
+            note_own_code(innermost(function))
             return made
 
         return make if function is None else make(function)

@@ -35,6 +35,8 @@ _OURS = tuple(
 # A library, too, if taskq runs from a clone.
 _CLIENT = str(Path(__file__).parents[1] / "client")
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
+_INSTALLED = re.compile(r".*(?:site|dist)-packages.[^/\\]+")
+_own_packages: set[str] = set()
 _TRACEBACK = "Traceback (most recent call last):"
 _MARK = b"\n[...]\n"
 # One line of source may be a whole minified file.
@@ -172,7 +174,16 @@ def _user_frames(trace: TracebackType | None) -> list[traceback.FrameSummary]:
     return [frame for frame in found if not frame.filename.startswith(_OURS)]
 
 
+def note_own_code(function: object) -> None:
+    """The package of a task's function is no library, even if it is installed like one."""
+    file = getattr(getattr(function, "__code__", None), "co_filename", "")
+    if (found := _INSTALLED.match(file)) and not file.startswith(str(Path(__file__).parents[1])):
+        _own_packages.add(found[0])
+
+
 def _is_library(file: str) -> bool:
+    if (found := _INSTALLED.match(file)) and found[0] in _own_packages:
+        return False
     installed = "site-packages" in file or "dist-packages" in file
     return installed or file.startswith((_STANDARD_LIBRARY, _CLIENT, "<"))
 

@@ -119,6 +119,8 @@ async def survey(asker: Asker) -> Survey:
     suspects = _suspects(queues)
     causes = await causes_of(asker, list(suspects)[:EXPLAIN_COUNT_MAX])
     past = await asker.history([], stats.wall_ms, PAST_HOURS)
+    if suspects:  # their ages count up to now, and the last entry may be days old
+        stats = stats._replace(wall_ms=(await asker.ask(ExplainQueues([min(suspects)]))).wall_ms)
     stuck = {name: one for name, one in causes.items() if level_of(one, suspects[name]) != GOOD}
     complete = len(causes) == len(suspects)
     return Survey(status, stats, queues, stuck, asker.stale, await asker.rights(), past, complete)

@@ -38,8 +38,8 @@ from taskq.workflows.shown.outline import (
     abridged,
     counts_text,
     outline,
-    retried_steps,
     value_text,
+    with_retries,
 )
 from taskq.workflows.shown.values import read_values, shown_value
 
@@ -151,7 +151,7 @@ async def _workflow(asker: Asker, details: TaskDetails, asked: Asked) -> dict[st
         question = ReadSteps(view.task_id, limit=READ_COUNT, value_size_max=VALUE_SIZE)
         task = await read_pages(asker.ask, question)
         entries = outline(task, datetime_of(view.submitted_wall_ms), note)
-        entries += retried_steps(task_status(view), entries)
+        entries = with_retries(task_status(view), entries)
         values = await _latest_values(asker, task) if awaited_signals(note) else {}
         found = await _time_line(asker, entries, asked, values)
         graph = None if "page" in asked else await _graph(asker, task, entries)

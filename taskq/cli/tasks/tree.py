@@ -24,7 +24,7 @@ from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
 from taskq.typed.codec import codec_of
-from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline, retried_steps
+from taskq.workflows.shown.outline import WAITING, Entry, Gap, abridged, outline, with_retries
 from taskq.workflows.shown.picture import not_started, plan_in, plan_question
 
 # Without --all, the steps of so many children are read, and so many of their steps in all.
@@ -144,7 +144,7 @@ def steps_table(reader: StepReader, status: TaskStatus) -> list[Any]:
     note = status.waits.note if status.waits and is_suspended else ""
     tree = _Tree(reader)
     entries = reader.entries(task, status.submitted_at, note)
-    rows = list(tree.rows(entries + retried_steps(status, entries), "", _TOP_COUNT))
+    rows = list(tree.rows(with_retries(status, entries), "", _TOP_COUNT))
     if not rows:
         return []
     why = _reasons(reader, [row.entry for row in rows])

@@ -23,7 +23,6 @@ from taskq.machine.flow.unique import (
     save_hold,
     set_ttl,
 )
-from taskq.machine.live.moves import wait_anew
 from taskq.machine.live.state import State
 from taskq.machine.rules.ending import cancel_waiting, leave_waiting
 from taskq.machine.rules.schedule import set_due, wait_until
@@ -159,7 +158,10 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
     task.backoff_ms, task.backoff_max_ms = new.backoff_ms, new.backoff_max_ms
     task.keep_result = task.keep_result or new.keep_result
     task.retries = task.expiries = task.unknown_releases = 0
-    wait_anew(state, task)
+    if task.state == READY and state.runs(levels.READY_TIMES):
+        task.renewed_wall = state.wall  # its queue is as far behind as before
+    else:
+        task.moved_wall = state.wall
     set_ttl(state, task, new.ttl_left, is_running=task.state == READY)
     hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:

@@ -132,16 +132,6 @@ def make_ready(state: State, task: Task) -> None:
     state.watch(task)  # a redrive or a debounce may have made its line
 
 
-def wait_anew(state: State, task: Task) -> None:
-    """A waiting task counts as if it had entered its state now. It keeps its place."""
-    if task.state == READY and state.runs(levels.READY_TIMES):
-        queue = state.queues.of(task)
-        queue.times.remove(task.moved_wall or task.submitted_wall)
-        queue.times.add(state.wall)
-        queue.touch()
-    task.moved_wall = state.wall
-
-
 def leave_ready(state: State, task: Task) -> None:
     """Removes a task's place; its entry in the window is skipped when it comes up."""
     if task.line:

@@ -79,10 +79,12 @@ def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> 
 
 
 def _entered_wall(task: Task) -> int:
-    """When a task entered its present state."""
+    """When a task entered its present state, or got new arguments in it."""
     if task.state >= COMPLETED:
         return task.ended_wall
-    return task.started_wall if task.state == LEASED else task.moved_wall or task.submitted_wall
+    if task.state == LEASED:
+        return task.started_wall
+    return max(task.moved_wall or task.submitted_wall, task.renewed_wall)
 
 
 def _skip(task: Task, reason: SkipReason, text: str) -> SkippedTask:

@@ -314,7 +314,7 @@ def _are_alike(a: Task, b: Task) -> bool:
         and a.attempt == b.attempt and a.unknown_releases == b.unknown_releases
         and a.state == b.state and a.outcome == b.outcome and a.outcome_state == b.outcome_state
         and a.cancel_requested == b.cancel_requested and a.line == b.line
-        and a.delayed_size == b.delayed_size
+        and a.delayed_size == b.delayed_size and a.renewed_wall == b.renewed_wall
         and a.steps == b.steps and a.parent == b.parent and a.has_output == b.has_output
         and a.moved_wall == b.moved_wall and (a.terms is b.terms or a.terms == b.terms)
         and (a.headers is b.headers or list(a.headers.items()) == list(b.headers.items()))

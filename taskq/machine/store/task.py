@@ -97,6 +97,7 @@ class Task:
             "terms",
             "line",
             "moved_wall",
+            "renewed_wall",
             "ttl_left",
             "ttl_deadline",
             "timeout_ms",
@@ -148,6 +149,7 @@ class Task:
     terms: Terms | None
     line: int  # number of the line in which it waits when it is ready (`flow/`); 0: in its queue
     moved_wall: int  # when it entered its waiting state; 0: at its submit, or before level 3
+    renewed_wall: int  # when a debounce last changed it while it was ready; 0: never
     steps: int  # bits, see `HAS_STEPS`; 0: `steps/` has no records of it
     parent: bytes  # empty unless it is a child
     has_output: bool  # whether `output/` has records of it
@@ -166,7 +168,7 @@ class Task:
         self.timeout_ms = self.payload_size = self.head_size = self.history_size = 0
         self.due_ms = self.due_sequence = self.ttl_deadline = self.retries = self.expiries = 0
         self.attempt = self.token = self.outcome_state = self.unknown_releases = 0
-        self.submitted_wall = self.started_wall = self.started_ms = 0
+        self.submitted_wall = self.started_wall = self.started_ms = self.renewed_wall = 0
         self.ended_wall = self.ended_ms = self.moved_wall = self.steps = self.delayed_size = 0
 
     @property
@@ -215,12 +217,12 @@ class Task:
         ))
         # fmt: on
         count = 5 if self.steps or self.parent else 3 if self.moved_wall else 2
-        if self.has_output or self.delayed_size:
-            count = 7 if self.delayed_size else 6
+        if self.has_output or self.delayed_size or self.renewed_wall:
+            count = 8 if self.renewed_wall else 7 if self.delayed_size else 6
         if count > 2 or self.terms is not None or self.line:
             terms = stored_terms(self.terms)
             more = [self.line, terms, self.moved_wall, self.steps, self.parent, self.has_output]
-            more.append(self.delayed_size)
+            more += [self.delayed_size, self.renewed_wall]
             record = _LONG_HEAD + record[len(_LONG_HEAD) :] + pack_array(more[:count])
         return record
 
@@ -237,6 +239,7 @@ class Task:
                 task.steps, task.parent = later[1], later[2]
                 task.has_output = len(later) > 3 and later[3]
                 task.delayed_size = later[4] if len(later) > 4 else 0
+                task.renewed_wall = later[5] if len(later) > 5 else 0
         # fmt: off
         (
             version, task.state, task.queue, task.name, task.priority, task.headers,

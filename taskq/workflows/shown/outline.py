@@ -120,9 +120,9 @@ def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> l
     return entries
 
 
-def retried_steps(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
-    """Entries for the steps that have failed and are tried again. Such a step has no record yet,
-    but the errors of the task's attempts name it."""
+def with_retries(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
+    """The entries, and one for each step that is being retried, in place of its present pause. Such
+    a step has no record yet, but the errors of the task's attempts name it."""
     failed = [(failed_step(one.error), one) for one in status.attempts if one.error]
     # A stored result resets `retries`. A step with retries of its own has timers instead.
     names = [one.name for one in entries if one.kind == BACKOFF]
@@ -134,7 +134,8 @@ def retried_steps(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
         if runs and name not in ended:
             text = first_line(runs[-1].error).removesuffix(f" (in the step {name!r})")
             found.append(Entry(name, STEP, "retrying", made, 0, runs[0].ended_at, None, text))
-    return found
+    pauses = {(one.name, BACKOFF, WAITING) for one in found}
+    return [one for one in entries if (one.name, one.kind, one.state) not in pauses] + found
 
 
 def _next_number(entries: Sequence[Entry]) -> int:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+import taskq
 from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
 from taskq.text.error_text import cause_of, last_line, split_error
@@ -157,3 +158,12 @@ def test_an_error_that_is_passed_on_is_grouped_by_its_cause(kind):
     assert cause_of(describe(raised(nested))).example == f"ExceptionGroup: {wanted}"
     of_child = f"taskq.errors.TaskFailed: {kind.__name__}: tea (test_failure.py, line 1, in raised)"
     assert cause_of(of_child).place == wanted
+
+
+def test_an_installed_app_is_no_library():
+    code = "import json\ndef load(): json.loads('')"
+    exec(compile(code, "/usr/site-packages/bakery/tasks.py", "exec"), names := {})
+    with pytest.raises(ValueError, match="Expecting") as raised:
+        taskq.App().task(name="load")(names["load"])()
+    error = raised.value.with_traceback(raised.tb.tb_next)
+    assert cause_of(describe(error)).place == "tasks.py, in load"

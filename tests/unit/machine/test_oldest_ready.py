@@ -43,6 +43,13 @@ def test_younger_tasks_of_higher_priorities_hide_nothing(runs, ageing_ms):
     assert behind(runs) == 5_000
 
 
+def test_a_debounce_does_not_make_a_ready_task_younger(runs):
+    runs.submit(unique="k", debounce_ms=1)
+    assert [behind(runs, ms) for ms in (1, 5_000)] == [0, 5_000]
+    runs.submit(unique="k", debounce_ms=1)
+    assert behind(runs) == 5_000
+
+
 def test_the_oldest_may_be_in_the_last_of_many_lanes(runs):
     first = [runs.new_id(lane=number) for number in range(200)]
     runs.submit(lane="last")
