@@ -20,7 +20,7 @@ from taskq.app.keys import CallKeys, tags_of_call
 from taskq.catalogue.checking import Check
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, NotFound, RequestRefused
-from taskq.functions.hooks.carry import Carry
+from taskq.functions.hooks.carry import HEADER_PREFIX, Carry
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.catalogue import Function, ListFunctions
 from taskq.primitives.slices import Steps
@@ -112,6 +112,8 @@ class PublishedFunction:
             Arguments(name, types, codec),
         )
         self._carry = Carry.of_data(data["carry"])
+        # The headers of the carried variables that are part of unique keys.
+        self.carried = [HEADER_PREFIX + name for name in data["carry"]]
         self._settings = GivenOptions.of_data(self.options, queue, self._keys)
         self._settings.check(name, self._keys)
 

@@ -41,10 +41,10 @@ _PLACE = re.compile(r" \(((?:[^()]|\([^()]*\))+), line [0-9]+, in ([^()]+)\)$")
 _STEP_FAILED = re.compile(r"taskq\.StepFailed: step .+? failed with ([\w.<>]+)")
 STEP_RAISED = "\nThe step raised "
 _CHILD_FAILED = re.compile(r"taskq\.errors\.TaskFailed: ([\w.<>]{1,100})(?=:| \()")
-# An exception group, and the first of its members that is not one.
-_GROUP = re.compile(r"(?:Base)?ExceptionGroup: ")
+# An exception that only wraps others, and the first of its members or causes that does not.
+_WRAPPER = re.compile(r"(?:(?:Base)?ExceptionGroup|taskq\.[\w.]{0,40}Retry)\b")
 _MEMBER = re.compile(
-    rf"\n\n1 of [0-9]+: (?!{_GROUP.pattern})([\w.<>]{{1,100}})(.*?)\n\n", re.DOTALL
+    rf"\n\n(?:1 of [0-9]+|Cause): (?!{_WRAPPER.pattern})([\w.<>]{{1,100}})(.*?)\n\n", re.DOTALL
 )
 _TRACEBACK = "Traceback (most recent call last):"
 _PYTHON_FRAME = re.compile(r'\n  File "([^"\n]+)", line [0-9]+, in ([^\r\n]+)(?:\r?\n   .*)*')
@@ -69,9 +69,9 @@ class ErrorCause(NamedTuple):
 
     @property
     def example(self) -> str:
-        """What people are shown. The line of an exception group does not name its cause."""
-        is_group = _GROUP.match(self.line) and " at " in self.place
-        return f"{self.error}: {self.place}" if is_group else self.line
+        """What people are shown. The line of a wrapper may not name its cause."""
+        is_wrapper = _WRAPPER.match(self.line) and " at " in self.place
+        return f"{self.line}, from {self.place}" if is_wrapper else self.line
 
     def matches(self, error: str | None, message: str | None) -> bool:
         """Whether it meets these conditions of a filter."""
@@ -105,7 +105,7 @@ def _wrapped(error: str, line: str, place: str) -> str:
     if found := _STEP_FAILED.match(line):
         lines = error.partition(STEP_RAISED)[2].splitlines()
         place = next(filter(None, map(place_in, lines)), "")
-    elif found := _MEMBER.search(error) if _GROUP.match(line) else None:
+    elif found := _MEMBER.search(error) if _WRAPPER.match(line) else None:
         frames = list(_PYTHON_FRAME.finditer(found[2]))
         place = _place_among(frames) if frames else place
     else:
@@ -120,7 +120,7 @@ def _place_among(frames: list[re.Match[str]]) -> str:
 
 def tells_cause(reason: str) -> bool:
     """Whether `cause_of` needs nothing but this reason."""
-    return bool(place_in(reason)) and not (_STEP_FAILED.match(reason) or _GROUP.match(reason))
+    return bool(place_in(reason)) and not (_STEP_FAILED.match(reason) or _WRAPPER.match(reason))
 
 
 def place_in(text: str) -> str:

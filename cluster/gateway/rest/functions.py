@@ -27,10 +27,12 @@ from cluster.gateway.rest.streams import unless_gone
 from cluster.gateway.rest.submits import Submits, location_of
 from cluster.gateway.upstream.broker import Broker, Caller
 from taskq import sealed
+from taskq.app.given_options import MADE_OF_ARGUMENTS
 from taskq.catalogue.function import ALL_NAMES, PublishedFunction, read_function, with_similar
 from taskq.client.calls.moment import datetime_of
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
+from taskq.keyed_ids import FINGERPRINT
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Deliver
@@ -137,8 +139,13 @@ def _task_of(
         if key is not None:
             raise ValueError(f"task_id: {repeats.KEY_AND_ID}")
         return task
-    task = task._replace(id=None)
-    return task if key is None else (yield from repeats.with_key(task, key))
+    if key is None:
+        return task._replace(id=None)
+    # A repeat is compared without the decorator's options, which a deploy may have changed.
+    said = {name: str(options[name]) for name in options.keys() & MADE_OF_ARGUMENTS}
+    call = NewTask(None, task.queue, task.name, task.payload, headers=task.headers, terms=said)
+    call = yield from repeats.with_key(call, key)
+    return task._replace(id=call.id, terms={**task.terms, FINGERPRINT: call.terms[FINGERPRINT]})
 
 
 def _options_of(given: dict[str, Any], function: PublishedFunction) -> dict[str, Any]:

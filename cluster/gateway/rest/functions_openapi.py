@@ -152,6 +152,9 @@ class Document:
         general: dict[str, Any] = self._general["paths"][CALL_PATH]["post"]
         options = self._general["components"]["schemas"]["CallOptions"]["properties"]
         own = {"kwargs": arguments} | {name: options[name] for name in function.computed}
+        if function.carried:
+            carried = {"type": "string", "description": "a carried variable, as JSON"}
+            own["headers"] = record(dict.fromkeys(function.carried, carried), [])
         is_needed = any(one.required for one in function.arguments.values())
         required = ["kwargs"] * is_needed + function.computed
         body = {"allOf": [{"$ref": _SCHEMAS + "CallOptions"}, record(own, required)]}

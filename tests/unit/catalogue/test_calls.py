@@ -19,12 +19,14 @@ from hypothesis import strategies as st
 
 import taskq
 from chaos.attack.samples import publication
+from cluster.gateway.rest.functions import _task_of
 from cluster.gateway.rest.functions_openapi import Document
 from cluster.gateway.rest.openapi import openapi
 from taskq.catalogue import checking
 from taskq.catalogue.function import read_function
 from taskq.errors import RequestRefused
 from taskq.functions.function import arguments
+from taskq.keyed_ids import FINGERPRINT
 from taskq.primitives.slices import finish
 from taskq.typed.annotations import Shapes
 from taskq.typed.shape import Mismatch
@@ -179,6 +181,16 @@ def test_fields_with_an_alias_and_bytes_are_checked():
             called(task_of(kind), {"value": wrong})
     for name in ("orderId", "order_id"):
         assert name.encode() in called(task_of(Order), {"value": {name: 1}}).payload
+
+
+def test_a_repeat_is_the_same_call_after_a_deploy():
+    def mark(value, **options):
+        function = function_of(task_of(int, **options))
+        return finish(_task_of(function, {"kwargs": {"value": value}}, "key", print)).terms[
+            FINGERPRINT
+        ]
+
+    assert mark(1) == mark(1, max_retries=0, lane="value") != mark(2)
 
 
 def test_secret_defaults_are_not_published():

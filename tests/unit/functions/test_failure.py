@@ -155,7 +155,10 @@ def test_an_error_that_is_passed_on_is_grouped_by_its_cause(kind):
 
     nested = ExceptionGroup("outer", [ExceptionGroup("inner", [raised(kind("tea"))])])
     wanted = f"{kind.__name__} at test_failure.py, in raised"
-    assert cause_of(describe(raised(nested))).example == f"ExceptionGroup: {wanted}"
+    refusal = taskq.NoRetry("no")
+    refusal.__cause__ = raised(kind("tea"))
+    for wrapper in (nested, refusal):
+        assert cause_of(describe(raised(wrapper))).example.endswith(f", from {wanted}")
     of_child = f"taskq.errors.TaskFailed: {kind.__name__}: tea (test_failure.py, line 1, in raised)"
     assert cause_of(of_child).place == wanted
 
