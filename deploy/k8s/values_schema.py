@@ -81,7 +81,10 @@ CLIENT = fields(
 RULES: dict[str, Schema] = {
     "replicas": {"type": "integer", "minimum": 1, "maximum": 9},
     "workerDefaults.replicas": {"type": "integer", "minimum": 0},
-    "fullnameOverride": text("|[a-z]([-a-z0-9]{0,38}[a-z0-9])?"),
+    **dict.fromkeys(("nameOverride", "fullnameOverride"), text("|[a-z]([-a-z0-9]{0,38}[a-z0-9])?")),
+    "podTemplate": fields(
+        {"metadata": fields({"labels": STRINGS, "annotations": STRINGS}), "spec": OBJECT}
+    ),
     "tag": {"type": ["string", "number"]},  # the templates refuse a number, with advice
     **dict.fromkeys(("s3.endpoint", "prometheus.url"), text("|https?://.+")),
     "digest": text("|sha256:[0-9a-f]{64}"),

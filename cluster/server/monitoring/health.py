@@ -15,9 +15,11 @@ from cluster.server.monitoring.http_port import PageMaker, probe
 from cluster.vitals import Vitals
 from taskq.errors import Refusal
 from taskq.quorum import headcount, majority, relied_on, voters
-from taskq.results import ClusterStatus
+from taskq.results import ClusterStatus, MemberRole
 
 LOOK_SECS = 0.5
+# An empty node has heard of an existing cluster after so long.
+FOUNDING_SECS = 10.0
 
 
 class Monitored(Protocol):
@@ -45,6 +47,7 @@ class Health:
         self._readiness = Readiness()
         self._readiness_but_for_disk = Readiness()
         self._loop = asyncio.get_running_loop()
+        self._made_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self._missing = "opening the data folder"
         self.started = False
@@ -94,6 +97,17 @@ class Health:
         """As `ready`, but a full disk is no obstacle: the node still votes, and serves workers."""
         return self._lacking(self._readiness_but_for_disk)
 
+    def ready_or_founding(self) -> str:
+        """As `ready_but_for_disk`, but also if the node waits in vain to found the cluster. The
+        others may have a wrong image, and a StatefulSet replaces a pod only when those after it
+        are ready. The first node is never ready like this, so neither is the StatefulSet."""
+        why = self.ready_but_for_disk()
+        if not why or self.stopping or self._loop.time() < self._made_at + FOUNDING_SECS:
+            return why
+        status = self._replica.cluster_status()
+        later = [(one.node_id, one.role) for one in status.members[1:]]
+        return "" if (status.node_id, MemberRole.FOUNDING) in later else why
+
     def _lacking(self, readiness: Readiness) -> str:
         if self.stopping:
             return "stopping"
@@ -129,6 +143,7 @@ def probes(health: Health) -> dict[str, PageMaker]:
         "/livez": probe(health.live),
         "/readyz": probe(health.ready),
         "/readyz?exclude=disk": probe(health.ready_but_for_disk),
+        "/readyz?exclude=disk,founding": probe(health.ready_or_founding),
         "/sparez": probe(health.spare),
         "/startupz": probe(health.started_up),
         "/gatewayz": probe(health.gateway_ready),

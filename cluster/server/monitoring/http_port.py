@@ -8,6 +8,7 @@ made by coroutines in the node's loop, so that a long page can let other work ha
 from __future__ import annotations
 
 import asyncio
+import re
 import ssl
 from collections.abc import Awaitable, Callable
 from typing import cast
@@ -33,6 +34,8 @@ BACKLOG = 100
 Page = tuple[int, str, bytes]
 PageMaker = Callable[[], Awaitable[Page]]
 
+# Adds to `?exclude=`. Older nodes ignore the header, but would ignore all of a longer query.
+_EXCLUDE = re.compile(rb"\ntaskq-exclude: *([a-z]+)", re.IGNORECASE)
 TEXT = "text/plain; charset=utf-8"
 _REASONS = {
     200: "OK",
@@ -145,7 +148,8 @@ class _Connection(asyncio.Protocol):
         elif method not in ("GET", "HEAD"):
             page = (405, TEXT, b"only GET\n")
         else:
-            page = await self._page(target)
+            more = _EXCLUDE.search(head)
+            page = await self._page(f"{target},{more[1].decode()}" if more else target)
         self._write(page, head_only=method == "HEAD")
 
     async def _page(self, target: str) -> Page:

@@ -3,8 +3,7 @@
 # `make docs` generates values.schema.json and files/defaults.json from this file.
 
 # The number of nodes. Use an odd number: three nodes survive the loss of one, five the loss of two.
-# `helm upgrade` and `helm rollback` add and remove the members of the cluster, one at a time. If you
-# apply the output of `helm template --no-hooks` yourself, run `taskq cluster resize` before you lower it.
+# The guard adds members, and a hook removes them before their pods go. gitops.md has the steps without hooks.
 replicas: 3
 
 # The image of the nodes and of the chart's jobs. Build it with `make image`.
@@ -17,7 +16,12 @@ image:
   pullPolicy: IfNotPresent
 # For all pods: [{name: my-registry}]
 imagePullSecrets: []
+# Whether to follow the values of a parent chart: global.imageRegistry replaces the registry of all images,
+# global.imagePullSecrets are added, and global.storageClass or global.defaultStorageClass is the default class.
+useGlobal: false
 
+# Takes the place of "taskq" in names and selectors, if one release has this chart twice. It cannot be changed later.
+nameOverride: ""
 # The name of the Service and the StatefulSet, and the beginning of all other names. Default: the
 # release's name, followed by -taskq unless it contains taskq. It cannot be changed later.
 fullnameOverride: ""
@@ -36,7 +40,7 @@ config: {}
 # The secret by which nodes authenticate each other if tls.enabled is false. By default it is
 # generated once and stored in the Secret NAME-raft, which `helm uninstall` keeps, like the volumes.
 #
-# `helm template` and Argo CD cannot read that Secret, and would generate another secret each time.
+# `helm template` and Argo CD cannot read that Secret, so their second sync fails: the Secret is immutable.
 # With them, create a Secret yourself, and name it here. The same applies to keys.clients.
 raftSecret:
   existingSecret: ""
@@ -74,7 +78,7 @@ keys:
   # Without existingSecret and hash, the key is generated once and stored under the client's name in
   # the Secret NAME-clients, which `helm uninstall` keeps. Remove an entry to revoke its key.
   clients:
-    # For the chart's jobs, and for `kubectl exec NAME-0 -- taskq ...`.
+    # For the guard, the chart's jobs, and `kubectl exec NAME-0 -- taskq ...`.
     admin:
       role: admin
     # For workers that name no other key.
@@ -88,6 +92,7 @@ persistence:
   # Default: the cluster's default class.
   storageClass: ""
   annotations: {}
+  labels: {}
 
 # The pods of the nodes. There is no CPU limit, because a throttled leader misses its heartbeats.
 resources:
@@ -109,9 +114,28 @@ extraEnv: []
 extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
+# Merged into the template of the pods, for all that has no value of its own. Containers, variables and volumes are
+# merged by name, mounts by path, and ports by number; other lists are replaced. The node's container is `taskq`.
+#
+#   podTemplate:
+#     spec:
+#       containers: [{name: logs, image: "registry.example.com/shipper:2"}]
+podTemplate: {}
 
-# For the nodes, the chart's jobs, and the guard, a small pod that holds back evictions while no member
-# can be spared. Workers have their own.
+# A small pod that adds new nodes as members, and holds back evictions while no member can be spared.
+guard:
+  # Without it, run `taskq cluster resize` after you raise replicas. The disruption budget then counts only pods.
+  enabled: true
+  resources:
+    requests:
+      cpu: 5m
+      memory: 24Mi
+    limits:
+      memory: 64Mi
+  # As for the nodes. The container is `guard`.
+  podTemplate: {}
+
+# For the nodes, the guard and the chart's jobs. Workers have their own.
 nodeSelector: {}
 tolerations: []
 
@@ -139,8 +163,7 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# The Service for clients. Clients of the port 6379 are sent on to the leader's pod, so programs
-# outside of Kubernetes must use REST or gRPC.
+# The Service for clients. gitops.md shows how to reach it from outside of Kubernetes.
 service:
   type: ClusterIP
   annotations: {}
@@ -154,7 +177,7 @@ networkPolicy:
   # If there are any, they replace "anywhere".
   extraEgress: []
 
-# The jobs that change the members, and the pod of `helm test`.
+# The hook that removes members, the chart's other jobs, and the pod of `helm test`.
 jobs:
   # Also for backups. Default: the image of the nodes. If these run version 0.2.0, name a later one.
   image:
@@ -162,11 +185,13 @@ jobs:
     tag: ""
     digest: ""
     pullPolicy: IfNotPresent
-  # How long Helm waits for a change of the members. Keep it below Helm's --timeout (5 minutes), so that
-  # Helm can show why a change has failed. Nodes that start later are still added for 30 minutes.
+  # How long Helm waits for the removal of members, or for a restore. Keep it below Helm's --timeout
+  # (5 minutes), so that Helm can show why it has failed.
   timeoutSeconds: 240
   # Also for the guard. For example, to keep the sidecar of a service mesh out of these pods.
   podAnnotations: {}
+  # As for the nodes. The container is `job`.
+  podTemplate: {}
   resources:
     requests:
       cpu: 100m
@@ -242,6 +267,8 @@ workerDefaults:
   extraEnvFrom: []
   extraVolumes: []
   extraVolumeMounts: []
+  # As for the nodes. The container is `worker`.
+  podTemplate: {}
 
 # A ServiceMonitor and alerts for the Prometheus operator, and a dashboard for Grafana's sidecar.
 monitoring:
@@ -281,9 +308,12 @@ backup:
     existingClaim: ""
     size: 20Gi
     storageClass: ""
+    labels: {}
   timeoutSeconds: 7200
   podAnnotations: {}
   podLabels: {}
+  # As for the nodes. The container is `backup`.
+  podTemplate: {}
   resources:
     requests:
       cpu: 100m

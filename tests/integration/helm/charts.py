@@ -6,6 +6,7 @@ import functools
 import json
 import shutil
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -38,15 +39,17 @@ serviceAccount: {create: true}
 """)
 
 
-def chart(values: dict[str, Any], release: str = "taskq", namespace: str = "taskq") -> Objects:
+def chart(
+    values: dict[str, Any], release: str = "taskq", namespace: str = "taskq", folder: Path = CHART
+) -> Objects:
     """With hooks and tests. Raises RenderFailed."""
-    printed = _template(json.dumps(values), release, namespace)
+    printed = _template(json.dumps(values), release, namespace, folder)
     return Objects([one for one in yaml.load_all(printed, yaml.CSafeLoader) if one])
 
 
 @functools.cache
-def _template(values: str, release: str, namespace: str) -> str:
-    command = ["helm", "template", release, CHART, "--namespace", namespace, "--values", "-"]
+def _template(values: str, release: str, namespace: str, folder: Path) -> str:
+    command = ["helm", "template", release, folder, "--namespace", namespace, "--values", "-"]
     done = subprocess.run(
         command, input=values, capture_output=True, text=True, timeout=RENDER_SECS
     )

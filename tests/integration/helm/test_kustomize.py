@@ -43,7 +43,7 @@ VALUES = {
 # Fields that only the chart has, wherever they are.
 OF_THE_CHART = {
     *("app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "helm.sh/chart"),
-    *("annotations", "imagePullPolicy", "taskq/worker"),
+    *("annotations", "imagePullPolicy", "taskq/worker", "appProtocol", "httpHeaders"),
 }
 # Pods without a claim do not need these.
 OF_VOLUMES = {"fsGroup", "fsGroupChangePolicy"}
@@ -93,7 +93,9 @@ def comparable(objects: list[Object]) -> dict[str, Object]:
                 # The chart limits queries and advice to its release: see test_monitoring.py.
                 one = without(one, {"expr", "query", "taskq"})
             case "ConfigMap/taskq-guard":
-                del one["metadata"]
+                one = {"guard.py": one["data"]["guard.py"]}
+            case "Deployment/taskq-guard":
+                one = without(one, {"args", "env"})  # that of the chart also adds members
             case _ if kind in ("ConfigMap", "Secret", "Job"):
                 continue
         found[name] = one

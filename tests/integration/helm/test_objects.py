@@ -9,7 +9,6 @@ from typing import Any
 import kubernetes_validate
 import pytest
 
-from tests.integration.deploy.rendering import Objects
 from tests.integration.helm.charts import NEEDS_HELM, PRODUCTION, chart, hooks, pods
 
 pytestmark = NEEDS_HELM
@@ -80,33 +79,25 @@ def test_a_release_selects_only_its_own_pods() -> None:
     assert {one["app.kubernetes.io/instance"] for one in found} == {LONG[0]}
 
 
-def test_replicas_restart_no_pod() -> None:
+def test_replicas_restart_no_node_and_no_worker() -> None:
     three, five = (pods(chart({**PRODUCTION, "replicas": count})) for count in (3, 5))
-    lasting = [name for name in three if not name.startswith("Job/")]
+    lasting = [name for name in three if not name.startswith(("Job/", "Deployment/taskq-guard"))]
     assert "StatefulSet/taskq" in lasting
     assert [three[name] for name in lasting] == [five[name] for name in lasting]
 
 
-def resizing(objects: Objects, event: str) -> str:
-    (job,) = [one for one in hooks(objects, event) if one["kind"] == "Job"]
-    if event:
-        assert job["metadata"]["annotations"]["helm.sh/hook-output-log-policy"] == "hook-failed"
-    return " ".join(job["spec"]["template"]["spec"]["containers"][0]["args"])
-
-
-@pytest.mark.parametrize("action", ["upgrade", "rollback"])
-def test_members_go_before_their_pods_and_come_without_a_hook(action: str) -> None:
-    objects = chart({**PRODUCTION, "replicas": 5})
-    for event in (f"pre-{action}", "", f"post-{action}"):
-        command = resizing(objects, event)
-        assert "taskq cluster resize 5 --name taskq" in command
-        assert ("--only-remove" in command) == event.startswith("pre-")
+def test_members_go_before_their_pods_and_come_without_a_job() -> None:
+    objects = chart({"replicas": 5})
+    assert objects.of("Job") == hooks(objects, "pre-upgrade") == hooks(objects, "pre-rollback")
+    (guard,) = pods(objects)["Deployment/taskq-guard"]["spec"]["containers"]
+    assert guard["args"][-2:] == ["taskq", "5"]
 
 
 def test_a_single_node_is_never_evicted() -> None:
     objects = chart({"replicas": 1})
     assert objects.one("PodDisruptionBudget", "taskq")["spec"]["maxUnavailable"] == 0
-    assert objects.one("Deployment", "taskq-guard")["spec"]["replicas"] == 0
+    assert "guard" not in str(objects.one("PodDisruptionBudget", "taskq")["spec"])
+    assert "readinessProbe" not in str(objects.one("Deployment", "taskq-guard"))
 
 
 def test_nodes_connect_elsewhere_only_if_they_have_to() -> None:
@@ -130,3 +121,4 @@ def test_generated_secrets_outlive_the_release() -> None:
     secrets = chart({"keys": {"enabled": True}}).of("Secret")
     policies = [one["metadata"]["annotations"]["helm.sh/resource-policy"] for one in secrets]
     assert policies == ["keep", "keep"]
+    assert all(one["immutable"] for one in secrets), "a second rendering must not replace them"

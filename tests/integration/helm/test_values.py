@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ import pytest
 import yaml
 
 from cluster.config import load_config
+from deploy.k8s.chart.files import members
 from deploy.k8s.values_schema import values_file
 from taskq.cli.node.keys import hash_of
 from tests.integration.deploy.rendering import RenderFailed
@@ -162,16 +162,17 @@ def test_a_node_does_not_start_with_an_empty_key(tmp_path: Path) -> None:
     assert "keys.clients.shop" in done.stderr
 
 
-@pytest.mark.parametrize("values", [{}, {"keys": {"enabled": True}}])
-def test_a_job_repeats_only_for_a_key_that_is_not_accepted_yet(
-    tmp_path: Path, values: dict[str, Any]
-) -> None:
-    taskq = f"""cd {tmp_path}
-        if [ -e asked ]; then echo no majority >&2; exit 3; fi
-        touch asked; echo UNAUTHENTICATED >&2; exit 1"""
-    (job,) = pods(chart(values))["Job/taskq-await-members"]["spec"]["containers"]
-    done = run(job["args"], tmp_path, {"taskq": taskq, "sleep": ""})
-    assert (done.returncode, done.stdout) == (3, "UNAUTHENTICATED\nno majority\n")
+def test_the_hook_runs_before_secrets_and_nodes_exist(tmp_path: Path) -> None:
+    (job,) = pods(chart(PRODUCTION))["Job/taskq-remove-members"]["spec"]["containers"]
+    taskq = 'echo "$TASKQ_CA_FILE$TASKQ_API_KEY$*"; [ "$1" = cluster ]'
+    done = run(
+        job["args"], tmp_path, {"taskq": taskq}, **{one["name"]: one["value"] for one in job["env"]}
+    )
+    assert done.returncode == 0
+    assert done.stdout.splitlines() == [
+        f"maps set {members.MAP} {members.KEY} 3 --ttl 24h",
+        "cluster resize 3 --name taskq --only-remove --timeout 240s",
+    ]
 
 
 @pytest.mark.parametrize("restored", ["", "s3://backups/old/"])
@@ -197,25 +198,3 @@ def test_the_full_name_works_in_another_cluster_domain() -> None:
     settings = pods(objects)["StatefulSet/taskq"]["metadata"]["annotations"]["taskq/settings"]
     assert yaml.safe_load(settings)["api"]["host_names"] == [name]
     assert "cluster.local" not in str(objects.all)
-
-
-def test_other_owners_of_replicas_are_found_if_helm_would_conflict(tmp_path: Path) -> None:
-    owns = {"f:spec": {"f:replicas": {}}}
-    others = [
-        {"manager": "kubectl", "operation": "Update", "fieldsV1": owns},
-        {"manager": "kubectl-rollout", "operation": "Update", "fieldsV1": {"f:spec": {}}},
-    ]
-    cases = {
-        operation: [{"manager": "helm", "operation": operation, "fieldsV1": owns}, *others]
-        for operation in ("Apply", "Update")
-    }
-    (tmp_path / "templates").mkdir()
-    shutil.copy(CHART / "Chart.yaml", tmp_path)
-    shutil.copy(CHART / "templates/members/_owners.tpl", tmp_path / "templates")
-    (tmp_path / "values.yaml").write_text(yaml.safe_dump(cases))
-    (tmp_path / "templates/found.yaml").write_text(
-        "".join(f'{one}: {{{{ include "taskq.disown" .Values.{one} }}}}\n' for one in cases)
-    )
-    found = yaml.safe_load(subprocess.check_output(["helm", "template", tmp_path]))
-    path = "/metadata/managedFields/1/fieldsV1/f:spec/f:replicas"
-    assert found == {"Apply": [{"op": "remove", "path": path}], "Update": None}

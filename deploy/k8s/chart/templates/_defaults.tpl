@@ -1,12 +1,20 @@
 {{/*
 Helm deletes a value that is set to null, as by a section whose entries are all commented out. This puts
-files/defaults.json in its place. Every template begins with it, because their order is not defined.
+files/defaults.json in its place, and applies `global`. Every template begins with it, because their order is not defined.
 */}}
 {{- define "taskq.defaults" -}}
 {{- range omit .Values "workers" "global" -}}
 {{- if kindIs "map" . }}{{ include "taskq.prune" . }}{{ end -}}
 {{- end -}}
 {{- include "taskq.fill" (list .Values (.Files.Get "files/defaults.json" | fromJson)) -}}
+{{- with $global := and .Values.useGlobal .Values.global -}}
+{{- range .imagePullSecrets -}}
+{{- $_ := set $.Values "imagePullSecrets" (ternary . (dict "name" .) (kindIs "map" .) | append $.Values.imagePullSecrets | uniq) -}}
+{{- end -}}
+{{- range list $.Values.persistence $.Values.backup.persistence -}}
+{{- $_ := set . "storageClass" (or .storageClass $global.storageClass $global.defaultStorageClass "") -}}
+{{- end -}}
+{{- end -}}
 {{- end }}
 
 {{/* (values, defaults). Unlike `merge`, it keeps false, 0 and "". */}}

@@ -3,7 +3,9 @@ The beginning of all names. It is valid for a Service, and leaves room for the l
 A name that had to be changed for that ends in a hash, so that two releases never share it.
 */}}
 {{- define "taskq.name" -}}
-{{- $name := .Values.fullnameOverride | default (ternary .Release.Name (print .Release.Name "-taskq") (contains "taskq" .Release.Name)) -}}
+{{- $name := ternary .Release.Name (print .Release.Name "-taskq") (contains "taskq" .Release.Name) -}}
+{{- with .Values.nameOverride }}{{ $name = print $.Release.Name "-" . }}{{ end -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
 {{- if regexMatch "^[a-z][-a-z0-9]{0,39}$" $name -}}
 {{- $name -}}
 {{- else -}}
@@ -21,7 +23,8 @@ A name that had to be changed for that ends in a hash, so that two releases neve
 {{/* (root, component) */}}
 {{- define "taskq.selector" -}}
 {{- $component := last . -}}
-app.kubernetes.io/name: {{ ternary "taskq" (print "taskq-" $component) (has $component (list "node" "clients" "discovery" "guard" "monitoring")) }}
+{{- $name := (first .).Values.nameOverride | default "taskq" -}}
+app.kubernetes.io/name: {{ ternary $name (print $name "-" $component) (has $component (list "node" "clients" "discovery" "guard" "monitoring")) | quote }}
 app.kubernetes.io/component: {{ $component }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 {{- end }}
@@ -53,6 +56,9 @@ labels:
 {{- fail "An image's tag must be a string, because YAML reads 1.10 as 1.1. Put it in quotes, or use --set-string." -}}
 {{- end -}}
 {{- $repository := $image.repository | default $root.Values.image.repository -}}
+{{- with and $root.Values.useGlobal ($root.Values.global).imageRegistry -}}
+{{- $repository = print (trimSuffix "/" .) "/" (regexReplaceAll `^([^/]*[.:][^/]*|localhost)/` (trimPrefix (print (trimSuffix "/" .) "/") $repository) "") -}}
+{{- end -}}
 image: {{ ternary (print $repository "@" $image.digest) (print $repository ":" ($image.tag | default $root.Chart.AppVersion)) (not (empty $image.digest)) | quote }}
 imagePullPolicy: {{ $image.pullPolicy }}
 {{- end }}
@@ -72,9 +78,4 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{/* The label matchers for the metrics of this release. */}}
 {{- define "taskq.series" -}}
 namespace="{{ .Release.Namespace }}",job="{{ include "taskq.name" . }}-peers"
-{{- end }}
-
-{{/* Not empty if Helm itself manages the release. Empty under `helm template`, which Argo CD uses. */}}
-{{- define "taskq.isLive" -}}
-{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end -}}
 {{- end }}

@@ -1,13 +1,41 @@
-{{/* What several pods have in common. Lists are rendered as items, and may be empty. */}}
-
-{{/* (root, values with nodeSelector, tolerations and podSecurityContext) */}}
+{{/*
+The template of any pod of the chart. A dict of:
+  root, component
+  own          its values, with names as in workerDefaults; those that it lacks are empty
+  spec         as YAML, what only this pod has, with one container
+  labels, annotations
+  hosts        where it finds the nodes; default: the Service
+  early        whether it starts without the Secrets
+*/}}
 {{- define "taskq.pod" -}}
-{{- $root := first . -}}
-{{- $own := last . -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-securityContext: {{- mergeOverwrite (deepCopy $root.Values.podSecurityContext) $own.podSecurityContext | toYaml | nindent 2 }}
-{{- include "taskq.optional" (dict "imagePullSecrets" $root.Values.imagePullSecrets "nodeSelector" $own.nodeSelector "tolerations" $own.tolerations) }}
+{{- $values := .root.Values -}}
+{{- $own := deepCopy .own -}}
+{{- include "taskq.fill" (list $own (dict "podLabels" dict "podAnnotations" dict "podSecurityContext" dict "securityContext" dict)) -}}
+{{- $spec := fromYaml .spec -}}
+{{- $container := first $spec.containers -}}
+{{- $_ := merge $container (include "taskq.image" (list .root $own.image) | fromYaml) (pick $own "resources") -}}
+{{- $_ := set $container "securityContext" (mergeOverwrite (deepCopy $values.securityContext) $own.securityContext) -}}
+{{- $env := include "taskq.clientEnv" (list .root (.hosts | default (print (include "taskq.name" .root) ":6379"))) -}}
+{{- include "taskq.append" (list $container "env" $env $own.extraEnv) -}}
+{{- include "taskq.append" (list $container "envFrom" "" $own.extraEnvFrom) -}}
+{{- include "taskq.append" (list $container "volumeMounts" (include "taskq.clientMounts" .root) $own.extraVolumeMounts) -}}
+{{- include "taskq.append" (list $spec "volumes" (include "taskq.clientVolumes" (list .root ($own.key | default "admin") .early)) $own.extraVolumes) -}}
+{{- include "taskq.append" (list $spec "imagePullSecrets" "" $values.imagePullSecrets) -}}
+{{- $_ := merge $spec (pick $own "nodeSelector" "tolerations" "affinity" "topologySpreadConstraints" "priorityClassName" "serviceAccountName" | include "taskq.optional" | fromYaml) -}}
+{{- $_ := merge $spec (dict "automountServiceAccountToken" false "enableServiceLinks" false) -}}
+{{- $_ := set $spec "securityContext" (mergeOverwrite (deepCopy $values.podSecurityContext) $own.podSecurityContext) -}}
+{{- $labels := include "taskq.labels" (list .root .component (merge dict (.labels | default dict) $own.podLabels)) | fromYaml -}}
+{{- $metadata := dict "labels" $labels "annotations" (merge (.annotations | default dict) $own.podAnnotations) -}}
+{{- $pod := dict "metadata" (include "taskq.optional" $metadata | fromYaml) "spec" $spec -}}
+{{- include "taskq.patch" (list $pod $own.podTemplate) -}}
+{{- toYaml $pod -}}
+{{- end }}
+
+{{/* (map, key, items as YAML, more items). Appends both to a list of the map. */}}
+{{- define "taskq.append" -}}
+{{- with concat (get (first .) (index . 1) | default list) (index . 2 | fromYamlArray) (last . | default list) -}}
+{{- $_ := set (first $) (index $ 1) . -}}
+{{- end -}}
 {{- end }}
 
 {{/* The entries of a dict that are not empty, each on a new line. */}}
@@ -28,15 +56,12 @@ securityContext: {{- mergeOverwrite (deepCopy $root.Values.podSecurityContext) $
 {{/* (root, hosts). How a client reaches the nodes. Both files are read again for each connection. */}}
 {{- define "taskq.clientEnv" -}}
 {{- $root := first . -}}
-- name: TASKQ_URL
-  value: {{ include "taskq.scheme" $root }}://{{ last . }}
+- {name: TASKQ_URL, value: "{{ include "taskq.scheme" $root }}://{{ last . }}"}
 {{- if $root.Values.tls.enabled }}
-- name: TASKQ_CA_FILE
-  value: /etc/taskq-ca/ca.crt
+- {name: TASKQ_CA_FILE, value: /etc/taskq-ca/ca.crt}
 {{- end }}
 {{- if $root.Values.keys.enabled }}
-- name: TASKQ_API_KEY
-  value: "@/etc/taskq-key/key"
+- {name: TASKQ_API_KEY, value: "@/etc/taskq-key/key"}
 {{- end }}
 {{- end }}
 
@@ -109,34 +134,51 @@ env:
 {{- include "taskq.optional" (dict "envFrom" $sources) }}
 {{- end }}
 
-{{/*
-The pod of a job that administers the cluster. A dict of: root, component, args, a claim to bind, and early if
-it runs before the release's Secrets are created or updated. The first node answers even if no pod is ready.
-*/}}
+{{/* The Service, and the first node, which answers even if no pod is ready. */}}
+{{- define "taskq.anyNode" -}}
+{{- printf "%s:6379,%[1]s-0.%[1]s-peers.%s.svc:6379" (include "taskq.name" .) .Release.Namespace -}}
+{{- end }}
+
+{{/* A pod that runs a script. A dict of: root, component, script, early, and a claim to bind. */}}
 {{- define "taskq.jobPod" -}}
-{{- $values := .root.Values -}}
-{{- $name := include "taskq.name" .root -}}
+{{- $own := merge (pick .root.Values "nodeSelector" "tolerations") .root.Values.jobs -}}
+{{- include "taskq.pod" (dict "root" .root "component" .component "early" .early "own" $own "spec" (include "taskq.jobSpec" .) "hosts" (include "taskq.anyNode" .root)) -}}
+{{- end }}
+
+{{- define "taskq.jobSpec" -}}
 restartPolicy: Never
 terminationGracePeriodSeconds: 5
-{{ include "taskq.pod" (list .root $values) }}
 containers:
-  - name: {{ .component }}
-    {{- include "taskq.image" (list .root $values.jobs.image) | nindent 4 }}
-    args: {{- toYaml .args | nindent 6 }}
-    env:
-      {{- include "taskq.clientEnv" (list .root (printf "%s:6379,%s-0.%s-peers.%s.svc:6379" $name $name $name .root.Release.Namespace)) | nindent 6 }}
+  - name: job
+    args: [sh, -c, {{ quote .script }}]
     terminationMessagePolicy: FallbackToLogsOnError
-    securityContext: {{- toYaml $values.securityContext | nindent 6 }}
-    resources: {{- toYaml $values.jobs.resources | nindent 6 }}
-    volumeMounts:
-      - {name: scratch, mountPath: /tmp}
-      {{- include "taskq.clientMounts" .root | indent 6 }}
+    volumeMounts: [{name: scratch, mountPath: /tmp}]
 volumes:
   - {name: scratch, emptyDir: {}}
   {{- with .claim }}
   - {name: unbound, persistentVolumeClaim: {claimName: {{ . }}}}
   {{- end }}
-  {{- include "taskq.clientVolumes" (list .root "admin" (not (empty .early))) | indent 2 }}
+{{- end }}
+
+{{/* A Job that is a hook. A dict of: root, name, events, script, early. */}}
+{{- define "taskq.hook" -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "taskq.metadata" (list .root .name "resize") | nindent 2 }}
+  annotations:
+    helm.sh/hook: {{ .events }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  # Argo CD would wait for ever for a pod that cannot start.
+  activeDeadlineSeconds: {{ add .root.Values.jobs.timeoutSeconds 120 }}
+  ttlSecondsAfterFinished: 86400
+  backoffLimit: 0
+  # An eviction is not a failure.
+  podFailurePolicy:
+    rules: [{action: Ignore, onPodConditions: [{type: DisruptionTarget, status: "True"}]}]
+  template: {{- include "taskq.jobPod" (set . "component" "resize") | nindent 4 }}
 {{- end }}
 
 {{/* (root, entry of workers). The entry with its defaults. */}}

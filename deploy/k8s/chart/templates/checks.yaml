@@ -3,6 +3,14 @@
 {{- $name := include "taskq.name" . }}
 {{- $kubectl := print "kubectl -n " .Release.Namespace }}
 {{- $tls := .Values.tls }}
+{{- $selector := include "taskq.selector" (list . "node") | fromYaml }}
+{{- /* All charts of a release share the map `.Release`. */}}
+{{- range list (print "taskq " $name) (toJson $selector) }}
+{{- with get $.Release . }}
+{{- fail (printf "%s and %s would have the same names or select the same pods. Set nameOverride for the one that is new, such as %[2]s.nameOverride=%[2]s." . $.Chart.Name) }}
+{{- end }}
+{{- $_ := set $.Release . $.Chart.Name }}
+{{- end }}
 {{- if and $tls.enabled (eq (empty $tls.existingSecret) (empty $tls.issuerRef)) }}
 {{- fail "tls.enabled requires either tls.existingSecret or tls.issuerRef." }}
 {{- end }}
@@ -78,31 +86,34 @@
 {{- if and $left (lt (len $left) (int .Values.replicas)) }}
 {{- fail (printf "restore.from needs new volumes for all nodes, but some claims exist already. To restore the backup, run `%s delete pvc %s`, which deletes their tasks. To continue with these tasks instead, unset restore.from." $kubectl (join " " $left)) }}
 {{- end }}
+{{- if and (not $left) (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-restored")) }}
+{{- fail (printf "restore.from: an earlier release of this name was restored. To restore again, run `%s delete configmap %s-restored`." $kubectl $name) }}
+{{- end }}
 {{- end }}
 
 {{- if .Release.IsUpgrade }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
-{{- if and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (ne .metadata.name $name) }}
-{{- fail (printf "fullnameOverride cannot be changed: the tasks are on the volumes of %s." .metadata.name) }}
-{{- end }}
-{{- end }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $isSame := deepEqual .spec.selector.matchLabels $selector }}
+{{- $isOwn := and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (regexMatch (printf `^%s-\d+\.` $.Chart.Name) (dig "metadata" "labels" "helm.sh/chart" "" .)) (dig "spec" "template" "metadata" "annotations" "taskq/settings" "" .) }}
+{{- if and (or $isSame $isOwn) (not (and $isSame (eq .metadata.name $name))) }}
+{{- fail (printf "nameOverride and fullnameOverride cannot be changed: the tasks are on the volumes of %s." .metadata.name) }}
+{{- else if $isSame }}
 {{- $settings := dig "spec" "template" "metadata" "annotations" "taskq/settings" "" . | fromYaml }}
 {{- if ne (dig "api" "enable_tls" false $settings) $tls.enabled }}
 {{- fail (printf "tls.enabled cannot be changed one node at a time: nodes with TLS do not talk to nodes without. Stop all nodes with `%s delete statefulset %s --cascade=foreground`, and upgrade again. The tasks stay on the volumes." $kubectl $name) }}
 {{- end }}
-{{- if and $.Values.restore.from (not .spec.template.spec.initContainers) }}
+{{- if and $.Values.restore.from (not (contains `"name":"RESTORE_FROM"` (toJson .spec.template.spec.initContainers))) }}
 {{- fail "restore.from works only for a new release. Install one under another name, or uninstall this one and delete its claims first." }}
 {{- end }}
-{{- if lt (int $.Values.replicas) (int .spec.replicas) }}
-{{- with include "taskq.disown" .metadata.managedFields }}
-{{- fail (printf "replicas cannot be lowered: another program, such as `kubectl scale`, has set this field. Helm would remove the members, and then fail with a conflict. Run `%s patch statefulset %s --type=json -p '%s'`, and upgrade again." $kubectl $name .) }}
-{{- end }}
+{{- $image := (include "taskq.image" (list $ $.Values.image) | fromYaml).image }}
+{{- if and (regexMatch `:0\.[23]\.` $image) (gt (int (.status).replicas) 1) (not .status.readyReplicas) (ne $image (first .spec.template.spec.containers).image) }}
+{{- fail (printf "No node is ready, and nodes before version 0.4 cannot be replaced one by one then. Run `%s delete statefulset %s`, and upgrade again. The tasks stay on the volumes." $kubectl $name) }}
 {{- end }}
 {{- $claim := first .spec.volumeClaimTemplates }}
 {{- $wanted := $.Values.persistence }}
-{{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson $wanted.annotations)) }}
+{{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (pick $claim.metadata "annotations" "labels" | include "taskq.optional") (pick $wanted "annotations" "labels" | include "taskq.optional")) }}
 {{- fail (printf "persistence cannot be changed in an existing StatefulSet. Run `%s delete statefulset %s --cascade=orphan`, which leaves the pods running, and upgrade again. That affects only new claims: enlarge the others with `%s edit pvc`." $kubectl $name $kubectl) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

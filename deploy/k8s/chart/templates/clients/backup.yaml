@@ -1,8 +1,10 @@
 {{- include "taskq.defaults" . -}}
 {{- if .Values.backup.enabled }}
 {{- $backup := .Values.backup }}
-{{- $name := include "taskq.name" . }}
-{{- $env := include "taskq.clientEnv" (list . (print $name ":6379")) }}
+{{- $own := merge (pick .Values "nodeSelector" "tolerations") (dict "image" .Values.jobs.image "serviceAccountName" (include "taskq.serviceAccount" .)) $backup }}
+{{- with and $backup.to (include "taskq.s3Env" (list . "" list) | fromYaml) }}
+{{- $_ := merge $own (dict "extraEnv" .env "extraEnvFrom" .envFrom) }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -20,47 +22,13 @@ spec:
     spec:
       backoffLimit: 3
       activeDeadlineSeconds: {{ int $backup.timeoutSeconds }}
-      template:
-        metadata:
-          labels: {{- include "taskq.labels" (list . "backup" $backup.podLabels) | nindent 12 }}
-          {{- include "taskq.optional" (dict "annotations" $backup.podAnnotations) | indent 10 }}
-        spec:
-          restartPolicy: Never
-          {{- include "taskq.pod" (list . .Values) | nindent 10 }}
-          {{- include "taskq.optional" (dict "serviceAccountName" (include "taskq.serviceAccount" .)) | indent 10 }}
-          containers:
-            - name: backup
-              {{- include "taskq.image" (list . .Values.jobs.image) | nindent 14 }}
-              args: [taskq, backup, create, {{ print ($backup.to | default "/backups" | trimSuffix "/") "/" | quote }}, --keep, "{{ int $backup.keep }}"]
-              {{- if $backup.to }}
-              {{- include "taskq.s3Env" (list . $env list) | nindent 14 }}
-              {{- else }}
-              env: {{- $env | nindent 16 }}
-              {{- end }}
-              securityContext: {{- toYaml .Values.securityContext | nindent 16 }}
-              resources: {{- toYaml $backup.resources | nindent 16 }}
-              volumeMounts:
-                {{- if $backup.to }}
-                {{- include "taskq.items" .Values.s3.extraVolumeMounts | indent 16 }}
-                {{- else }}
-                - {name: backups, mountPath: /backups}
-                {{- end }}
-                {{- include "taskq.clientMounts" . | indent 16 }}
-          volumes:
-            {{- if $backup.to }}
-            {{- include "taskq.items" .Values.s3.extraVolumes | indent 12 }}
-            {{- else }}
-            - name: backups
-              persistentVolumeClaim:
-                claimName: {{ $backup.persistence.existingClaim | default (print $name "-backups") | quote }}
-            {{- end }}
-            {{- include "taskq.clientVolumes" (list . "admin" false) | indent 12 }}
+      template: {{- include "taskq.pod" (dict "root" . "component" "backup" "own" $own "spec" (include "taskq.backupSpec" .)) | nindent 8 }}
 {{- if not (or $backup.to $backup.persistence.existingClaim) }}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  {{- include "taskq.metadata" (list . "-backups" "backup") | nindent 2 }}
+  {{- include "taskq.metadata" (list . "-backups" "backup" $backup.persistence.labels) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -69,5 +37,35 @@ spec:
   resources:
     requests:
       storage: {{ $backup.persistence.size }}
+---
+{{- /*
+`--wait` and Argo CD wait for the claim, which most storage classes bind only when a pod has it as a volume.
+A Job cannot be changed, so its name follows its pod.
+*/}}
+{{- $pod := include "taskq.jobPod" (dict "root" . "component" "bind" "script" "true" "claim" (print (include "taskq.name" .) "-backups")) }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "taskq.metadata" (list . (print "-bind-" (sha256sum $pod | trunc 8)) "bind") | nindent 2 }}
+spec:
+  template: {{- $pod | nindent 4 }}
+{{- end }}
+{{- end }}
+
+{{- define "taskq.backupSpec" }}
+{{- $backup := .Values.backup }}
+restartPolicy: Never
+containers:
+  - name: backup
+    args: [taskq, backup, create, {{ print ($backup.to | default "/backups" | trimSuffix "/") "/" | quote }}, --keep, "{{ int $backup.keep }}"]
+{{- if $backup.to }}
+    volumeMounts: {{ toJson .Values.s3.extraVolumeMounts }}
+volumes: {{ toJson .Values.s3.extraVolumes }}
+{{- else }}
+    volumeMounts: [{name: backups, mountPath: /backups}]
+volumes:
+  - name: backups
+    persistentVolumeClaim:
+      claimName: {{ $backup.persistence.existingClaim | default (print (include "taskq.name" .) "-backups") | quote }}
 {{- end }}
 {{- end }}

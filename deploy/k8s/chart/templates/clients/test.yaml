@@ -1,12 +1,12 @@
 {{- include "taskq.defaults" . -}}
+{{- $pod := include "taskq.jobPod" (dict "root" . "component" "test" "script" (print "set -e\n" (.Files.Get "files/test.sh"))) | fromYaml }}
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "taskq.metadata" (list . "-test" "test") | nindent 2 }}
+  {{- include "taskq.metadata" (list . "-test" "test" $pod.metadata.labels) | nindent 2 }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation
     helm.sh/hook-output-log-policy: hook-failed
-    {{- include "taskq.optional" .Values.jobs.podAnnotations | indent 4 }}
-spec:
-  {{- include "taskq.jobPod" (dict "root" . "component" "test" "args" (list "sh" "-ec" (.Files.Get "files/test.sh"))) | nindent 2 }}
+    {{- include "taskq.optional" $pod.metadata.annotations | indent 4 }}
+spec: {{- toYaml $pod.spec | nindent 2 }}

@@ -18,65 +18,8 @@ spec:
     matchLabels:
       {{- include "taskq.selector" (list $ "worker") | nindent 6 }}
       {{- toYaml $own | nindent 6 }}
-  template:
-    metadata:
-      labels: {{- include "taskq.labels" (list $ "worker" (merge (deepCopy $own) $worker.podLabels)) | nindent 8 }}
-      {{- $annotations := deepCopy $worker.podAnnotations }}
-      {{- with $worker.files }}{{ $_ := set $annotations "checksum/files" (toJson . | sha256sum) }}{{ end }}
-      {{- include "taskq.optional" (dict "annotations" $annotations) | indent 6 }}
-    spec:
-      {{- include "taskq.pod" (list $ $worker) | nindent 6 }}
-      {{- include "taskq.optional" (pick $worker "serviceAccountName" "affinity" "topologySpreadConstraints" "priorityClassName") | indent 6 }}
-      terminationGracePeriodSeconds: {{ add $worker.gracefulShutdownSeconds 30 }}
-      containers:
-        - name: worker
-          {{- include "taskq.image" (list $ $worker.image) | nindent 10 }}
-          args:
-            - taskq
-            - worker
-            - {{ quote $worker.app }}
-            - --concurrency={{ $worker.concurrency }}
-            - --graceful-shutdown-timeout={{ int $worker.gracefulShutdownSeconds }}s
-            {{- with $worker.healthPort }}
-            - --health=$(POD_IP):{{ int . }}
-            {{- end }}
-            {{- range $worker.queues }}
-            - {{ print "--queue=" . | quote }}
-            {{- end }}
-            {{- range $worker.extraArgs }}
-            - {{ quote . }}
-            {{- end }}
-          {{- with $worker.healthPort }}
-          startupProbe: {httpGet: {path: /livez, port: {{ int . }}}, periodSeconds: 5, failureThreshold: 120}
-          livenessProbe: {httpGet: {path: /livez, port: {{ int . }}}, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {path: /readyz, port: {{ int . }}}, timeoutSeconds: 5}
-          {{- end }}
-          {{- if $worker.files }}
-          workingDir: /app
-          {{- end }}
-          env:
-            {{- include "taskq.clientEnv" (list $ (print (include "taskq.name" $) ":6379")) | nindent 12 }}
-            {{- if $worker.healthPort }}
-            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
-            {{- end }}
-            {{- include "taskq.items" $worker.extraEnv | indent 12 }}
-          {{- include "taskq.optional" (dict "envFrom" $worker.extraEnvFrom) | indent 10 }}
-          securityContext: {{- mergeOverwrite (deepCopy $.Values.securityContext) $worker.securityContext | toYaml | nindent 12 }}
-          resources: {{- toYaml $worker.resources | nindent 12 }}
-          volumeMounts:
-            {{- if $worker.files }}
-            - {name: app, mountPath: /app, readOnly: true}
-            {{- end }}
-            - {name: scratch, mountPath: /tmp}
-            {{- include "taskq.clientMounts" $ | indent 12 }}
-            {{- include "taskq.items" $worker.extraVolumeMounts | indent 12 }}
-      volumes:
-        {{- if $worker.files }}
-        - {name: app, configMap: {name: {{ $name }}}}
-        {{- end }}
-        - {name: scratch, emptyDir: {}}
-        {{- include "taskq.clientVolumes" (list $ $worker.key false) | indent 8 }}
-        {{- include "taskq.items" $worker.extraVolumes | indent 8 }}
+  {{- $annotations := and $worker.files (dict "checksum/files" (toJson $worker.files | sha256sum)) }}
+  template: {{- include "taskq.pod" (dict "root" $ "component" "worker" "own" $worker "labels" $own "annotations" (deepCopy $annotations) "spec" (include "taskq.workerSpec" (set $worker "name" $name))) | nindent 4 }}
 {{- with $worker.files }}
 ---
 apiVersion: v1
@@ -125,5 +68,38 @@ spec:
         name: {{ quote . }}
       {{- end }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "taskq.workerSpec" }}
+terminationGracePeriodSeconds: {{ add .gracefulShutdownSeconds 30 }}
+containers:
+  - name: worker
+    args:
+      - taskq
+      - worker
+      - {{ quote .app }}
+      - --concurrency={{ .concurrency }}
+      - --graceful-shutdown-timeout={{ int .gracefulShutdownSeconds }}s
+      {{- range .queues }}
+      - {{ print "--queue=" . | quote }}
+      {{- end }}
+      {{- range .extraArgs }}
+      - {{ quote . }}
+      {{- end }}
+    {{- with .healthPort }}
+      - --health=$(POD_IP):{{ int . }}
+    env: [{name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]
+    startupProbe: {httpGet: {path: /livez, port: {{ int . }}}, periodSeconds: 5, failureThreshold: 120}
+    livenessProbe: {httpGet: {path: /livez, port: {{ int . }}}, timeoutSeconds: 5, failureThreshold: 6}
+    readinessProbe: {httpGet: {path: /readyz, port: {{ int . }}}, timeoutSeconds: 5}
+    {{- end }}
+{{- if .files }}
+    workingDir: /app
+    volumeMounts: [{name: app, mountPath: /app, readOnly: true}, {name: scratch, mountPath: /tmp}]
+volumes: [{name: app, configMap: {name: {{ .name }}}}, {name: scratch, emptyDir: {}}]
+{{- else }}
+    volumeMounts: [{name: scratch, mountPath: /tmp}]
+volumes: [{name: scratch, emptyDir: {}}]
 {{- end }}
 {{- end }}

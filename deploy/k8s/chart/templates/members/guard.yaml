@@ -1,7 +1,7 @@
 {{- include "taskq.defaults" . -}}
 {{- /*
-base/guard.yaml explains the guard. Fewer than three members can never spare one, so it has no pod then. Its
-objects stay: Helm cannot roll a refused upgrade back if that would have deleted any.
+base/guard.yaml explains the guard, and files/members.py how it adds members. Fewer than three members can never
+spare one, so then the budget allows no eviction, and does not count the guard.
 */ -}}
 {{- $name := include "taskq.name" . }}
 {{- $guarded := ge (int .Values.replicas) 3 }}
@@ -17,53 +17,28 @@ spec:
   selector:
     matchLabels: {{- omit $nodes "app.kubernetes.io/component" | toYaml | nindent 6 }}
     matchExpressions:
-      - {key: app.kubernetes.io/component, operator: In, values: [node, guard]}
-{{- $program := .Files.Get "files/guard.py" }}
+      - {key: app.kubernetes.io/component, operator: In, values: [node{{ if $guarded }}, guard{{ end }}]}
+{{- if .Values.guard.enabled }}
+{{- $programs := (.Files.Glob "files/*.py").AsConfig }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
-data:
-  guard.py: {{ quote $program }}
+data: {{- $programs | nindent 2 }}
 ---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
 spec:
-  replicas: {{ ternary 1 0 $guarded }}
+  replicas: 1
   selector:
     matchLabels: {{- toYaml $guard | nindent 6 }}
   strategy:
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
-  template:
-    metadata:
-      labels: {{- include "taskq.labels" (list . "guard" dict) | nindent 8 }}
-      annotations: {{- merge (dict "checksum/program" (sha256sum $program)) .Values.jobs.podAnnotations | toYaml | nindent 8 }}
-    spec:
-      {{- include "taskq.pod" (list . .Values) | nindent 6 }}
-      {{- include "taskq.optional" (pick .Values "priorityClassName") | indent 6 }}
-      containers:
-        - name: guard
-          {{- include "taskq.image" (list . .Values.image) | nindent 10 }}
-          args: [python, /etc/taskq-guard/guard.py, "{{ $name }}-spare:9091", "9091"]
-          ports:
-            - {name: probe, containerPort: 9091}
-          readinessProbe:
-            httpGet: {port: probe}
-            periodSeconds: 1
-            timeoutSeconds: 3
-            failureThreshold: 1
-            successThreshold: 3
-          securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
-          resources:
-            requests: {cpu: 5m, memory: 24Mi}
-            limits: {memory: 64Mi}
-          volumeMounts:
-            - {name: program, mountPath: /etc/taskq-guard, readOnly: true}
-      volumes:
-        - {name: program, configMap: {name: {{ $name }}-guard}}
+  {{- $own := merge (pick .Values "image" "nodeSelector" "tolerations" "priorityClassName") (pick .Values.jobs "podAnnotations") .Values.guard }}
+  template: {{- include "taskq.pod" (dict "root" . "component" "guard" "own" $own "annotations" (dict "checksum/program" (sha256sum $programs)) "hosts" (include "taskq.anyNode" .) "spec" (include "taskq.guardSpec" .)) | nindent 4 }}
 ---
 apiVersion: v1
 kind: Service
@@ -72,7 +47,7 @@ metadata:
 spec:
   selector: {{- toYaml $nodes | nindent 4 }}
   ports:
-    - {name: monitoring, port: 9091, targetPort: monitoring}
+    - {name: monitoring, port: 9091, targetPort: monitoring, appProtocol: {{ include "taskq.monitoringScheme" . | default "http" | lower }}}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -88,4 +63,17 @@ spec:
         - podSelector:
             matchLabels: {{- toYaml $guard | nindent 14 }}
       ports: [{port: monitoring}]
+{{- end }}
+{{- end }}
+
+{{- define "taskq.guardSpec" }}
+containers:
+  - name: guard
+    args: [python, /etc/taskq-guard/members.py, "{{ include "taskq.name" . }}", "{{ .Values.replicas }}"]
+    ports: [{name: probe, containerPort: 9091}]
+    {{- if ge (int .Values.replicas) 3 }}
+    readinessProbe: {httpGet: {port: probe}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 1, successThreshold: 3}
+    {{- end }}
+    volumeMounts: [{name: program, mountPath: /etc/taskq-guard, readOnly: true}]
+volumes: [{name: program, configMap: {name: {{ include "taskq.name" . }}-guard}}]
 {{- end }}

@@ -1,5 +1,5 @@
 {{/*
-Restores the first node, if all nodes are empty and the release was not restored before (restored.yaml).
+Restores the first node, if all nodes are empty and the release was not restored before (restore.yaml).
 The backup's URL is read at each attempt, so that an upgrade can correct it.
 */}}
 {{- define "taskq.restoreContainer" -}}
@@ -17,7 +17,8 @@ The backup's URL is read at each attempt, so that an upgrade can correct it.
   resources: {{- toYaml .Values.resources | nindent 4 }}
   volumeMounts:
     {{- include "taskq.nodeMounts" . | nindent 4 }}
-    {{- include "taskq.items" .Values.s3.extraVolumeMounts | indent 4 }}
+    {{- include "taskq.clientMounts" . | indent 4 }}
+    {{- include "taskq.items" (concat .Values.extraVolumeMounts .Values.s3.extraVolumeMounts) | indent 4 }}
 {{- end }}
 
 {{- define "taskq.restoreEnv" -}}

@@ -78,6 +78,4 @@ exec tq-broker --config /etc/taskq/taskq.yaml
 {{- if .Values.keys.enabled }}
 - {name: keys, mountPath: /etc/taskq-keys, readOnly: true}
 {{- end }}
-{{- include "taskq.clientMounts" . }}
-{{- include "taskq.items" .Values.extraVolumeMounts }}
 {{- end }}

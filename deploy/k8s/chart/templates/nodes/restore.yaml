@@ -1,10 +1,16 @@
 {{- include "taskq.defaults" . -}}
 {{- /*
 Records outside of the volumes that the restore is done, so that not even the loss of all volumes repeats it.
-Helm creates the first ConfigMap when the cluster has all its members. The second takes its place and is
-deleted at once, which is the only way to make Helm delete a hook later.
+The Job makes that record wait for the cluster.
 */ -}}
+{{- define "taskq.awaitRestore" -}}
+{{- $name := include "taskq.name" . -}}
+echo 'If no node starts, see why the restore fails: kubectl -n {{ .Release.Namespace }} logs {{ $name }}-0 -c restore'
+timeout {{ int .Values.jobs.timeoutSeconds }} sh -c 'until taskq cluster resize {{ .Values.replicas }} --name {{ $name }}; do sleep 3; done'
+{{- end }}
 {{- with .Values.restore.from }}
+{{ include "taskq.hook" (dict "root" $ "name" "-await-members" "events" "post-install,post-upgrade,post-rollback" "script" (include "taskq.awaitRestore" $)) }}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -15,14 +21,4 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
 data:
   from: {{ quote . }}
-{{- if include "taskq.isLive" $ }}
----
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list $ "-restored" "node") | nindent 2 }}
-  annotations:
-    helm.sh/hook: pre-install,post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-{{- end }}
 {{- end }}

@@ -1,33 +1,33 @@
 {{- include "taskq.defaults" . -}}
-{{- /* Generated values are taken from the existing Secret, if there is one. */ -}}
-{{- $name := include "taskq.name" . }}
+{{- /*
+Generated values are taken from the existing Secret. `helm template`, which Argo CD uses, cannot look that up,
+and finds no list either. Its Secrets are immutable, so that the next sync fails instead of replacing them.
+*/ -}}
+{{- $secrets := dict "raft" dict "clients" dict }}
 {{- if not (or .Values.tls.enabled .Values.raftSecret.existingSecret) }}
-{{- $kept := (lookup "v1" "Secret" .Release.Namespace (print $name "-raft")).data | default dict }}
-apiVersion: v1
-kind: Secret
-metadata:
-  {{- include "taskq.metadata" (list . "-raft" "node") | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
-data:
-  secret: {{ $kept.secret | default (randAlphaNum 43 | b64enc) | quote }}
+{{- $_ := set $secrets.raft "secret" (randAlphaNum 43) }}
 {{- end }}
-{{- if .Values.keys.enabled }}
-{{- $kept := (lookup "v1" "Secret" .Release.Namespace (print $name "-clients")).data | default dict }}
-{{- $keys := dict }}
 {{- range $key, $client := .Values.keys.clients }}
-{{- if and $client (not (or $client.existingSecret $client.hash)) }}
-{{- $_ := set $keys $key (get $kept $key | default (print "tq_" (randAlphaNum 32) | b64enc)) }}
+{{- if and $.Values.keys.enabled $client (not (or $client.existingSecret $client.hash)) }}
+{{- $_ := set $secrets.clients $key (print "tq_" (randAlphaNum 32)) }}
 {{- end }}
 {{- end }}
-{{- if $keys }}
+{{- range $suffix, $generated := $secrets }}
+{{- if $generated }}
+{{- $kept := lookup "v1" "Secret" $.Release.Namespace (print (include "taskq.name" $) "-" $suffix) }}
 ---
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "taskq.metadata" (list . "-clients" "clients") | nindent 2 }}
+  {{- include "taskq.metadata" (list $ (print "-" $suffix) (replace "raft" "node" $suffix)) | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
-data: {{- toYaml $keys | nindent 2 }}
+{{- if not (lookup "apps/v1" "StatefulSet" $.Release.Namespace "") }}
+immutable: true
+{{- end }}
+data:
+  {{- range $key, $value := $generated }}
+  {{ quote $key }}: {{ dig "data" $key "" $kept | default (b64enc $value) | quote }}
+  {{- end }}
 {{- end }}
 {{- end }}

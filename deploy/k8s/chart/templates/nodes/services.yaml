@@ -8,11 +8,9 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "taskq.selector" (list . "node") | nindent 4 }}
   ports:
-    - {name: client, port: 6379, targetPort: client}
-    - {name: rest, port: 8080, targetPort: rest}
-    - {name: grpc, port: 9090, targetPort: grpc}
-    - {name: raft, port: 6380, targetPort: raft}
-    - {name: monitoring, port: 9091, targetPort: monitoring}
+    {{- include "taskq.clientPorts" . | indent 4 }}
+    - {name: raft, port: 6380, targetPort: raft, appProtocol: tcp}
+    - {name: monitoring, port: 9091, targetPort: monitoring, appProtocol: {{ include "taskq.monitoringScheme" . | default "http" | lower }}}
 ---
 apiVersion: v1
 kind: Service
@@ -25,9 +23,7 @@ spec:
   {{- end }}
   selector: {{- include "taskq.selector" (list . "node") | nindent 4 }}
   ports:
-    - {name: client, port: 6379, targetPort: client}
-    - {name: rest, port: 8080, targetPort: rest}
-    - {name: grpc, port: 9090, targetPort: grpc}
+    {{- include "taskq.clientPorts" . | indent 4 }}
 ---
 apiVersion: v1
 kind: Service
@@ -37,4 +33,10 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "taskq.selector" (list . "node") | nindent 4 }}
   ports:
-    - {name: raft, port: 6380, targetPort: raft}
+    - {name: raft, port: 6380, targetPort: raft, appProtocol: tcp}
+
+{{- define "taskq.clientPorts" }}
+- {name: client, port: 6379, targetPort: client, appProtocol: tcp}
+- {name: rest, port: 8080, targetPort: rest, appProtocol: {{ ternary "https" "http" .Values.tls.enabled }}}
+- {name: grpc, port: 9090, targetPort: grpc, appProtocol: {{ ternary "tls" "kubernetes.io/h2c" .Values.tls.enabled }}}
+{{- end }}

@@ -1,0 +1,26 @@
+{{/*
+(map, patch). Merges the patch into the map. Items of lists that have a name, such as containers and volumes,
+are merged with the item of that name, or added. Other lists are replaced.
+*/}}
+{{- define "taskq.patch" -}}
+{{- $target := first . -}}
+{{- range $key, $new := last . -}}
+{{- $old := get $target $key -}}
+{{- if and (kindIs "map" $new) (kindIs "map" $old) -}}
+{{- include "taskq.patch" (list $old $new) -}}
+{{- else if and $old (has $key (list "containers" "initContainers" "env" "ports" "volumes" "volumeMounts" "imagePullSecrets")) -}}
+{{- $id := get (dict "volumeMounts" "mountPath" "ports" "containerPort") $key | default "name" -}}
+{{- range $item := $new -}}
+{{- $same := dict -}}
+{{- range $old }}{{ if eq (toString (get . $id)) (toString (get $item $id)) }}{{ $same = . }}{{ end }}{{ end -}}
+{{- if not $same }}{{ $old = append $old $same }}{{ end -}}
+{{- /* A variable or a volume has only one source. */ -}}
+{{- if has $key (list "env" "volumes") }}{{ range keys $same }}{{ if not (hasKey $item .) }}{{ $_ := unset $same . }}{{ end }}{{ end }}{{ end -}}
+{{- include "taskq.patch" (list $same $item) -}}
+{{- end -}}
+{{- $_ := set $target $key $old -}}
+{{- else -}}
+{{- $_ := set $target $key $new -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
