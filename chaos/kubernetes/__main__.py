@@ -39,7 +39,7 @@ def say(text: str) -> None:
     type=click.Choice([*EXERCISES, "all"]),
     help="Repeatable.",
 )
-@click.option("--form", type=click.Choice(list(FORMS)), help="Of the exercises. Default: both.")
+@click.option("--form", type=click.Choice(list(FORMS)), help="Of the exercises. Default: all.")
 @click.option(
     "--image",
     metavar="NAME:TAG",
@@ -83,6 +83,9 @@ def main(
     if not pages and not names:
         pages, names = tuple(PAGES), ("all",)
     exercises = [one for one in EXERCISES.values() if {one.name, "all"} & set(names)]
+    exercises = [one for one in exercises if form in (None, *one.forms)]
+    if names and not exercises:
+        raise click.UsageError(f"These exercises do not have the form {form}.")
     _check_machines(exercises, len(lab.machines()) if lab.is_up() else machines)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
@@ -90,7 +93,7 @@ def main(
     failed = 0
     with ExitStack() as stack:
         try:
-            image, previous = _prepare(stack, image, machines, previous=UPGRADE in exercises)
+            image = _prepare(stack, image, machines)
         except lab.Failed as error:
             raise click.ClickException(str(error)) from error
         for name in pages:
@@ -99,7 +102,8 @@ def main(
             line = f"page {name}: " + (f"FAILED: {error_text}" if error_text else "passed")
             print(json.dumps({"page": name, "error": error_text or None}) if as_json else line)
         for one in [form] if form else FORMS:
-            for rows in series_of(exercises, partial(run_series, one, image, previous, seed, say)):
+            own = [exercise for exercise in exercises if one in exercise.forms]
+            for rows in series_of(own, partial(run_series, one, image, seed, say)):
                 failed += sum(not record.passed(row) for row in rows)
                 for row in rows:
                     print(json.dumps(row, sort_keys=True) if as_json else record.told(row))
@@ -116,18 +120,15 @@ def _check_machines(exercises: Sequence[Exercise], count: int) -> None:
             raise click.UsageError(f"{one.name} needs {one.machines} machines, not {count}.")
 
 
-def _prepare(
-    stack: ExitStack, image: str | None, machines: int, *, previous: bool
-) -> tuple[str, str]:
-    """Starts Kubernetes. Returns the names of this version's image and of the previous one's."""
+def _prepare(stack: ExitStack, image: str | None, machines: int) -> str:
+    """Starts Kubernetes. Returns the name of this version's image."""
     stack.enter_context(images.engine())
-    say("Building images; the first time this takes several minutes ...")
-    names = image or images.build(), images.build_previous() if previous else ""
+    say("Building the image; the first time this takes several minutes ...")
+    image = image or images.build()
     stack.enter_context(lab.running(machines))
-    say("Copying images to the machines ...")
-    for name in filter(None, names):
-        images.load(name)
-    return names
+    say("Copying the image to the machines ...")
+    images.load(image)
+    return image
 
 
 def _play_page(name: str, image: str) -> str:

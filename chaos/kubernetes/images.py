@@ -12,8 +12,6 @@ from chaos.kubernetes import lab
 from chaos.live.released import RELEASES
 
 BUILD_SECS = 1800.0
-# The version that the exercise `upgrade` starts from.
-PREVIOUS = RELEASES["0.2.0"]
 CTR = ("ctr", "--namespace", "k8s.io", "images")
 
 
@@ -27,19 +25,19 @@ def build() -> str:
     return name
 
 
-def build_previous() -> str:
-    """Builds the previous version as pure Python, and returns the image's name. Raises Failed."""
-    name = f"taskq:{PREVIOUS.version}"
+def build_release(version: str) -> str:
+    """Builds a released version as pure Python, and returns the image's name. Raises Failed."""
+    name = f"taskq:{version}"
     with tempfile.TemporaryDirectory(prefix="taskq-previous-") as folder:
-        unpack_previous(Path(folder))
+        unpack(version, Path(folder))
         _build(Path(folder), name, "--build-arg", "TASKQ_BUILD=pure")
     return name
 
 
-def unpack_previous(folder: Path, *paths: str) -> None:
-    """Writes the previous version's tree, or parts of it, into `folder`. Raises Failed."""
+def unpack(version: str, folder: Path, *paths: str) -> None:
+    """Writes a released version's tree, or parts of it, into `folder`. Raises Failed."""
     with tempfile.NamedTemporaryFile(suffix=".tar") as archive:
-        lab.call("git", "archive", "--output", archive.name, PREVIOUS.commit, *paths)
+        lab.call("git", "archive", "--output", archive.name, RELEASES[version].commit, *paths)
         lab.call("tar", "--extract", "--file", archive.name, "--directory", folder)
 
 

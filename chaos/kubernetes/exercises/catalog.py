@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 from chaos.kubernetes import lab
+from chaos.kubernetes.exercises.helm import CHART, Helm
 from chaos.kubernetes.exercises.installation import NAME, NODES, WAIT, WRONG
 from chaos.kubernetes.exercises.scene import Scene
 from chaos.kubernetes.exercises.watch import NODE_PODS, Pod
@@ -20,6 +21,9 @@ ABSENT = ("is still unreachable",)
 NO_SUCCESSOR = ("no other member took over",)
 EMPTY = ("the data folder is empty", "a member lost its log")
 JOINING = ("the data folder is empty", "this node is not a member yet")
+RESIZED = (*JOINING, "this node was removed")
+# The forms that install the chart.
+OF_CHART = ("helm", "post-renderer", "argo", "argo-pruning")
 
 
 @dataclass(frozen=True)
@@ -32,6 +36,7 @@ class Exercise:
     play: Callable[[Scene], None]
     expected: tuple[str, ...] = ()
     machines: int = 1
+    forms: tuple[str, ...] = ("kustomize", "helm")
 
     def is_false_alarm(self, message: str) -> bool:
         """Whether a warning or error tells of something that this exercise does not do."""
@@ -179,6 +184,47 @@ def _resize(scene: Scene) -> None:
     _kept(scene, before)
 
 
+def _helm(scene: Scene) -> Helm:
+    assert isinstance(scene.installation, Helm)
+    return scene.installation
+
+
+def _no_change(scene: Scene) -> None:
+    before = scene.watch.pods
+    scene.installation.apply()
+    scene.whole()
+    _kept(scene, before)
+
+
+def _changed_setting(scene: Scene) -> None:
+    before = scene.watch.pods
+    _helm(scene).configure({"broker": {WRONG: 5_000}})
+    scene.whole(replaced=before.values())
+
+
+def _broken_shrink(scene: Scene) -> None:
+    helm, guard = _helm(scene), "--selector=app.kubernetes.io/component=guard"
+    helm.resize(5)
+    helm.run_hook(3)
+    scene.kubectl("delete", "pod", guard)
+    lab.until(lambda: "adding no members" in scene.kubectl("logs", guard), "the guard holds back")
+    _require(len(scene.clients.ask("members")) == 3, "the guard has undone the shrink")
+    for replicas in (5, 3):
+        helm.resize(replicas)
+        scene.whole()
+
+
+def _wrong_image(scene: Scene) -> None:
+    release = "second", "--namespace", scene.installation.namespace + "-clients"
+    repository, tag = scene.installation.image.rsplit(":", 1)
+    values = f"--set-string=resources.requests.cpu=50m,image.repository={repository},image.tag="
+    lab.helm("install", *release, CHART, f"{values}typo")
+    lab.until(lambda: lab.get("pod/second-taskq-2", *release[1:]), "the pods exist")
+    lab.helm("upgrade", *release, CHART, values + tag, "--wait", WAIT)
+    lab.helm("test", *release)
+    lab.helm("uninstall", *release, "--wait")
+
+
 def _restore(scene: Scene) -> None:
     installation, before = scene.installation, scene.watch.pods
 
@@ -205,9 +251,10 @@ def _upgrade(scene: Scene) -> None:
 # It begins with the previous version, so it has an installation of its own.
 UPGRADE = Exercise(
     "upgrade",
-    "from 0.2.0; then the feature level is raised",
+    "from the overlay of 0.2.0, or the chart of 0.3.0; then the feature level is raised",
     _upgrade,
     ("feature level is being raised",),
+    forms=("kustomize", "helm", "argo-pruning"),
 )
 # In the order in which they run. After `dead-machine` two nodes share a machine, and after
 # `restore` there is no load.
@@ -240,7 +287,26 @@ EXERCISES = {
             "resize",
             "from 3 nodes to 5, the fifth leads, and back to 3",
             _resize,
-            (*JOINING, "this node was removed"),
+            RESIZED,
+            forms=("kustomize", *OF_CHART),
+        ),
+        Exercise(
+            "resize-again", "the same again, with the old volumes", _resize, RESIZED, forms=OF_CHART
+        ),
+        Exercise("no-change", "the same values are applied again", _no_change, forms=OF_CHART),
+        Exercise("changed-setting", "a setting is rolled out", _changed_setting, forms=OF_CHART),
+        Exercise(
+            "broken-shrink",
+            "a shrink stops after its hook, the guard restarts, and 5 nodes are applied again",
+            _broken_shrink,
+            RESIZED,
+            forms=("helm",),
+        ),
+        Exercise(
+            "wrong-image",
+            "another release is installed with a wrong image, which an upgrade corrects",
+            _wrong_image,
+            forms=("helm",),
         ),
         Exercise(
             "dead-machine",

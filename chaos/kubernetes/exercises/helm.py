@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
-from chaos.kubernetes import lab, s3
+from chaos.kubernetes import images, lab, s3
 from chaos.kubernetes.exercises.clients import Clients
 from chaos.kubernetes.exercises.installation import (
     MANIFESTS,
@@ -15,6 +16,8 @@ from chaos.kubernetes.exercises.installation import (
     WRONG,
     Installation,
 )
+
+CHART = MANIFESTS / "chart"
 
 
 def _image(name: str) -> dict[str, str]:
@@ -26,15 +29,16 @@ class Helm(Installation):
     """Installed by `helm upgrade --install`."""
 
     form = "helm"
+    previous = "0.3.0"
+    _config: dict[str, Any] | None = None
 
     def apply(self) -> None:
         self._upgrade({}, "--wait")
 
     def install_previous(self, image: str) -> None:
-        # It had no chart. After the first step the shared certificate also names each node.
-        self.create_node_certificates()
         self.issue_certificate()
-        self._upgrade({"image": _image(image), "jobs": {"image": _image(self.image)}}, "--wait")
+        images.unpack(self.previous, self.home, "deploy/k8s/chart")
+        self._upgrade({"image": _image(image)}, "--wait", chart=self.home / "deploy/k8s/chart")
 
     def apply_wrong_setting(self) -> None:
         self._upgrade({"config": {"broker": {WRONG: 0}}})
@@ -56,7 +60,31 @@ class Helm(Installation):
             self.kubectl("create", "secret", "generic", "s3", *literals)
             self._upgrade({"restore": {"from": place}, "s3": {"existingSecret": "s3"}}, "--wait")
 
-    def _upgrade(self, more: dict[str, Any], *options: str) -> None:
+    def configure(self, config: dict[str, Any]) -> None:
+        """Rolls these settings out, and keeps them."""
+        self._config = config
+        self.apply()
+
+    def run_hook(self, replicas: int) -> None:
+        """Does what an upgrade to so many replicas does first, as if the rest had failed."""
+        job = lab.helm(
+            *("template", NAME, CHART, "--namespace", self.namespace, "--values", "-"),
+            "--show-only=templates/members/shrink.yaml",
+            stdin=self._values({"replicas": replicas}),
+        )
+        name = self.kubectl("create", "-f", "-", "--output=name", stdin=job).strip()
+        self.kubectl("wait", name, "--for=condition=Complete", WAIT)
+        self.kubectl("delete", name)
+
+    def _upgrade(self, more: dict[str, Any], *options: str, chart: Path = CHART) -> None:
+        lab.helm(
+            *("upgrade", "--install", NAME, chart, "--namespace", self.namespace),
+            *("--values", "-", WAIT, *options),
+            stdin=self._values(more),
+            env={"HELM_PLUGINS": str(self.home / "plugins")},
+        )
+
+    def _values(self, more: dict[str, Any]) -> str:
         admin = {"role": "admin", "existingSecret": f"{NAME}-clients"}
         values = {
             "replicas": self.replicas,
@@ -64,10 +92,7 @@ class Helm(Installation):
             "tls": {"enabled": True, "existingSecret": f"{NAME}-tls"},
             "keys": {"enabled": True, "clients": {"admin": admin, "worker": None}},
             "resources": {"requests": {"cpu": "300m"}},
+            "config": self._config,
             **more,
         }
-        lab.helm(
-            *("upgrade", "--install", NAME, MANIFESTS / "chart", "--namespace", self.namespace),
-            *("--values", "-", WAIT, *options),
-            stdin=json.dumps(values),
-        )
+        return json.dumps(values)

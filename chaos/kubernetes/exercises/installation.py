@@ -32,6 +32,8 @@ class Installation(ABC):
     """`home`: the operator's folder, with certificates and keys. Methods raise Failed."""
 
     form: ClassVar[str]
+    # The version that the exercise `upgrade` starts from.
+    previous: ClassVar[str]
 
     def __init__(self, namespace: str, home: Path, image: str) -> None:
         self.namespace = namespace

@@ -48,6 +48,7 @@ class Kustomize(Installation):
     """Installed by `kubectl apply -k`."""
 
     form = "kustomize"
+    previous = "0.2.0"
 
     def apply(self) -> None:
         self._apply(MANIFESTS, self.image)
@@ -57,7 +58,7 @@ class Kustomize(Installation):
         files = ["ca.pem", *(f"{one}.{end}" for one in names for end in ("pem", "key"))]
         sources = [f"--from-file={self.certificates / file}" for file in files]
         self.kubectl("create", "secret", "generic", f"{NAME}-tls", "--save-config", *sources)
-        images.unpack_previous(self.home, "deploy/k8s")
+        images.unpack(self.previous, self.home, "deploy/k8s")
         self._apply(self.home / "deploy/k8s", image)
 
     def apply_wrong_setting(self) -> None:

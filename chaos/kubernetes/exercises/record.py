@@ -69,7 +69,9 @@ def _table(found: Sequence[Row]) -> list[str]:
     if not found:
         return ["No results have been recorded."]
     order = list(EXERCISES)
-    found = sorted(found, key=lambda row: (order.index(row["exercise"]), row["form"] == "helm"))
+    found = sorted(
+        found, key=lambda row: (order.index(row["exercise"]), row["form"] != "kustomize")
+    )
     about = {
         key: ", ".join(sorted({row[key] for row in found}))
         for key in ("version", "commit", "machine", "kubernetes")

@@ -18,9 +18,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from chaos.history import History, Kill
-from chaos.kubernetes import lab
+from chaos.kubernetes import images, lab
 from chaos.kubernetes.exercises.catalog import UPGRADE, Exercise
 from chaos.kubernetes.exercises.clients import clients
+from chaos.kubernetes.exercises.gitops import PostRendered, Pruned, Synced
 from chaos.kubernetes.exercises.helm import Helm
 from chaos.kubernetes.exercises.installation import Installation
 from chaos.kubernetes.exercises.kustomize import Kustomize
@@ -33,27 +34,25 @@ from chaos.stamp import stamp
 # After a longer gap the logs are kept.
 GAP_SECS = 0.5
 HISTORY = "history.jsonl.gz"
-FORMS: dict[str, type[Installation]] = {one.form: one for one in (Kustomize, Helm)}
+FORMS: dict[str, type[Installation]] = {
+    one.form: one for one in (Kustomize, Helm, PostRendered, Synced, Pruned)
+}
 
 
 def run_series(
     form: str,
     image: str,
-    previous: str,
     seed: int,
     say: Callable[[str], None],
     exercises: Sequence[Exercise],
 ) -> list[Row]:
-    """A row for each exercise, up to the first that fails or cannot begin. `previous`: the image
-    that UPGRADE begins with. `say` is told of the progress."""
-    return _Series(form, image, previous, seed, say).run(exercises)
+    """A row for each exercise, up to the first that fails or cannot begin.
+    `say` is told of the progress."""
+    return _Series(form, image, seed, say).run(exercises)
 
 
 class _Series:
-    def __init__(
-        self, form: str, image: str, previous: str, seed: int, say: Callable[[str], None]
-    ) -> None:
-        self._previous = previous
+    def __init__(self, form: str, image: str, seed: int, say: Callable[[str], None]) -> None:
         self._seed = seed
         self._say = say
         self._home = Path(tempfile.mkdtemp(prefix="taskq-kubernetes-"))
@@ -86,7 +85,8 @@ class _Series:
         lab.recycle_volumes()
         installation.create_namespace()
         if previous:
-            installation.install_previous(self._previous)
+            images.load(image := images.build_release(installation.previous))
+            installation.install_previous(image)
         else:
             installation.issue_certificate()
             installation.apply()

@@ -65,6 +65,7 @@ READINGS = {
     "production": Reading(
         ("production.md", "operations.md", "recovery.md"), ("taskq", "shop"), needs_s3=True
     ),
+    "gitops": Reading(("gitops.md",), ("taskq",)),
     "kustomize": Reading(("kustomize.md",), ("taskq-dev", "taskq"), needs_s3=True),
 }
 PAGES: dict[str, Callable[[str], None]] = dict(READINGS)
