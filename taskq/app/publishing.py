@@ -120,6 +120,7 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
         "carry": hooks.carry.as_data(),
         "codec": "raw" if arguments.raw else arguments.codec.name,
         "encrypted": arguments.encryption is not None,
+        "refuses_clear": bool(arguments.encryption and not arguments.encryption.accept_clear),
         "arguments": described,
         "result": {} if arguments.raw else call.result.schema(definitions),
         **_signals_and_values(task, definitions),

@@ -88,6 +88,7 @@ class PublishedFunction:
     def __init__(self, queue: str, name: str, data: Mapping[str, Any]) -> None:
         self.queue, self.name = queue, name
         self.summary, self.is_encrypted = str(data["summary"]), bool(data["encrypted"])
+        self.refuses_clear = bool(data.get("refuses_clear"))
         self.options = dict(data["options"].items())
         # The options that code of the app makes, so that each call must bring them.
         self._by_function = [one for one in MADE_OF_ARGUMENTS if one in data["computed"]]

@@ -190,7 +190,11 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
     function = receiver and await find_function(ask, receiver.queue, receiver.name)
 
     def check() -> Steps[None]:
-        if function and signal.name in function.signals and not sealed.key_id_of(signal.value):
+        if not function or sealed.key_id_of(signal.value):
+            return
+        if function.refuses_clear:
+            raise ValueError(f"{function.name} is encrypted: use taskq signal --app")
+        if signal.name in function.signals:
             value = yield from JsonParser(text_of([signal.value or b"null"], "utf-8")).document(())
             yield from function.check_signal(signal.name, value)
 

@@ -115,7 +115,9 @@ class Document:
         return title
 
     def _add(self, function: PublishedFunction) -> Steps[None]:
-        title = self._title("", function.name)
+        # With the queue, so that the same function in another one never takes this name.
+        name = function.name.removeprefix(f"{function.queue}.")
+        title = self._title("", f"{function.queue} {name}")
         waiting: deque[tuple[str, JsonSchema]] = deque()
         references: dict[str, JsonSchema] = {}
 

@@ -13,12 +13,15 @@ from django.conf import settings
 from django.db import connections
 
 from taskq.app.application import App
+from taskq.app.publishing import publication
 from taskq.contrib.django import discovery
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import PACKAGES, Task, task_backends
 from taskq.contrib.django.run import runner, tell_crash, wait_for_signals
 from taskq.functions.failure import describe
 from taskq.functions.target import WorkerError
+from taskq.messages.catalogue import PublishFunctions
+from taskq.messages.schedules import DeclareRelease
 from taskq.worker.executors import signals as process_signals
 
 _log = logging.getLogger("taskq.worker")
@@ -47,6 +50,10 @@ class ProjectApp(App):
         self.task(name=name, queue=task.queue_name, keep_logs=keep_logs)(
             runner(self._backend, task)
         )
+
+    def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
+        """Nothing: the backend applies the options, so a call of a function would lack them."""
+        return publication([], release)
 
     def worker_queues(self) -> list[str]:
         """The backend's `QUEUES` in order. If that is empty, the queues that the tasks name."""

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 import taskq
 from chaos.attack.samples import publication
-from cluster.gateway.rest.functions import _task_of
+from cluster.gateway.rest.functions import _task_of, signal_check
 from cluster.gateway.rest.functions_openapi import Document
 from cluster.gateway.rest.openapi import openapi
 from taskq.catalogue import checking
@@ -27,6 +27,7 @@ from taskq.catalogue.function import read_function
 from taskq.errors import RequestRefused
 from taskq.functions.function import arguments
 from taskq.keyed_ids import FINGERPRINT
+from taskq.messages.steps import Signal
 from taskq.primitives.slices import finish
 from taskq.typed.annotations import Shapes
 from taskq.typed.shape import Mismatch
@@ -191,6 +192,24 @@ def test_a_repeat_is_the_same_call_after_a_deploy():
         ]
 
     assert mark(1) == mark(1, max_retries=0, lane="value") != mark(2)
+
+
+def test_an_operation_is_named_after_its_queue():
+    document = Document(openapi(""), lambda _: None)
+    finish(document.add([published(shop(queue=one)).functions[0] for one in ("dev", "prod")]))
+    paths = json.loads(finish(document.text("")))["paths"]
+    assert paths["/v1/queues/prod/functions/charge"]["post"]["operationId"] == "prodCharge"
+
+
+async def test_a_clear_signal_for_an_encrypted_workflow_is_refused():
+    app = taskq.App(codec=taskq.Encrypted([urlsafe_b64encode(bytes(range(32)))]))
+    app.workflow(name="f")(lambda: None)
+
+    async def ask(_):
+        return published(app).functions[0]
+
+    with pytest.raises(ValueError, match="f is encrypted"):
+        finish(await signal_check(ask, Signal(bytes(16), "go", "1", b"1")))
 
 
 def test_secret_defaults_are_not_published():

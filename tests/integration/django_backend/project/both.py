@@ -72,6 +72,7 @@ async def main():
     wanted = [(package, name) for package in PACKAGES for name in SIGNALS]
     for pair in wanted:
         listen(*pair)
+    assert not backends.default.worker_catalogue(backends.default.worker_schedules()).functions
     worker = backends.default.worker(executor="thread")
     serving = asyncio.create_task(worker.serve())
     await asyncio.to_thread(use, one, other)

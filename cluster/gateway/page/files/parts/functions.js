@@ -20,7 +20,7 @@ export function runAgainButton(page) {
       { label: "Arguments, as JSON", name: "kwargs", value: kwargs, rows: Math.min(kwargs.split("\n").length + 1, 12), required: true, spellcheck: "false", hint: () => lines(published.arguments) },
       ...Object.entries(options).map(([name, value]) => ({ label: upper(name), name, value, autocomplete: "off", hint: () => "The app computes this. Adjust it if you change the arguments." })),
     ];
-    const text = "A new task is submitted, with the options that its function has now. Where that sets none, this task's priority, retries, lane, limits and tags are kept.";
+    const text = "A new task does all the work again, including finished steps. It has the options that its function has now. Where that sets none, this task's priority, retries, lane, limits and tags are kept.";
     const emptied = Object.fromEntries(Object.keys(options).map((name) => [name, ""]));
     page.confirm({ title: `Run ${own(task.name)} again?`, text, yes: "Run again", fields }, async ({ typed }) => {
       const { id, joined } = await act("run_again", { task: task.id, key, ...emptied, ...typed });

@@ -21,7 +21,7 @@ export function signalButton(page, task, awaited) {
       { label: "Value, as JSON", name: "value", hint, required: true, autocomplete: "off", spellcheck: "false" },
     ];
     const text = task.headers["content-type"]?.startsWith(ENCRYPTED)
-      ? "This workflow is encrypted, and the page has no key. The signal is stored unencrypted, and makes the workflow a dead letter unless its app has accept_clear=True. To encrypt it, use taskq signal --app."
+      ? "This workflow is encrypted, and the page has no key. An unencrypted signal works only if its app has accept_clear=True. To encrypt it, use taskq signal --app."
       : "The workflow keeps the signal until it waits for it.";
     page.confirm({ title: "Send a signal?", text, yes: "Send", fields }, async ({ typed }) => {
       const { known } = await act("signal", { task: task.id, key, ...typed });
