@@ -144,7 +144,8 @@ def values_file() -> Any:
 
 def defaults(value: Any, path: tuple[str, ...] = ()) -> Any:
     """What null stands for: the default, but an empty map for one whose entries users choose."""
-    if not isinstance(value, dict):
+    # `--reuse-values` from version 0.3.0 has no guard, whose resources were fixed.
+    if not isinstance(value, dict) or path == ("guard", "resources"):
         return value
     return {} if rule_of(path) else {key: defaults(one, (*path, key)) for key, one in value.items()}
 

@@ -76,7 +76,7 @@ def test_every_pod_can_be_patched_and_limited():
     values = ALL | own | {part: ALL.get(part, {}) | own for part in PARTS}
     for name, pod in pods(chart(values)).items():
         first, *others = pod["spec"]["containers"]
-        assert others == pod["spec"]["initContainers"][-1:] == added, name
+        assert others == pod["spec"]["initContainers"][:1] == added, name
         assert (first["resources"]["limits"]["cpu"], pod["metadata"]["annotations"]["a"]) == (
             "1",
             "b",
@@ -96,6 +96,19 @@ def test_a_patch_changes_only_what_it_names():
     node["securityContext"] |= own["securityContext"]
     node["volumeMounts"] += own["volumeMounts"]
     assert patched == wanted
+
+
+def test_a_worker_gets_the_common_patch_and_its_own():
+    def adding(name):
+        return {"app": "a:b", "podTemplate": {"spec": {"containers": [{"name": name}]}}}
+
+    objects = chart({"workerDefaults": adding("proxy"), "workers": {"a": adding("logs")}})
+    containers = pods(objects)["Deployment/taskq-worker-a"]["spec"]["containers"]
+    assert [one["name"] for one in containers] == ["worker", "proxy", "logs"]
+
+
+def test_values_without_a_guard_give_it_its_resources():
+    assert chart({"guard": None}).of("Deployment") == chart({}).of("Deployment")
 
 
 def test_claims_have_labels_ports_a_protocol_and_the_guard_a_switch():

@@ -12,7 +12,7 @@ files/defaults.json in its place, and applies `global`. Every template begins wi
 {{- $_ := set $.Values "imagePullSecrets" (ternary . (dict "name" .) (kindIs "map" .) | append $.Values.imagePullSecrets | uniq) -}}
 {{- end -}}
 {{- range list $.Values.persistence $.Values.backup.persistence -}}
-{{- $_ := set . "storageClass" (or .storageClass $global.storageClass $global.defaultStorageClass "") -}}
+{{- $_ := set . "storageClass" (or .storageClass $global.storageClass $global.defaultStorageClass "" | trimPrefix "-") -}}
 {{- end -}}
 {{- end -}}
 {{- end }}

@@ -185,6 +185,9 @@ spec:
 {{- define "taskq.worker" -}}
 {{- $worker := mergeOverwrite (deepCopy (first .).Values.workerDefaults) (deepCopy (last .)) -}}
 {{- include "taskq.prune" $worker -}}
+{{- $template := deepCopy (first .).Values.workerDefaults.podTemplate -}}
+{{- include "taskq.patch" (list $template $worker.podTemplate) -}}
+{{- $_ := set $worker "podTemplate" $template -}}
 {{- include "taskq.fill" (list $worker ((first .).Files.Get "files/defaults.json" | fromJson).workerDefaults) -}}
 {{- toYaml $worker -}}
 {{- end }}

@@ -7,7 +7,7 @@
 {{- /* All charts of a release share the map `.Release`. */}}
 {{- range list (print "taskq " $name) (toJson $selector) }}
 {{- with get $.Release . }}
-{{- fail (printf "%s and %s would have the same names or select the same pods. Set nameOverride for the one that is new, such as %[2]s.nameOverride=%[2]s." . $.Chart.Name) }}
+{{- fail (printf "%s and %s would have the same names or select the same pods. Set nameOverride for the one that is new, such as %[2]s.nameOverride=%s." . $.Chart.Name (kebabcase $.Chart.Name)) }}
 {{- end }}
 {{- $_ := set $.Release . $.Chart.Name }}
 {{- end }}

@@ -40,13 +40,13 @@ spec:
 ---
 {{- /*
 `--wait` and Argo CD wait for the claim, which most storage classes bind only when a pod has it as a volume.
-A Job cannot be changed, so its name follows its pod.
+A Job cannot be changed, so its name follows its pod, and the revision, in which a post-renderer may change that.
 */}}
 {{- $pod := include "taskq.jobPod" (dict "root" . "component" "bind" "script" "true" "claim" (print (include "taskq.name" .) "-backups")) }}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "taskq.metadata" (list . (print "-bind-" (sha256sum $pod | trunc 8)) "bind") | nindent 2 }}
+  {{- include "taskq.metadata" (list . (print "-bind-" (print $pod .Release.Revision | sha256sum | trunc 8)) "bind") | nindent 2 }}
 spec:
   template: {{- $pod | nindent 4 }}
 {{- end }}
