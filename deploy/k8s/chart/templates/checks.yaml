@@ -112,7 +112,7 @@
 {{- $claim := first .spec.volumeClaimTemplates }}
 {{- $wanted := $.Values.persistence }}
 {{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (pick $claim.metadata "annotations" "labels" | include "taskq.optional") (pick $wanted "annotations" "labels" | include "taskq.optional")) }}
-{{- fail (printf "persistence cannot be changed in an existing StatefulSet. Run `%s delete statefulset %s --cascade=orphan`, which leaves the pods running, and upgrade again. That affects only new claims: enlarge the others with `%s edit pvc`." $kubectl $name $kubectl) }}
+{{- fail (printf "persistence cannot be changed in an existing StatefulSet. Run `%s delete statefulset %s --cascade=orphan`, which leaves the pods running, and upgrade again. That affects only new claims: enlarge the others with `%s edit pvc`. If claims are still Pending, as after a wrong class, delete them and their pods before you upgrade." $kubectl $name $kubectl) }}
 {{- end }}
 {{- end }}
 {{- end }}
