@@ -122,3 +122,10 @@ def test_generated_secrets_outlive_the_release() -> None:
     policies = [one["metadata"]["annotations"]["helm.sh/resource-policy"] for one in secrets]
     assert policies == ["keep", "keep"]
     assert all(one["immutable"] for one in secrets), "a second rendering must not replace them"
+
+
+def test_argo_cd_prunes_neither_backups_nor_secrets() -> None:
+    objects = chart(WITH_CLAIM)
+    for kind, name in ("PersistentVolumeClaim", "taskq-backups"), ("Secret", "taskq-clients"):
+        annotations = objects.one(kind, name)["metadata"]["annotations"]
+        assert "Prune=false" in annotations["argocd.argoproj.io/sync-options"]

@@ -79,3 +79,10 @@ imagePullPolicy: {{ $image.pullPolicy }}
 {{- define "taskq.series" -}}
 namespace="{{ .Release.Namespace }}",job="{{ include "taskq.name" . }}-peers"
 {{- end }}
+
+{{/* The annotations of an object that neither Helm nor Argo CD may delete. */}}
+{{- define "taskq.keep" }}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Prune=false,Delete=false
+argocd.argoproj.io/compare-options: IgnoreExtraneous
+{{- end }}

@@ -29,8 +29,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   {{- include "taskq.metadata" (list . "-backups" "backup" $backup.persistence.labels) | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
+  annotations: {{- include "taskq.keep" . | indent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- include "taskq.optional" (dict "storageClassName" $backup.persistence.storageClass) | indent 2 }}

@@ -20,8 +20,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   {{- include "taskq.metadata" (list $ (print "-" $suffix) (replace "raft" "node" $suffix)) | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep
+  annotations: {{- include "taskq.keep" . | indent 4 }}
 {{- if not (lookup "apps/v1" "StatefulSet" $.Release.Namespace "") }}
 immutable: true
 {{- end }}
