@@ -2,6 +2,7 @@
 {{- /*
 Generated values are taken from the existing Secret. `helm template`, which Argo CD uses, cannot look that up,
 and finds no list either. Its Secrets are immutable, so that the next sync fails instead of replacing them.
+So is any new Raft secret. Helm itself must be able to add keys, and to roll back to version 0.3.0.
 */ -}}
 {{- $secrets := dict "raft" dict "clients" dict }}
 {{- if not (or .Values.tls.enabled .Values.raftSecret.existingSecret) }}
@@ -21,7 +22,7 @@ kind: Secret
 metadata:
   {{- include "taskq.metadata" (list $ (print "-" $suffix) (replace "raft" "node" $suffix)) | nindent 2 }}
   annotations: {{- include "taskq.keep" . | indent 4 }}
-{{- if not (lookup "apps/v1" "StatefulSet" $.Release.Namespace "") }}
+{{- if or $kept.immutable (and (not $kept) (eq $suffix "raft")) (not (lookup "apps/v1" "StatefulSet" $.Release.Namespace "")) }}
 immutable: true
 {{- end }}
 data:
