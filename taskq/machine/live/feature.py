@@ -163,6 +163,8 @@ class StepHooks(NamedTuple):
     removed: Callable[[State, Task, int], None]
     # A task that has begun its steps and not ended is to be cancelled. It saves the task.
     cancel: Callable[[State, Task], None]
+    # The same for a dead task with steps, which mostly stays as it is.
+    cancel_dead: Callable[[State, Task], None]
     # A task that has not ended counts as begun from now on. `cancel` must follow, unless the task
     # runs and has `cancel_requested`.
     begin: Callable[[State, Task], None]

@@ -17,6 +17,7 @@ from taskq.machine.rules.outcome import end_lease
 from taskq.machine.store.task import (
     BEGUN,
     COMPLETED,
+    DEAD,
     DID_FAIL,
     LEASED,
     WAITING_STATES,
@@ -55,6 +56,8 @@ def cancel(state: State, task: Task, *, force: bool) -> None:
         cancel_waiting(state, task, BY_FORCE_REASON if has_begun else "cancelled")
     elif task.state == LEASED:
         _cancel_running(state, task, force=force)
+    elif task.state == DEAD and task.steps:
+        state.steps.cancel_dead(state, task)
 
 
 def _cancel_running(state: State, task: Task, *, force: bool) -> None:

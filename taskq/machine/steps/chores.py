@@ -24,7 +24,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
 from taskq.machine.steps import answers, mailbox, signals
-from taskq.machine.steps.children import give_up, note_replaced
+from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     ALL,
@@ -136,7 +136,6 @@ def _cancel_child(state: State, head: StepsHead, step: StoredStep, sweep: int) -
         and SHIELDED_HEADER in child.headers
         and state.runs(levels.SHIELDED_CHILDREN)
     ):
-        give_up(state, child)
         cancel(state, child, force=sweep == BY_FORCE)
 
 

@@ -22,7 +22,7 @@ from taskq.machine.steps import (
     signals,
     waking,
 )
-from taskq.machine.steps.children import REPLACED, give_up, note_end, store_ends
+from taskq.machine.steps.children import REPLACED, cancel_dead, give_up, note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
@@ -259,6 +259,7 @@ STEPS = Feature(
         ended=_ended,
         removed=_removed,
         cancel=waking.store_cancel,
+        cancel_dead=cancel_dead,
         begin=runs.begin_for_cancel,
         unread=signals.unread_count,
         note=questions.note_of,

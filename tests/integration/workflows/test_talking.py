@@ -372,6 +372,10 @@ def test_its_parent_waits_for_the_operator(app, divisors, after, verb, result):
     getattr(app.client.actions, verb)([handle.id if verb == "cancel" else dead.id])
     after(1, 2 * HOUR)
     assert seen == [result]
+    if verb == "cancel":
+        app.client.redrive([dead.id])
+        after(1, 2 * HOUR)
+        assert app.client.status(dead.id).state.name == "CANCELLED"
 
 
 def test_a_redrive_goes_on_with_a_child_that_has_restarted(app, divisors, after):
