@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from taskq.results import FAILURE_WORKERS_SHOWN, FailureGroup, TaskState
 from taskq.text.error_text import ErrorCause, any_message
 
@@ -48,8 +50,12 @@ class FailureGroups:
         self._known[key] = group
 
     def all(self) -> list[FailureGroup]:
-        """The groups, in the order in which they came up."""
-        return list(self._known.values())
+        """The groups, in the order in which they came up. No two have the same filter."""
+        filters = Counter(one[:3] for one in self._known.values())
+        return [
+            one._replace(message=message) if filters[one[:3]] > 1 else one
+            for (_, _, message), one in self._known.items()
+        ]
 
 
 def _releases(known: list[str], more: list[str]) -> list[str]:

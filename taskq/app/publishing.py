@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import inspect
 import json
+import linecache
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
+from datetime import date, time, timedelta
 from enum import Enum
 from hashlib import sha256
 from inspect import Parameter
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
+from uuid import UUID
 
 from taskq.app.given_options import MADE_OF_ARGUMENTS
 from taskq.app.signals import DeclaredType, Signal
@@ -45,6 +48,8 @@ _log = logging.getLogger("taskq.worker")
 SUMMARY_LENGTH_MAX = 200
 # Objects that are looked at in the search for the signals and values of one task.
 _REACHED_COUNT_MAX = 500
+# Defaults of these types hold no password.
+_HARMLESS = (int, float, type(None), dict, Enum, date, time, timedelta, UUID)
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
@@ -104,10 +109,9 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
     parameters = call.parameters
     if task.rules.types.signature is None:
         parameters = [(Parameter("args", Parameter.VAR_POSITIONAL), UNTYPED)]
-    in_keys = [task._settings.names_in(one, arguments) for one in MADE_OF_ARGUMENTS]
     described = [
         _argument(task, call, parameter, shape, definitions)
-        | _default(parameter, shape, in_keys, is_secret=is_secret)
+        | _default(task, parameter, shape, is_secret=is_secret)
         for parameter, shape in parameters
     ]
     text = inspect.cleandoc(getattr(innermost(task.function), "__doc__", None) or "")
@@ -149,11 +153,10 @@ def _argument(
 
 
 def _default(
-    parameter: Parameter, shape: Shape, in_keys: list[list[str] | None], *, is_secret: bool
+    task: Task[..., Any], parameter: Parameter, shape: Shape, *, is_secret: bool
 ) -> dict[str, Any]:
     """A default as a unique key has it, or the note that it is withheld. One that no submit could
-    give is no part of a key, and gets neither. Text may be a password from the environment, so it
-    is published only if it is among the names `in_keys`."""
+    give is no part of a key, and gets neither."""
     default = parameter.default
     if default is parameter.empty:
         return {}
@@ -165,13 +168,26 @@ def _default(
         data = default if is_scalar(default) and not shape.converts else shape.write(default)
         is_simple = is_scalar(data) or data in ([], {}) or (shape.key_form() and type(data) is list)
         text = json.dumps(data)
-        is_needed = any(names is None or parameter.name in names for names in in_keys)
-        is_public = is_needed or not data or '"' not in text or isinstance(default, Enum)
+        is_public = not _may_be_secret(task, parameter)
         if is_simple and is_public and len(text) <= SUMMARY_LENGTH_MAX:
             return {"default": JSON.decode(JSON.encode(data))}
     except Exception as error:  # noqa: BLE001 - its class may raise anything
         _log.debug("The default of %s is not published: %s", parameter.name, error)
     return {"default_withheld": True}
+
+
+def _may_be_secret(task: Task[..., Any], parameter: Parameter) -> bool:
+    """Text that is not written in the function's file may be a password from the environment,
+    unless a key names its parameter."""
+    code = getattr(innermost(task.function), "__code__", None)
+    source = "".join(linecache.getlines(code.co_filename)) if code else ""
+    for option in MADE_OF_ARGUMENTS:
+        names = task._settings.names_in(option, task._arguments)
+        if parameter.name in (names or ()) or (names is None and not source):
+            return False
+    default = parameter.default
+    texts = default if isinstance(default, list | tuple) else [default]
+    return any(not isinstance(one, _HARMLESS) and str(one) not in source for one in texts)
 
 
 def _signals_and_values(task: Task[..., Any], definitions: Definitions) -> dict[str, Any]:

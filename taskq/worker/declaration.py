@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -47,11 +47,16 @@ async def declare(send: Send, command: DeclareRelease, began: float) -> None:
     await _repeat(_Declaration(send, command), began)
 
 
-async def publish(send: Send, command: PublishFunctions, began: float) -> None:
+async def publish(
+    send: Send, command: PublishFunctions, began: float, served: Iterable[str]
+) -> None:
     """The same for the functions. A cluster below feature level 4 gets them after its upgrade.
-    It never returns: if a later deploy is cancelled, this worker's functions count again."""
+    If a later deploy is cancelled, they count again, provided that all their queues are `served`:
+    the workers of other queues may only have been scaled to zero."""
     publication = _Publication(send, command)
     await _repeat(publication, began)
+    if not (command.functions and set(command.queues).issubset(served)):
+        return
     while True:
         await asyncio.sleep(RETRY_SECS_MAX)
         with suppress(TaskqError):

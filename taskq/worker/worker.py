@@ -340,7 +340,7 @@ class Worker:
             _log.info("Tasks: %s.", ", ".join(names))
         if self._catalogue is not None:
             functions = self._catalogue._replace(worker_id=self._worker_id)
-            self._keeper.spawn(publish(self._client.call, functions, began))
+            self._keeper.spawn(publish(self._client.call, functions, began, self.queues))
         if self._schedules is not None:
             command = self._schedules._replace(worker_id=self._worker_id)
             await declare(self._client.call, command, began)

@@ -50,6 +50,7 @@ OUTCOME = ("state", "reason", "result", "result_base64")
 OPTION_FIELDS = {
     name: field for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items() if name != "name"
 }
+_COMPARED = (*MADE_OF_ARGUMENTS, "limits", "priority", "max_retries")
 _NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
 
 Ask = Callable[[Any], Awaitable[Any]]
@@ -142,7 +143,7 @@ def _task_of(
     if key is None:
         return task._replace(id=None)
     # A repeat is compared without the decorator's options, which a deploy may have changed.
-    said = {name: str(options[name]) for name in options.keys() & MADE_OF_ARGUMENTS}
+    said = {name: str(options[name]) for name in options.keys() & _COMPARED}
     call = NewTask(None, task.queue, task.name, task.payload, headers=task.headers, terms=said)
     call = yield from repeats.with_key(call, key)
     return task._replace(id=call.id, terms={**task.terms, FINGERPRINT: call.terms[FINGERPRINT]})

@@ -165,12 +165,15 @@ def test_a_submit_hook_does_not_cost_a_call_the_keys_of_its_decorator():
     assert (spec.unique, spec.lane) == (own.unique, "1")
 
 
-def test_a_default_that_is_text_is_published_only_for_a_key():
-    def mail(to: str = "everybody", token: str = "hunter2", more: list[str] = ["hunter2"]): ...  # noqa: B006
+@pytest.mark.parametrize("unique", ["to", True])
+def test_a_default_that_is_not_in_the_source_is_withheld(unique):
+    secret = "hunter" * 2
 
-    task = (app := taskq.App()).task(name="f", unique="to")(mail)
-    assert "hunter2" not in repr(published(app))
-    assert called(task, {}).unique == task.spec().unique
+    def mail(to: str = "everybody", token: str = secret): ...
+
+    task = (app := taskq.App()).task(name="f", unique=unique)(mail)
+    assert secret not in repr(published(app))
+    assert called(task, {"token": secret}).unique == task.spec().unique
 
 
 def test_fields_with_an_alias_and_bytes_are_checked():

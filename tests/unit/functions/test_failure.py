@@ -7,9 +7,10 @@ from collections.abc import Callable
 import pytest
 
 import taskq
+from taskq.failure_groups import FailureGroups, group_of_one
 from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
-from taskq.text.error_text import cause_of, last_line, split_error
+from taskq.text.error_text import ErrorCause, cause_of, last_line, split_error
 
 SQL = """(psycopg2.errors.UniqueViolation) duplicate key value violates unique constraint "users"
 DETAIL:  Key (name)=(ann) already exists.
@@ -170,3 +171,10 @@ def test_an_installed_app_is_no_library():
         taskq.App().task(name="load")(names["load"])()
     error = raised.value.with_traceback(raised.tb.tb_next)
     assert cause_of(describe(error)).place == "tasks.py, in load"
+
+
+def test_groups_that_differ_only_in_their_cause_have_different_filters():
+    groups, causes = FailureGroups(), [ErrorCause("NoRetry", "no", place, "") for place in "ab"]
+    for cause in causes:
+        groups.add(group_of_one(b"", "f", 0, cause, (0, 0), ("", "")))
+    assert [causes[0].matches(one.error, one.message) for one in groups.all()] == [True, False]
