@@ -167,9 +167,8 @@ def _default(
     try:
         data = default if is_scalar(default) and not shape.converts else shape.write(default)
         is_simple = is_scalar(data) or data in ([], {}) or (shape.key_form() and type(data) is list)
-        text = json.dumps(data)
         is_public = not _may_be_secret(task, parameter)
-        if is_simple and is_public and len(text) <= SUMMARY_LENGTH_MAX:
+        if is_simple and is_public and len(json.dumps(data)) <= SUMMARY_LENGTH_MAX:
             return {"default": JSON.decode(JSON.encode(data))}
     except Exception as error:  # noqa: BLE001 - its class may raise anything
         _log.debug("The default of %s is not published: %s", parameter.name, error)

@@ -190,7 +190,8 @@ jobs:
   timeoutSeconds: 240
   # Also for the guard. For example, to keep the sidecar of a service mesh out of these pods.
   podAnnotations: {}
-  # As for the nodes. The container is `job`.
+  # As for the nodes. The container is `job`. Make a sidecar an init container with restartPolicy: Always,
+  # here and for backups, or the job never ends.
   podTemplate: {}
   resources:
     requests:

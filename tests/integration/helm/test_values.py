@@ -47,6 +47,7 @@ def test_all_misspelt_values_are_named() -> None:
         ("backup: {to: 's3://a/'}", "requires backup.enabled"),
         ("keys: {clients: {shop: {role: viewer}}}", "keys.clients.shop requires keys.enabled"),
         ("keys: {enabled: true, clients: {admin: null}}", "keys.clients.admin must"),
+        ("{restore: {from: 's3://a/'}, guard: {enabled: false}}", "requires guard.enabled"),
         ("image: {tag: 20261226}", "--set-string"),
         ("workers: {Mail_Out: {app: 'a:b'}}", "Mail_Out: the name must have up to 63 lowercase"),
         ("keys: {enabled: true, clients: {a b: {role: viewer}}}", "a b: the name must"),

@@ -20,6 +20,9 @@
 {{- if and $tls.ca.secret $tls.ca.configMap }}
 {{- fail "Set either tls.ca.secret or tls.ca.configMap, not both." }}
 {{- end }}
+{{- if and .Values.restore.from (not .Values.guard.enabled) }}
+{{- fail "restore.from requires guard.enabled=true: the guard adds the other nodes." }}
+{{- end }}
 {{- if and .Values.backup.to (not .Values.backup.enabled) }}
 {{- fail "backup.to requires backup.enabled=true." }}
 {{- end }}
