@@ -39,12 +39,13 @@ app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 {{- define "taskq.metadata" -}}
 {{- $root := first . -}}
 {{- $name := index . 1 -}}
-name: {{ if or (not $name) (hasPrefix "-" $name) }}{{ include "taskq.name" $root }}{{ end }}{{ $name }}
-namespace: {{ $root.Release.Namespace | quote }}
-labels:
-  {{- include "taskq.labels" (list $root (index . 2) (ternary (last .) dict (eq (len .) 4))) | nindent 2 }}
-  app.kubernetes.io/managed-by: {{ $root.Release.Service }}
-  helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" }}
+metadata:
+  name: {{ if or (not $name) (hasPrefix "-" $name) }}{{ include "taskq.name" $root }}{{ end }}{{ $name }}
+  namespace: {{ $root.Release.Namespace | quote }}
+  labels:
+    {{- include "taskq.labels" (list $root (index . 2) (ternary (last .) dict (eq (len .) 4))) | nindent 4 }}
+    app.kubernetes.io/managed-by: {{ $root.Release.Service }}
+    helm.sh/chart: {{ printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" }}
 {{- end }}
 
 {{/* (root, image). The nodes' image fills in for an image without a repository. */}}

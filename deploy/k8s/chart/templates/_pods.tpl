@@ -164,8 +164,7 @@ volumes:
 {{- define "taskq.hook" -}}
 apiVersion: batch/v1
 kind: Job
-metadata:
-  {{- include "taskq.metadata" (list .root .name "resize") | nindent 2 }}
+{{ include "taskq.metadata" (list .root .name "resize") }}
   annotations:
     helm.sh/hook: {{ .events }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded

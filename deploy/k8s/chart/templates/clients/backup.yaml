@@ -7,8 +7,7 @@
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
-metadata:
-  {{- include "taskq.metadata" (list . "-backup" "backup") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-backup" "backup") }}
 spec:
   schedule: {{ quote $backup.schedule }}
   {{- include "taskq.optional" (pick $backup "timeZone") | indent 2 }}
@@ -27,8 +26,7 @@ spec:
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata:
-  {{- include "taskq.metadata" (list . "-backups" "backup" $backup.persistence.labels) | nindent 2 }}
+{{ include "taskq.metadata" (list . "-backups" "backup" $backup.persistence.labels) }}
   annotations: {{- include "taskq.keep" . | indent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
@@ -44,8 +42,7 @@ A Job cannot be changed, so its name follows its pod, and the revision, in which
 {{- $pod := include "taskq.jobPod" (dict "root" . "component" "bind" "script" "true" "claim" (print (include "taskq.name" .) "-backups")) }}
 apiVersion: batch/v1
 kind: Job
-metadata:
-  {{- include "taskq.metadata" (list . (print "-bind-" (print $pod .Release.Revision | sha256sum | trunc 8)) "bind") | nindent 2 }}
+{{ include "taskq.metadata" (list . (print "-bind-" (print $pod .Release.Revision | sha256sum | trunc 8)) "bind") }}
 spec:
   template: {{- $pod | nindent 4 }}
 {{- end }}

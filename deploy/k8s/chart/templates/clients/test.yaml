@@ -2,8 +2,7 @@
 {{- $pod := include "taskq.jobPod" (dict "root" . "component" "test" "script" (print "set -e\n" (.Files.Get "files/test.sh"))) | fromYaml }}
 apiVersion: v1
 kind: Pod
-metadata:
-  {{- include "taskq.metadata" (list . "-test" "test" $pod.metadata.labels) | nindent 2 }}
+{{ include "taskq.metadata" (list . "-test" "test" $pod.metadata.labels) }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation

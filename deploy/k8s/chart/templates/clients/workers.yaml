@@ -7,8 +7,7 @@
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  {{- include "taskq.metadata" (list $ $name "worker" $own) | nindent 2 }}
+{{ include "taskq.metadata" (list $ $name "worker" $own) }}
 spec:
   {{- if not $worker.autoscaling.enabled }}
   replicas: {{ $worker.replicas }}
@@ -24,8 +23,7 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list $ $name "worker" $own) | nindent 2 }}
+{{ include "taskq.metadata" (list $ $name "worker" $own) }}
 data: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- if $worker.autoscaling.enabled }}
@@ -36,8 +34,7 @@ data: {{- toYaml . | nindent 2 }}
 {{- /* components/autoscaling/scaled-object.yaml explains the query. */}}
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
-metadata:
-  {{- include "taskq.metadata" (list $ $name "worker" $own) | nindent 2 }}
+{{ include "taskq.metadata" (list $ $name "worker" $own) }}
 spec:
   scaleTargetRef:
     name: {{ $name }}

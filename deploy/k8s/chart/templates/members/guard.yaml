@@ -9,8 +9,7 @@ spare one, so then the budget allows no eviction, and does not count the guard.
 {{- $nodes := include "taskq.selector" (list . "node") | fromYaml }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  {{- include "taskq.metadata" (list . "" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "node") }}
 spec:
   maxUnavailable: {{ ternary 1 0 $guarded }}
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -23,14 +22,12 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-guard" "guard") }}
 data: {{- $programs | nindent 2 }}
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-guard" "guard") }}
 spec:
   replicas: 1
   selector:
@@ -42,27 +39,13 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "taskq.metadata" (list . "-spare" "guard") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-spare" "guard") }}
 spec:
   selector: {{- toYaml $nodes | nindent 4 }}
   ports:
     - {name: monitoring, port: 9091, targetPort: monitoring, appProtocol: {{ include "taskq.monitoringScheme" . | default "http" | lower }}}
 {{- if .Values.networkPolicy.enabled }}
----
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  {{- include "taskq.metadata" (list . "-guard" "guard") | nindent 2 }}
-spec:
-  podSelector:
-    matchLabels: {{- toYaml $nodes | nindent 6 }}
-  policyTypes: [Ingress]
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: {{- toYaml $guard | nindent 14 }}
-      ports: [{port: monitoring}]
+{{ include "taskq.metricsPolicy" (list . "-guard" "guard" (dict "podSelector" (dict "matchLabels" $guard))) }}
 {{- end }}
 {{- end }}
 

@@ -7,8 +7,7 @@
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list . "-members" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-members" "node") }}
 data:
   peers: {{ join "," $peers }}
   {{- with .Values.restore.from }}

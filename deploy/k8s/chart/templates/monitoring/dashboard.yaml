@@ -15,8 +15,7 @@
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list . "-dashboard" "monitoring" .Values.monitoring.dashboard.labels) | nindent 2 }}
+{{ include "taskq.metadata" (list . "-dashboard" "monitoring" .Values.monitoring.dashboard.labels) }}
   {{- include "taskq.optional" (pick .Values.monitoring.dashboard "annotations") | indent 2 }}
 data:
   {{ .Release.Namespace }}-{{ $name }}.json: {{ toJson $dashboard | quote }}

@@ -4,8 +4,7 @@
 {{- $name := include "taskq.name" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  {{- include "taskq.metadata" (list . "" "monitoring" $monitoring.labels) | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "monitoring" $monitoring.labels) }}
 spec:
   selector:
     matchLabels: {{- include "taskq.selector" (list . "node") | nindent 6 }}
@@ -26,8 +25,7 @@ spec:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata:
-  {{- include "taskq.metadata" (list $ "-prometheus" "monitoring") | nindent 2 }}
+{{ include "taskq.metadata" (list $ "-prometheus" "monitoring") }}
 rules:
   - apiGroups: [""]
     resources: [services, endpoints, pods]
@@ -38,8 +36,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata:
-  {{- include "taskq.metadata" (list $ "-prometheus" "monitoring") | nindent 2 }}
+{{ include "taskq.metadata" (list $ "-prometheus" "monitoring") }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

@@ -24,8 +24,7 @@
 {{- with $unknown }}{{ fail (printf "monitoring.rules.disabled: there is no alert %s." (first .)) }}{{ end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
-metadata:
-  {{- include "taskq.metadata" (list . "" "monitoring" .Values.monitoring.labels) | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "monitoring" .Values.monitoring.labels) }}
 spec:
   groups: {{- toYaml $groups | nindent 4 }}
 {{- end }}

@@ -2,8 +2,7 @@
 {{- if .Values.serviceAccount.create }}
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  {{- include "taskq.metadata" (list . (include "taskq.serviceAccount" .) "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . (include "taskq.serviceAccount" .) "node") }}
   {{- include "taskq.optional" (dict "annotations" .Values.serviceAccount.annotations) | indent 2 }}
 automountServiceAccountToken: false
 {{- end }}

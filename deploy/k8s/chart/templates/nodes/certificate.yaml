@@ -4,8 +4,7 @@
 {{- $svc := print .Release.Namespace ".svc" }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  {{- include "taskq.metadata" (list . "" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "node") }}
 spec:
   secretName: {{ include "taskq.tlsSecret" . }}
   issuerRef: {{- toYaml .Values.tls.issuerRef | nindent 4 }}

@@ -3,8 +3,7 @@
 {{- $nodes := dict "matchLabels" (include "taskq.selector" (list . "node") | fromYaml) | toJson }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  {{- include "taskq.metadata" (list . "" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "node") }}
 spec:
   podSelector: {{ $nodes }}
   policyTypes: [Ingress, Egress]
@@ -35,19 +34,19 @@ spec:
     - {}
     {{- end }}
 {{- with .Values.monitoring.prometheus.namespace }}
+{{ include "taskq.metricsPolicy" (list $ "-monitoring" "node" (dict "namespaceSelector" (dict "matchLabels" (dict "kubernetes.io/metadata.name" .)))) }}
+{{- end }}
+{{- end }}
+
+{{- /* (root, suffix, component, who may reach the monitoring port) */}}
+{{- define "taskq.metricsPolicy" -}}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  {{- include "taskq.metadata" (list $ "-monitoring" "node") | nindent 2 }}
+{{ include "taskq.metadata" (initial .) }}
 spec:
-  podSelector: {{ $nodes }}
+  podSelector:
+    matchLabels: {{- include "taskq.selector" (list (first .) "node") | nindent 6 }}
   policyTypes: [Ingress]
-  ingress:
-    - from:
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: {{ quote . }}
-      ports: [{port: monitoring}]
-{{- end }}
+  ingress: [{from: [{{ last . | toJson }}], ports: [{port: monitoring}]}]
 {{- end }}

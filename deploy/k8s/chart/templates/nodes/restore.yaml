@@ -13,8 +13,7 @@ timeout {{ int .Values.jobs.timeoutSeconds }} sh -c 'until taskq cluster resize 
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  {{- include "taskq.metadata" (list $ "-restored" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list $ "-restored" "node") }}
   annotations:
     helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-weight: "1"

@@ -19,8 +19,7 @@ So is any new Raft secret. Helm itself must be able to add keys, and to roll bac
 ---
 apiVersion: v1
 kind: Secret
-metadata:
-  {{- include "taskq.metadata" (list $ (print "-" $suffix) (replace "raft" "node" $suffix)) | nindent 2 }}
+{{ include "taskq.metadata" (list $ (print "-" $suffix) (replace "raft" "node" $suffix)) }}
   annotations: {{- include "taskq.keep" . | indent 4 }}
 {{- if or $kept.immutable (and (not $kept) (eq $suffix "raft")) (not (lookup "apps/v1" "StatefulSet" $.Release.Namespace "")) }}
 immutable: true

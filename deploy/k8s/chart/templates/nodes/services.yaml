@@ -1,8 +1,7 @@
 {{- include "taskq.defaults" . -}}
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "taskq.metadata" (list . "-peers" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-peers" "node") }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -14,8 +13,7 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "taskq.metadata" (list . "" "clients") | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "clients") }}
   {{- include "taskq.optional" (dict "annotations" .Values.service.annotations) | indent 2 }}
 spec:
   {{- if ne .Values.service.type "ClusterIP" }}
@@ -27,8 +25,7 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  {{- include "taskq.metadata" (list . "-discovery" "discovery") | nindent 2 }}
+{{ include "taskq.metadata" (list . "-discovery" "discovery") }}
 spec:
   publishNotReadyAddresses: true
   selector: {{- include "taskq.selector" (list . "node") | nindent 4 }}

@@ -7,8 +7,7 @@ in the template, not in a ConfigMap: while wrong ones are rolled out, the other 
 */ -}}
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  {{- include "taskq.metadata" (list . "" "node") | nindent 2 }}
+{{ include "taskq.metadata" (list . "" "node") }}
 spec:
   serviceName: {{ include "taskq.name" . }}-peers
   replicas: {{ .Values.replicas }}
