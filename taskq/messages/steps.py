@@ -301,7 +301,6 @@ class KeyHolder(NamedTuple):
     """The task that has a unique key."""
 
     task_id: TaskId
-    dead: Annotated[Flag, "true: it has died, and another task may take the key"] = False
 
 
 @message(

@@ -16,6 +16,7 @@ from uuid import UUID
 from taskq.client.calls.batch import batch_answers, batch_of, in_frames
 from taskq.client.network.channel import Channel
 from taskq.client.terms import with_upgrade_hint
+from taskq.commands import QueryStatus
 from taskq.errors import (
     ErrorCode,
     NotFound,
@@ -30,6 +31,7 @@ from taskq.messages.mailbox import Deliver, ReadAnswer
 from taskq.messages.steps import FindKey, Signal
 from taskq.outbox.entries import AnySignal, NewerFormat, StartEntry, decode
 from taskq.outbox.table import Row
+from taskq.results import TaskState
 from taskq.terms import SUBMITTER
 
 # The deadline of each request. After as long, the rest of a batch is left for the next one.
@@ -236,7 +238,8 @@ class Delivery:
             answer = await _ask(channel, FindKey(entry.queue, entry.unique))
             if not isinstance(answer, TaskqError):
                 holder = str(UUID(bytes=answer.task_id))
-                if answer.dead:  # not pinned, because it may be replaced
+                view = await _ask(channel, QueryStatus(answer.task_id, with_result=False))
+                if not isinstance(view, TaskqError) and view.state == TaskState.DEAD:
                     return RowOutcome(Fate.WAITS, f"task {holder} is dead: redrive or replace it")
                 return RowOutcome(Fate.PINNED, holder)
         else:

@@ -197,7 +197,7 @@ def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHold
     hold = find_hold(state, key)
     dead = dead_holder(state, key) if hold is None and covers(scope, question.queue) else None
     if dead is not None and awaits_redrive(state, dead):
-        return KeyHolder(dead.id, dead=True)
+        return KeyHolder(dead.id)
     if hold is None or hold.kept_until or not covers(scope, question.queue):
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
