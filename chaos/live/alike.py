@@ -33,12 +33,15 @@ async def differences(cluster: LiveCluster) -> list[str]:
         if await cluster.same_index(still_secs=0.0) == index:
             return [*compare("answers", index, said), *await on_disk(cluster)]
         # Such entries and the leader's marks of the time move only the clocks in these answers.
-        # The clocks are compared on the disks.
+        # The load's workers are found dead one by one, for half a minute. Both are compared on the
+        # disks.
         for one in said.values():
-            one["stats"] = one["stats"]._replace(elapsed_ms=0, wall_ms=0, applied_index=0)
-        if not compare("answers", index, said):
+            one["stats"] = one["stats"]._replace(
+                elapsed_ms=0, wall_ms=0, applied_index=0, workers=0
+            )
+        if not (moved := compare("answers", index, said)):
             return await on_disk(cluster)
-    raise NotWhole("nodes were asked again and again, and something moved each time")
+    raise NotWhole(f"nodes were asked again and again, and something moved each time: {moved[0]}")
 
 
 async def on_disk(cluster: LiveCluster) -> list[str]:

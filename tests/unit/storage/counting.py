@@ -4,8 +4,10 @@ As in LevelDB, a move of an iterator passes every deleted key until it finds one
 whatever range the caller wants. Nothing is ever compacted.
 """
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from contextlib import nullcontext
+from functools import partial
+from itertools import groupby
 from pathlib import Path
 
 from cluster.storage.leveldb.batches import FENCE, batch_key
@@ -55,11 +57,13 @@ class Batch:
     def write(self):
         disk = self._disk
         new = [key for key in self._changes if key not in disk.values]
-        if len(new) > 2_000:
+        # Neighbours go in together, because each insertion moves the rest of the list.
+        runs = [(at, [*run]) for at, run in groupby(sorted(new), partial(bisect_left, disk.order))]
+        if len(runs) > 2_000:
             disk.order = sorted(disk.order + new)
         else:
-            for key in new:
-                insort(disk.order, key)
+            for at, run in reversed(runs):
+                disk.order[at:at] = run
         disk.values.update(self._changes)
 
 
