@@ -27,6 +27,7 @@ async def differences(cluster: LiveCluster) -> list[str]:
     """Waits until nothing moves, asks every node for all its tasks and counts, and compares them;
     then as `on_disk`. A sentence for each difference. Raises NotWhole where they do not come to the
     same index."""
+    moved: list[str] = []
     for _ in range(ATTEMPTS_MAX):
         index = await cluster.same_index(still_secs=STILL_SECS)
         said = {name: await _said(cluster, name) for name in cluster.nodes}
