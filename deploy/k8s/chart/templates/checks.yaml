@@ -96,7 +96,9 @@
 
 {{- if .Release.IsUpgrade }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
-{{- $isSame := deepEqual .spec.selector.matchLabels $selector }}
+{{- /* A post-renderer may have added labels, here and to the claim. */}}
+{{- $selected := .spec.selector.matchLabels | default dict }}
+{{- $isSame := deepEqual $selected (merge dict $selector $selected) }}
 {{- $isOwn := and (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" .) $.Release.Name) (regexMatch (printf `^%s-\d+\.` $.Chart.Name) (dig "metadata" "labels" "helm.sh/chart" "" .)) (dig "spec" "template" "metadata" "annotations" "taskq/settings" "" .) }}
 {{- if and (or $isSame $isOwn) (not (and $isSame (eq .metadata.name $name))) }}
 {{- fail (printf "nameOverride and fullnameOverride cannot be changed: the tasks are on the volumes of %s." .metadata.name) }}
@@ -113,8 +115,9 @@
 {{- fail (printf "No node is ready, and nodes before version 0.4 cannot be replaced one by one then. Run `%s delete statefulset %s`, and upgrade again. The tasks stay on the volumes." $kubectl $name) }}
 {{- end }}
 {{- $claim := first .spec.volumeClaimTemplates }}
+{{- $labels := $claim.metadata.labels | default dict }}
 {{- $wanted := $.Values.persistence }}
-{{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (pick $claim.metadata "annotations" "labels" | include "taskq.optional") (pick $wanted "annotations" "labels" | include "taskq.optional")) }}
+{{- if or (ne (include "taskq.bytes" $claim.spec.resources.requests.storage) (include "taskq.bytes" $wanted.size)) (ne ($claim.spec.storageClassName | default "") $wanted.storageClass) (ne (toJson ($claim.metadata.annotations | default dict)) (toJson $wanted.annotations)) (not (deepEqual $labels (merge dict $wanted.labels $labels))) }}
 {{- fail (printf "persistence cannot be changed in an existing StatefulSet. Run `%s delete statefulset %s --cascade=orphan`, which leaves the pods running, and upgrade again. That affects only new claims: enlarge the others with `%s edit pvc`. If claims are still Pending, as after a wrong class, delete them and their pods before you upgrade." $kubectl $name $kubectl) }}
 {{- end }}
 {{- end }}
