@@ -13,7 +13,7 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
@@ -171,7 +171,7 @@ class Keeper:
         return [task for task in tasks if task.token not in reply.invalid]
 
     async def _release_unseen(self, task: ClaimedTask) -> None:
-        """Releases a task of a withdrawn claim, which the holder never got."""
+        """Releases a task that the holder never got."""
         with suppress(*FAILURES):  # the lease has ended, or will expire
             await self._link.release([Nack(task.task_id, task.token)])
 
@@ -212,12 +212,23 @@ class Keeper:
     def _take(self, tasks: list[ClaimedTask]) -> None:
         self._holder.take(self._hold(tasks))
 
-    def _hold(self, tasks: Iterable[ClaimedTask]) -> list[ClaimedTask]:
+    def _hold(self, tasks: list[ClaimedTask]) -> list[ClaimedTask]:
         due = self.held.heartbeat_due()
         new = self.held.claimed(tasks, self._contact.now())
         if self.held.heartbeat_due() < due:
             self._heartbeats.sooner.set()
+        if len(new) < len(tasks):
+            self._release_clashing(tasks)
         return new
+
+    def _release_clashing(self, tasks: list[ClaimedTask]) -> None:
+        """A new cluster at the old address counts its tokens from the start. If one is that of an
+        old lease, the old lease is lost, and the new task goes back to get another token."""
+        for task in tasks:
+            if self.held[task.token].task.task_id != task.task_id:
+                if (old := self.held.lose(task.token)) is not None:
+                    self._holder.stop(old, True)
+                self.spawn(self._release_unseen(task))
 
     def withdraw_if_full(self) -> None:
         """Withdraws the claims that wait, if the holder has no room for their tasks any more."""

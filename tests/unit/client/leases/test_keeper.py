@@ -424,3 +424,14 @@ async def test_a_bug_in_the_holder_is_reported(rig: Rig, caplog: pytest.LogCaptu
     await rig.hold(1)
     assert "AttributeError" in str(rig.failures[0])
     assert "Traceback" in caplog.text
+
+
+@with_rig()
+async def test_a_new_cluster_gives_out_a_token_that_is_held(rig: Rig) -> None:
+    [old] = await rig.hold(1)
+    await rig.hold(1)  # a repeated answer changes nothing
+    assert (rig.stops, rig.sent("release")) == ([], [])
+    rig.ready.put_nowait(old._replace(task_id=b"n" * 16))
+    await asyncio.sleep(1)
+    assert (rig.taken, rig.stops, len(rig.sent("release"))) == ([1], [(1, True)], 1)
+    assert rig.keeper.held.tokens() == []
