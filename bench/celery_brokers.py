@@ -1,6 +1,6 @@
 """One Celery program on three nodes of taskq and on one Redis, each as broker and result backend.
 
-Needs the program `redis-server`. Rewrites the table of figures in docs/celery.md.
+Needs the program `redis-server`. Rewrites the table of figures in docs/celery-reference.md.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from bench.report.record import circumstances, save
 from chaos.ports import free_port
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs/celery.md"
+PAGE = ROOT / "docs/celery-reference.md"
 LONG_SECS = 600
 TIMEOUT_SECS = 300
 TASKQ, IN_MEMORY, SYNCED = (
