@@ -1,4 +1,4 @@
-"""docs/grpc.md, followed by a reader in an empty folder."""
+"""docs/grpc.md and its reference, followed by a reader in an empty folder."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from tests.integration.docs.page import Reader
 
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader]) -> None:
-    page = (DOCS / "grpc.md").read_text("utf-8").replace("```nginx", "```text")
+    page = "".join((DOCS / name).read_text("utf-8") for name in ("grpc.md", "grpc-reference.md"))
+    page = page.replace("```nginx", "```text")
     has_grpcurl = shutil.which("grpcurl") is not None
     somebody = reader(PATH=beside(), TASKQ_API__ENABLE_GRPC="true")
     shutil.copy(ROOT / "cluster/gateway/grpc/taskq.proto", somebody.folder)

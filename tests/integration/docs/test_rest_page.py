@@ -1,4 +1,4 @@
-"""docs/rest.md, followed by a reader in an empty folder."""
+"""docs/rest.md and its reference, followed by a reader in an empty folder."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from taskq.registry import ROUTES
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
 
-PAGE = (DOCS / "rest.md").read_text("utf-8")
+PAGE = "".join((DOCS / name).read_text("utf-8") for name in ("rest.md", "rest-reference.md"))
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed: NOT tested")
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed: NOT tested")
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader]) -> None:
     somebody = reader(PATH=beside(), TASKQ_API__ENABLE_REST="true")
@@ -33,7 +34,7 @@ def test_the_page_about_functions(reader: Callable[..., Reader]) -> None:
 
 
 def test_the_main_routes_exist() -> None:
-    table = PAGE.partition("## Resources")[2].partition("\n## ")[0]
+    table = PAGE.partition("## Resources")[2].partition("\n##")[0]
     named = set(re.findall(r"(/v1/[^`?]+)", table))
     assert len(named) >= 8
     assert named <= {route.path for route in ROUTES} | {"/v1/events"}

@@ -24,7 +24,8 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
 
 
 def test_every_attribute_is_in_the_table() -> None:
-    table = PAGE.partition("## Attributes")[2].partition("\n## ")[0]
+    reference = (DOCS / "telemetry-reference.md").read_text("utf-8")
+    table = reference.partition("## Attributes")[2].partition("\n## ")[0]
     names = {name for name in vars(attributes).values() if str(name).startswith("messaging.")}
     assert len(names) > 8
     missing = {name for name in names if f"`{name}`" not in table}

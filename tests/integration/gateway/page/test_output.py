@@ -26,7 +26,8 @@ LISTEN = """path => {
   source.addEventListener("piece", (event) => texts.push(JSON.parse(event.data).text));
   source.addEventListener("end", (event) => ends.push(JSON.parse(event.data).state));
 }"""
-EXAMPLE = (ROOT / "docs" / "rest.md").read_text("utf-8").split("```js\n")[1].partition("```")[0]
+REFERENCE = (ROOT / "docs" / "rest-reference.md").read_text("utf-8")
+EXAMPLE = REFERENCE.split("```js\n")[1].partition("```")[0]
 HIDDEN_BELOW = "one => one.scrollHeight - one.scrollTop - one.clientHeight"
 
 
