@@ -52,7 +52,7 @@ from cluster.replication.disk_space import DiskSpace
 from cluster.replication.links.build import OtherVersionNeeded
 from cluster.replication.links.environment import Environment
 from cluster.replication.links.group_settings import GroupSettings
-from cluster.replication.members.founding_record import claim_folder
+from cluster.replication.members.founding_record import as_only_member, claim_folder
 from cluster.replication.replica import Replica
 from cluster.server.access.access import Access
 from cluster.server.connections.tcp import BrokerServer
@@ -174,6 +174,8 @@ def _open_folder(config: Config, group: GroupSettings | None) -> DataDirectory:
         require_mount(config.persistence.expect_mount)
         directory = DataDirectory.open(config.persistence.data_dir, config.raft.node_id)
         try:
+            if group is not None and not config.raft.others:
+                _make_member(directory)
             claim_folder(directory, member=group is not None)
         except BaseException:
             directory.close()
@@ -182,6 +184,15 @@ def _open_folder(config: Config, group: GroupSettings | None) -> DataDirectory:
         raise CannotStart(f"{error} (persistence.data_dir)") from error
     note_new_folder(directory)
     return directory
+
+
+def _make_member(directory: DataDirectory) -> None:
+    """Makes a single broker the first member of its cluster, to which others can then be added."""
+    identity = directory.identity
+    if identity.log_created and not identity.founding:
+        directory.check_stores()  # a member would set damaged data aside, and wait for a copy
+        directory.update_identity(as_only_member(identity))
+        host_log.info("this single broker is now the first member of its cluster")
 
 
 async def _start_unless(stop: asyncio.Event, config: Config, replica: Replica) -> bool:

@@ -116,11 +116,7 @@ class DataDirectory:
         missing. Raises NewerFormat and StorageFailed. Both are checked before either is opened,
         because opening changes files. So a refused folder is unchanged.
         """
-        self._regain()
-        self._put_received()
-        state = None if is_missing_or_empty(self.state) else StateStore.check(self.state)
-        checked = self._check_log()
-        self._check_fit(state, checked.head.first)
+        checked, state = self.check_stores()
         log = self.open_log(checked)
         try:
             if state is None:
@@ -129,6 +125,15 @@ class DataDirectory:
         except BaseException:
             log.close()
             raise
+
+    def check_stores(self) -> tuple[CheckedLog, CheckedState | None]:
+        """The checks of `open_stores`, without the opening."""
+        self._regain()
+        self._put_received()
+        state = None if is_missing_or_empty(self.state) else StateStore.check(self.state)
+        checked = self._check_log()
+        self._check_fit(state, checked.head.first)
+        return checked, state
 
     def open_member_stores(self, *, listed: bool) -> MemberStores:
         """For a member of a cluster: open log and state. Both must be closed. Damaged data is set

@@ -80,6 +80,12 @@ def with_record(identity: Identity, record: FoundingRecord) -> Identity:
     return replace(identity, cluster_id=cluster_id, founding=body)
 
 
+def as_only_member(identity: Identity) -> Identity:
+    """The identity of a single broker that has become the only founding member of its cluster."""
+    disks = {identity.node_id: identity.disk_id}
+    return with_record(identity, FoundingRecord(FoundingStage.FORMED, identity.cluster_id, disks))
+
+
 def claim_folder(folder: Folder, *, member: bool) -> None:
     """Checks that a folder belongs to a member of a cluster (`raft.enabled: true`), or to a single
     broker. A new folder becomes what is wanted.
@@ -101,9 +107,9 @@ def claim_folder(folder: Folder, *, member: bool) -> None:
     if identity.log_created:
         raise OtherFolder(
             f"the data folder belongs to a single broker (cluster {identity.cluster_id}), and "
-            "raft.enabled is true. A single broker cannot become a member of a cluster by "
-            "configuration: use an empty folder, or set raft.enabled to false. To keep the tasks,"
-            " restore a backup with --form cluster"
+            "raft.peers names other nodes. To keep its tasks, start it once with only itself in "
+            "raft.peers, and then add the others with `taskq cluster add`. To join an existing "
+            "cluster, use an empty folder"
         )
     # The folder has no data yet: its log is created before the first answer to a client.
     folder.update_identity(with_record(identity, FoundingRecord()))

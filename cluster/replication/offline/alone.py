@@ -8,10 +8,8 @@ jump far ahead, because lost entries may have given out tokens.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from cluster.replication.log.journal import STAND_IN
-from cluster.replication.members.founding_record import FoundingRecord, FoundingStage, with_record
+from cluster.replication.members.founding_record import as_only_member
 from cluster.replication.members.voters import Voter
 from cluster.replication.members.voters import encode_entry as encode_members
 from cluster.replication.raft.raft import REGULAR
@@ -26,12 +24,7 @@ def identity_alone(node_id: str, *, member: bool) -> Identity:
     """The identity of a node in a new cluster: its only `member` (`raft.enabled: true`), or a
     single broker."""
     fresh = new_identity(node_id)
-    if not member:
-        return fresh
-    disks = {node_id: fresh.disk_id}
-    return with_record(
-        replace(fresh, cluster_id=""), FoundingRecord(FoundingStage.FORMED, fresh.cluster_id, disks)
-    )
+    return as_only_member(fresh) if member else fresh
 
 
 def entries_alone(

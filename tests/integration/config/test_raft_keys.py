@@ -78,9 +78,16 @@ async def test_a_folder_is_that_of_a_member_or_of_a_group_of_one(tmp_path: Path)
             pass
     async with running(tmp_path / "one"):
         pass
-    with pytest.raises(CannotStart, match="belongs to a single broker"):
+    [log] = (tmp_path / "one").rglob("log")
+    aside = log.rename(tmp_path / "aside")
+    with pytest.raises(CannotStart, match="damaged"):
         async with running(tmp_path / "one", ALONE):
             pass
+    aside.rename(log)
+    async with running(tmp_path / "one"):  # it is still a single broker
+        pass
+    async with running(tmp_path / "one", ALONE) as node:
+        await until_async(lambda: leads(node), "the single broker leads as a member")
     async with running(tmp_path / "member", ALONE) as node:
         await until_async(lambda: leads(node), "the only member leads again")
 
