@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import time
-from collections.abc import Sequence
 from pathlib import Path
 
 import click
 
-from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli.command import Command, Failure
+from taskq.cli.local.app_worker import LOOK_SECS, checked_target
 from taskq.cli.local.process import require_broker
-from taskq.cli.local.reloader import LOOK_SECS, Reloader, folders_of
+from taskq.cli.local.reloader import Reloader, folders_of
 from taskq.cli.local.up import start_broker
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
-from taskq.functions.target import WorkerError, parse_target
 
 
 @click.command("dev", cls=Command, context_settings={"ignore_unknown_options": True})
@@ -44,7 +41,7 @@ def dev_command(
     taskq dev shop:app --data tasks --concurrency 1
     """
     arguments = [word for word in words if word != "--reload"]
-    target = _checked_target(ctx, arguments)
+    target = checked_target(ctx, arguments)
     require_broker("dev")
     events = Events(as_json)
     with StopSignals() as stops, contextlib.ExitStack() as ends:
@@ -52,10 +49,8 @@ def dev_command(
             # A node warns of what is meant here, such as an empty data folder.
             broker = start_broker(stops, ends, data, port, "error")
             _announce(events, rest=broker.wait_ready().get("rest"), url=broker.url, data=data)
-            # Tasks that submit tasks must not reach a cluster that the app itself names.
-            os.environ[APP_URL_VARIABLE] = broker.url
-            arguments = [f"--url={broker.url}", *(["--json"] if as_json else []), *arguments]
-            reloader = Reloader(arguments, folders_of(target), events, stops)
+            arguments = [*(["--json"] if as_json else []), *arguments]
+            reloader = Reloader(arguments, folders_of(target), events, stops, broker.url)
             ends.callback(reloader.stop)
             reloader.start()
             while broker.status is None:
@@ -67,21 +62,6 @@ def dev_command(
             events.aside("stopping", "\nStopping the worker and the broker ...")
         finally:
             stops.ignore()
-
-
-def _checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
-    """The "module:app". Raises UsageError if `taskq worker` would refuse the arguments."""
-    group = ctx.find_root().command
-    assert isinstance(group, click.Group)
-    worker = group.get_command(ctx, "worker")
-    assert worker is not None
-    parsed = worker.make_context("dev", list(arguments), ctx.parent)
-    if parsed.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
-        raise click.UsageError("taskq dev starts its own broker. With --url: taskq worker --reload")
-    try:
-        return str(parse_target(parsed.params["tasks"]))
-    except WorkerError as error:
-        raise click.UsageError(str(error)) from None
 
 
 def _announce(events: Events, *, rest: str | None, url: str, data: Path | None) -> None:

@@ -1,8 +1,5 @@
 """Several nodes on this machine, for `taskq up --nodes 3` and `taskq demo`.
 
-A node that ends by itself is restarted after a pause, while the others go on. The pause grows if it
-ends again soon. After several short lives it is not restarted any more.
-
 Their folder holds the number of nodes, their secret, and each node's data and log:
 
     cluster.json   raft-secret (0600)   node1/ node2/ ...   node1.log node2.log ...
@@ -20,81 +17,21 @@ from pathlib import Path
 
 from taskq.cli.command import Failure
 from taskq.cli.local.ports import free_ports
-from taskq.cli.local.process import LOCAL_HOST, Member, NodeProcess
+from taskq.cli.local.process import LOCAL_HOST, Member, NodeProcess, local_node
+from taskq.cli.local.supervised import Supervised
 from taskq.cli.private_file import write_private
 from taskq.client import Client
 from taskq.commands import GetCluster
 from taskq.errors import TaskqError
 from taskq.results import ClusterStatus
 
-# Pauses before each restart of a node, in seconds. The last one counts for all later restarts.
-PAUSES_SECS = (0.2, 1.0, 2.0, 5.0)
-# A node that ran for this long starts again with the first pause.
-LIVED_SECS = 30.0
 # After this many short lives in a row, a node is not restarted.
 SHORT_LIVES_MAX = 6
 ASK_TIMEOUT_SECS = 1.0
-
-
 FORMAT = 1
 LOG_SIZE_MAX = 10 * 1024 * 1024
 SECRET_SIZE_MIN = 16
 _NOTE = "cluster.json"
-
-
-class Node:
-    """One node: its current or last process, and when the next one starts."""
-
-    def __init__(self, start: Callable[[], NodeProcess]) -> None:
-        self._start = start
-        self.process = start()
-        self._started = time.monotonic()
-        self._again_at: float | None = None
-        self._killed = False
-        self.short_lives = 0
-
-    @property
-    def name(self) -> str:
-        return self.process.name
-
-    @property
-    def given_up(self) -> bool:
-        return self.short_lives >= SHORT_LIVES_MAX
-
-    def look(self, now: float) -> list[str]:
-        """Restarts the process if it has ended. Returns sentences about what happened."""
-        if self.given_up or self.process.status is None:
-            return []
-        if self._again_at is None:
-            return [self._ended(now)]
-        if now < self._again_at:
-            return []
-        self.process, self._started, self._again_at = self._start(), now, None
-        self._killed = False
-        return [f"Restarting {self.name}."]
-
-    def kill(self) -> None:
-        """Kills the process, as a crash would. It is restarted as after any other end."""
-        self._killed = True
-        self.process.kill()
-
-    def _ended(self, now: float) -> str:
-        lived = now - self._started
-        self.short_lives = 1 if lived > LIVED_SECS else self.short_lives + 1
-        pause = PAUSES_SECS[min(self.short_lives, len(PAUSES_SECS)) - 1]
-        self._again_at = now + pause
-        if self._killed:
-            return f"{self.name} was killed."
-        words = self.process.last_words(3)
-        text = f"{self.name} exited ({_how(self.process.status)})"
-        if self.given_up:
-            text += f" {self.short_lives} times and will not be restarted"
-        log = f" Its log: {self.process.log}." if self.process.log else ""
-        return f"{text}.{log}" + (f" Last lines:\n{words}" if words else "")
-
-
-def _how(status: int | None) -> str:
-    return f"signal {-status}" if status is not None and status < 0 else f"status {status}"
 
 
 class LocalCluster:
@@ -133,7 +70,7 @@ class LocalCluster:
             name = ids[place]
 
             def start() -> NodeProcess:
-                return NodeProcess(
+                return local_node(
                     data / name,
                     scratch,
                     ports[place],
@@ -151,10 +88,10 @@ class LocalCluster:
         self.addresses = {
             name: f"{LOCAL_HOST}:{port}" for name, port in zip(ids, ports, strict=True)
         }
-        self.nodes: list[Node] = []
+        self.nodes: list[Supervised[NodeProcess]] = []
         try:
             for place in range(count):
-                self.nodes.append(Node(starter(place)))
+                self.nodes.append(Supervised(ids[place], starter(place), SHORT_LIVES_MAX))
         except BaseException:
             self.stop()
             raise

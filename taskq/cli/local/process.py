@@ -148,55 +148,29 @@ class Member(NamedTuple):
 
 
 class NodeProcess(ChildProcess):
-    """A node on this machine, either alone or, with `member`, in a cluster. `url` is set when
-    `wait_ready` has returned.
-
-    `port` 0 takes any free one, and so do `rest_port` and `grpc_port`; None: not served. Raises
-    Failure if it cannot be started.
-    """
+    """A node whose `settings`, by path, override the file `config` and the environment. `url` is
+    set when `wait_ready` has returned."""
 
     def __init__(
         self,
-        data: Path,
+        name: str,
         scratch: Path,
-        port: int,
+        settings: Mapping[str, Any],
         *,
+        config: Path | None = None,
         log: Path | None = None,
-        log_level: str = "info",
-        monitoring_port: int = 0,
-        rest_port: int | None = None,
-        grpc_port: int | None = None,
+        environment: Mapping[str, str] | None = None,
         remove_scratch: bool = False,
-        member: Member | None = None,
     ) -> None:
-        self.name = "broker" if member is None else member.node_id
-        self._ready = scratch / f"{self.name}.json"
+        self.name = name
+        self.address = ""
+        # The system may clean up temporary folders while a service runs.
+        scratch.mkdir(mode=0o700, exist_ok=True)
+        self._ready = scratch / f"{name}.json"
         # A file that a killed node left behind would say "ready" too early.
         self._ready.unlink(missing_ok=True)
-        self.address = ""
-        settings = {
-            "broker.host": LOCAL_HOST,
-            "broker.port": port,
-            "monitoring.host": LOCAL_HOST,
-            "monitoring.prometheus_port": monitoring_port,
-            "monitoring.json_logging": "false",
-            "monitoring.log_level": log_level,
-            "persistence.data_dir": data.absolute(),
-        }
-        if rest_port is None:
-            settings["api.enable_rest"] = "false"
-        else:
-            settings |= {"api.host": LOCAL_HOST, "api.rest_port": rest_port}
-        if grpc_port is None:
-            settings["api.enable_grpc"] = "false"
-        else:
-            settings |= {"api.host": LOCAL_HOST, "api.grpc_port": grpc_port}
-        environment = {}
-        if member is not None:
-            settings |= member.settings()
-            environment["TASKQ_RAFT__SECRET"] = member.secret
         arguments = [f"--set={path}={value}" for path, value in settings.items()]
-        arguments += ["--ready-file", str(self._ready)]
+        arguments += ["--ready-file", str(self._ready), *([f"--config={config}"] if config else [])]
         super().__init__("broker", arguments, log, scratch if remove_scratch else None, environment)
 
     def wait_ready(self) -> dict[str, Any]:
@@ -224,3 +198,47 @@ class NodeProcess(ChildProcess):
     @property
     def url(self) -> str:
         return f"taskq://{self.address}"
+
+
+def local_node(
+    data: Path,
+    scratch: Path,
+    port: int,
+    *,
+    log: Path | None = None,
+    log_level: str = "info",
+    monitoring_port: int = 0,
+    rest_port: int | None = None,
+    grpc_port: int | None = None,
+    remove_scratch: bool = False,
+    member: Member | None = None,
+) -> NodeProcess:
+    """Starts a node that only this machine can reach: alone or, with `member`, in a cluster.
+
+    `port` 0 takes any free one, and so do `rest_port` and `grpc_port`; None: not served.
+    """
+    settings = {
+        "broker.host": LOCAL_HOST,
+        "broker.port": port,
+        "monitoring.host": LOCAL_HOST,
+        "monitoring.prometheus_port": monitoring_port,
+        "monitoring.json_logging": "false",
+        "monitoring.log_level": log_level,
+        "persistence.data_dir": data.absolute(),
+    }
+    if rest_port is None:
+        settings["api.enable_rest"] = "false"
+    else:
+        settings |= {"api.host": LOCAL_HOST, "api.rest_port": rest_port}
+    if grpc_port is None:
+        settings["api.enable_grpc"] = "false"
+    else:
+        settings |= {"api.host": LOCAL_HOST, "api.grpc_port": grpc_port}
+    environment = {}
+    if member is not None:
+        settings |= member.settings()
+        environment["TASKQ_RAFT__SECRET"] = member.secret
+    name = "broker" if member is None else member.node_id
+    return NodeProcess(
+        name, scratch, settings, log=log, environment=environment, remove_scratch=remove_scratch
+    )

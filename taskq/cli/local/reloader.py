@@ -15,11 +15,11 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 
 from taskq.cli import exits
+from taskq.cli.local.app_worker import LOOK_SECS, start_worker, stop_worker
 from taskq.cli.local.process import ChildProcess
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 
-LOOK_SECS = 0.05
 # After a change, running tasks may go on for this long. Then they are given back, and the new code
 # runs them: a person waits for it.
 DRAIN_SECS = 2.0
@@ -38,9 +38,15 @@ class Reloader:
     """Runs `taskq worker ARGUMENTS`, and again after each change of a file below `folders`."""
 
     def __init__(
-        self, arguments: Sequence[str], folders: Iterable[Path], events: Events, stops: StopSignals
+        self,
+        arguments: Sequence[str],
+        folders: Iterable[Path],
+        events: Events,
+        stops: StopSignals,
+        url: str | None = None,
     ) -> None:
-        self._arguments = ["worker", *arguments]
+        self._arguments = arguments
+        self._url = url
         self._events = events
         self._stops = stops
         self._sources = SourceFiles(folders)
@@ -50,9 +56,7 @@ class Reloader:
     def start(self) -> None:
         """Starts the worker."""
         with self._stops.held():
-            self._worker = ChildProcess(
-                "command_line", self._arguments, None, output=sys.__stdout__
-            )
+            self._worker = start_worker(self._arguments, self._url)
 
     def look(self) -> None:
         """Replaces the worker if a file has changed. Says so if it has ended by itself."""
@@ -77,13 +81,8 @@ class Reloader:
         """Ends the worker. Running tasks go back after `drain_secs`, or at a second Ctrl-C."""
         if self._worker is None:
             return
-        self._worker.terminate()
         deadline = time.monotonic() + drain_secs
-        while self._worker.status is None and time.monotonic() < deadline:
-            time.sleep(LOOK_SECS)
-            if self._stops.repeated:
-                break
-        self._worker.stop()
+        stop_worker(self._worker, lambda: time.monotonic() < deadline and not self._stops.repeated)
         self._worker = None
 
 

@@ -1,18 +1,20 @@
-"""`taskq up`: runs a broker, or a cluster of several nodes, on this machine until Ctrl-C."""
+"""`taskq up`: runs a broker or a cluster on this machine, and the worker of an app."""
 
 from __future__ import annotations
 
 import contextlib
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
 from taskq.cli import exits
-from taskq.cli.command import Command, Failure
+from taskq.cli.command import Command, Failure, on_command_line
+from taskq.cli.local.app_worker import checked_target, start_worker, stop_worker
 from taskq.cli.local.local_cluster import LocalCluster, nodes_in, status_of
 from taskq.cli.local.ports import (
     choose_port,
@@ -20,7 +22,9 @@ from taskq.cli.local.ports import (
     note_overridden,
     other_ports,
 )
-from taskq.cli.local.process import NodeProcess, require_broker
+from taskq.cli.local.process import NodeProcess, local_node, require_broker
+from taskq.cli.local.service import Service, plan_service
+from taskq.cli.local.supervised import Supervised
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.client import Client
@@ -30,6 +34,12 @@ NODES_MAX = 7
 WATCH_SECS = 0.3
 # How long to wait for a leader before the addresses are printed without one. Seconds.
 LEADER_SECS = 20.0
+# The settings of a node for which there are options.
+_SETTINGS = {
+    "data": "persistence.data_dir",
+    "port": "broker.port",
+    "log_level": "monitoring.log_level",
+}
 
 
 def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
@@ -39,7 +49,18 @@ def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
     return count
 
 
-@click.command("up", cls=Command)
+class _UpCommand(Command):
+    """Leaves the options that it does not know to the worker, if there is an app."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Reads the command line."""
+        begins_with_app = bool(args) and not args[0].startswith("-")
+        ctx.ignore_unknown_options = begins_with_app or any(":" in word for word in args)
+        return super().parse_args(ctx, args)
+
+
+@click.command("up", cls=_UpCommand)
+@click.argument("words", metavar="[MODULE:APP [WORKER OPTIONS]]", nargs=-1, type=click.UNPROCESSED)
 @click.option(
     "--nodes",
     "count",
@@ -59,8 +80,13 @@ def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
-    help="Port of the first node; the others use the following ports. Default: 6379, or free"
-    " ports.",
+    help="Port of the first node; the others use the following ports. Default: 6379, or without"
+    " an app free ports.",
+)
+@click.option(
+    "--config",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="With an app: the node's configuration file (YAML).",
 )
 @click.option(
     "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info"
@@ -69,16 +95,28 @@ def _odd(_: click.Context, option: click.Parameter, count: int) -> int:
 @click.pass_context
 def up_command(
     ctx: click.Context,
+    words: tuple[str, ...],
     count: int,
     data: Path,
     port: int | None,
+    config: Path | None,
     log_level: str,
     as_json: bool,
 ) -> None:
-    """Start a broker, or a cluster of several nodes, on this machine. Ctrl-C stops it.
+    """Start a broker or a cluster on this machine, and a worker for an app.
 
-    It listens only on 127.0.0.1, and keeps the tasks in the folder --data.
+    It listens on 127.0.0.1, and keeps the tasks in the folder --data. Ctrl-C stops it.
+
+    With an app it is a small production: it restarts the broker and the worker if they die, and
+    listens on broker.host once there are API keys. Other options go to `taskq worker`.
+
+    \b
+    taskq up
+    taskq up shop:app --concurrency 8
     """
+    worker = _worker_arguments(ctx, words)
+    if config is not None and (count > 1 or not worker):
+        raise click.UsageError("--config is for one node with an app. Use taskq broker --config.")
     events = Events(as_json)
     require_broker("up")
     from cluster.unread_streams import unread_streams
@@ -88,16 +126,34 @@ def up_command(
         StopSignals(_closed_terminal()) as stops,
         contextlib.ExitStack() as ends,
     ):
-        ends.callback(stops.ignore)
-        what = "broker" if count == 1 else "cluster"
+        what = ("worker and the " if worker else "") + ("broker" if count == 1 else "cluster")
         try:
-            if count == 1:
-                _run_broker(events, stops, ends, data, port, log_level)
+            if count > 1:
+                ports = choose_ports(port, count, ends)
+                _run_cluster(events, stops, ends, data, ports, log_level, worker)
+            elif worker:
+                typed = filter(on_command_line, _SETTINGS)
+                options = {_SETTINGS[name]: str(ctx.params[name]) for name in typed}
+                service = plan_service(config, options, ends, as_json=as_json)
+                _run_service(events, stops, ends, service, worker)
             else:
-                _run_cluster(events, stops, ends, data, choose_ports(port, count, ends), log_level)
+                _run_broker(events, stops, ends, data, port, log_level)
             ctx.exit(exits.FAILED)
         except Interrupted:
             events.aside("stopping", f"\nStopping the {what} ...")
+        finally:
+            stops.ignore()
+
+
+def _worker_arguments(ctx: click.Context, words: Sequence[str]) -> list[str]:
+    """The arguments of `taskq worker`; none without an app. Raises UsageError."""
+    if not words:
+        return []
+    if "--reload" in words:
+        raise click.UsageError("--reload is for development: use taskq dev.")
+    checked_target(ctx, words)
+    level = [f"--log-level={ctx.params['log_level']}"] if on_command_line("log_level") else []
+    return [*level, *(["--json"] if ctx.params["as_json"] else []), *words]
 
 
 def _closed_terminal() -> Callable[[], bool]:
@@ -115,6 +171,11 @@ def _scratch(ends: contextlib.ExitStack) -> Path:
     return Path(ends.enter_context(folder))
 
 
+def _refuse_cluster(data: Path) -> None:
+    if (there := nodes_in(data)) is not None:
+        raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
+
+
 def start_broker(
     stops: StopSignals,
     ends: contextlib.ExitStack,
@@ -124,15 +185,14 @@ def start_broker(
 ) -> NodeProcess:
     """Starts a single broker, on the usual ports if they are free. It stops when `ends` ends.
     Without `data` its tasks are removed then."""
-    there = None if data is None else nodes_in(data)
-    if there is not None:
-        raise Failure(f"{data} holds a cluster: taskq up --nodes {there} --data {data}")
+    if data is not None:
+        _refuse_cluster(data)
     chosen = choose_port(port, ends)
     [monitoring], [rest], [grpc] = other_ports(1, ends)
     note_overridden(data, log_level)
     with stops.held():
         scratch = _scratch(ends)
-        broker = NodeProcess(
+        broker = local_node(
             data or scratch / "data",
             scratch,
             chosen,
@@ -157,38 +217,101 @@ def _run_broker(
     """Runs a broker. Returns if it ends by itself."""
     broker = start_broker(stops, ends, data, port, log_level)
     served = broker.wait_ready()
-    metrics = served["monitoring"]
-    lines = [
-        f"Broker on {served['broker']}, tasks in {data}. Ctrl-C stops it.",
-        *([f"Metrics: http://{metrics}/metrics"] if metrics else []),
-        *_api_lines([served]),
-        f"In another terminal: export TASKQ_URL={broker.url}",
-    ]
     with Client(broker.url, name="taskq up") as client:
         leader = wait_for_leader(client, lambda: None)
-    nodes = [_node(leader, served["broker"], served)]
-    events.answer("ready", "\n".join(lines), **_ready(broker.url, data, leader, nodes))
+    _announce(events, _node(leader, served), broker.url, data, leader)
     code = broker.wait()
     events.aside("ended", f"The broker exited unexpectedly with status {code}.")
 
 
-def _node(node_id: str, address: str, served: Mapping[str, str]) -> dict[str, Any]:
+def _run_service(
+    events: Events,
+    stops: StopSignals,
+    ends: contextlib.ExitStack,
+    service: Service,
+    worker: Sequence[str],
+) -> None:
+    """Runs a broker and a worker, and restarts them for ever."""
+    config = service.config
+    data, raft = config.persistence.data_dir, config.raft
+    _refuse_cluster(data)
+    with stops.held():
+        broker = Supervised("broker", partial(service.start, _scratch(ends)))
+        ends.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
+    served = broker.process.wait_ready()
+    url = service.url(served["broker"])
+    tls = {"api_tls": config.api.enable_tls, "metrics_tls": config.monitoring.enable_tls}
+    node = _node(raft.node_id, served, **tls)
+    _announce(events, node, url, data, "" if raft.enabled else raft.node_id)
+    look_at_broker = partial(_keep_running, events, stops, "node", broker)
+    look = _add_worker(events, stops, ends, worker, url, look_at_broker)
+    while True:
+        look()
+        time.sleep(WATCH_SECS)
+
+
+def _add_worker(
+    events: Events,
+    stops: StopSignals,
+    ends: contextlib.ExitStack,
+    arguments: Sequence[str],
+    url: str,
+    look_at_nodes: Callable[[], None],
+) -> Callable[[], None]:
+    """Starts a worker that stops before the nodes do. Returns what keeps them all running."""
+
+    def look() -> None:
+        look_at_nodes()
+        # Only at the start: later the broker must go on accepting tasks, whatever was deployed.
+        if not worker.short_lives and worker.process.status == exits.USAGE:
+            raise Failure("The worker did not start.", exits.USAGE)
+        _keep_running(events, stops, "worker", worker)
+
+    def may_wait() -> bool:
+        look_at_nodes()  # running tasks need them for their results
+        return not stops.repeated
+
+    with stops.held():
+        worker = Supervised("worker", partial(start_worker, arguments, url))
+        ends.callback(lambda: stop_worker(worker.process, may_wait))
+    return look
+
+
+def _keep_running(events: Events, stops: StopSignals, event: str, child: Supervised[Any]) -> None:
+    with stops.held():
+        for text in child.look(time.monotonic()):
+            events.aside(event, text)
+
+
+def _announce(events: Events, node: dict[str, Any], url: str, data: Path, leader: str) -> None:
+    """Prints the addresses of a broker."""
+    lines = [
+        f"Broker on {node['address']}, tasks in {data}. Ctrl-C stops it.",
+        *([f"Metrics: {node['metrics']}"] if node["metrics"] else []),
+        *_api_lines([node]),
+        f"In another terminal: export TASKQ_URL={url}",
+    ]
+    events.answer("ready", "\n".join(lines), **_ready(url, data, leader, [node]))
+
+
+def _node(
+    node_id: str, served: Mapping[str, str], *, api_tls: bool = False, metrics_tls: bool = False
+) -> dict[str, Any]:
     """The fields of a node in the event "ready"."""
     metrics, rest = served["monitoring"], served.get("rest")
     return {
         "node_id": node_id,
-        "address": address,
-        "metrics": f"http://{metrics}/metrics" if metrics else None,
-        "rest": f"http://{rest}" if rest else None,
+        "address": served["broker"],
+        "metrics": f"{'https' if metrics_tls else 'http'}://{metrics}/metrics" if metrics else None,
+        "rest": f"{'https' if api_tls else 'http'}://{rest}" if rest else None,
         "grpc": served.get("grpc") or None,
     }
 
 
-def _api_lines(served: Iterable[Mapping[str, str]]) -> list[str]:
+def _api_lines(nodes: list[dict[str, Any]]) -> list[str]:
     """A line each for REST, gRPC and the web page, with the first node that serves it."""
-    nodes = list(served)
-    rest = [f"http://{one['rest']}" for one in nodes if one.get("rest")]
-    grpc = [f"gRPC: {one['grpc']}" for one in nodes if one.get("grpc")]
+    rest = [one["rest"] for one in nodes if one["rest"]]
+    grpc = [f"gRPC: {one['grpc']}" for one in nodes if one["grpc"]]
     return [f"REST: {rest[0]}", *grpc[:1], f"Page: {rest[0]}"] if rest else grpc[:1]
 
 
@@ -204,8 +327,10 @@ def _run_cluster(
     data: Path,
     ports: list[int],
     log_level: str,
+    worker: Sequence[str],
 ) -> None:
-    """Runs a cluster. Returns if no node can be kept running."""
+    """Runs a cluster, and a worker if there are arguments for one. Returns if no node can be
+    kept running."""
     monitoring, rest, grpc = other_ports(len(ports), ends)
     note_overridden(data, log_level)
     with stops.held():
@@ -221,18 +346,21 @@ def _run_cluster(
         )
         ends.callback(cluster.stop)
     served = cluster.wait_ready()
-    nodes = [_node(name, where, served[name]) for name, where in cluster.addresses.items()]
+    nodes = [_node(name, addresses) for name, addresses in served.items()]
     with Client(cluster.url, name="taskq up") as client:
         leader = wait_for_leader(client, lambda: _look(events, cluster))
         lines = [
             f"Cluster of {len(ports)} nodes, tasks and logs in {data}. Ctrl-C stops it.",
             *(f"  {one['node_id']}  {one['address']}  metrics {one['metrics']}" for one in nodes),
-            *_api_lines(served.values()),
+            *_api_lines(nodes),
             f"{leader} is the leader." if leader else "THERE IS NO LEADER YET: see the logs.",
             f"In another terminal: export TASKQ_URL={cluster.url}",
         ]
         events.answer("ready", "\n".join(lines), **_ready(cluster.url, data, leader, nodes))
-        _watch(events, client, cluster, leader)
+        look: Callable[[], None] = partial(_look, events, cluster)
+        if worker:
+            look = _add_worker(events, stops, ends, worker, cluster.url, look)
+        _watch(events, client, cluster, leader, look)
     events.aside("ended", "All nodes keep failing.")
 
 
@@ -256,10 +384,12 @@ def wait_for_leader(client: Client, look: Callable[[], None]) -> str:
     return ""
 
 
-def _watch(events: Events, client: Client, cluster: LocalCluster, leader: str) -> None:
+def _watch(
+    events: Events, client: Client, cluster: LocalCluster, leader: str, look: Callable[[], None]
+) -> None:
     """Keeps the nodes running, and prints each change of leader, until no node is left."""
     while not cluster.given_up:
-        _look(events, cluster)
+        look()
         status = status_of(client)
         now = "" if status is None else status.leader
         if status is not None and now and now != leader:

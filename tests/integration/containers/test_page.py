@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 import yaml
 
+import taskq
+from taskq.cli.node.keys import hash_of
 from tests.integration.docs.conftest import DOCS, ROOT, reader
-from tests.integration.docs.page import Reader
+from tests.integration.docs.page import Reader, blocks_of
 
 __all__ = ["reader"]
 
@@ -93,6 +95,35 @@ def test_the_page(
     finally:
         taken.remove()
     assert addresses(engine, project) == {}
+
+
+def test_one_container_keeps_its_tasks_in_the_volume(
+    engine: Any, image: str, tmp_path: Path
+) -> None:
+    page = (DOCS / "operations/one-machine.md").read_text("utf-8")
+    last = {block.kind: block.body for block in blocks_of(page)}
+    name = f"taskq-{uuid.uuid4().hex[:8]}"
+    tmp_path.chmod(0o755)
+    (tmp_path / "shop.py").write_text(last["python"])
+    (tmp_path / "shop.key").write_text(name)
+    (tmp_path / "taskq.yaml").write_text(last["yaml"].replace("sha256:...", hash_of(name)))
+    command = last["sh"].replace("--name shop", f"--name {name}").replace("shop-tasks", name)
+    command = command.replace("taskq taskq", f"{image} taskq")
+    handles = []
+    try:
+        with taskq.Client(f"taskq://{name}@127.0.0.1") as client:
+            for _ in range(2):
+                subprocess.run(command, shell=True, cwd=tmp_path, check=True)
+                handles.append(client.submit("shop", b'{"args": ["Ann", 0]}', name="shop.welcome"))
+                for handle in handles:
+                    handle.result(timeout=60)
+                container = engine.containers.get(name)
+                container.stop()
+                assert container.wait()["StatusCode"] == 0
+                container.remove()
+    finally:
+        subprocess.run(["docker", "rm", "--force", name], capture_output=True)
+        subprocess.run(["docker", "volume", "rm", name], capture_output=True)
 
 
 def test_every_node_of_the_compose_file_is_closed_in() -> None:

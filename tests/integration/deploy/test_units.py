@@ -43,7 +43,7 @@ def analyze(*words: str | Path) -> subprocess.CompletedProcess[str]:
 
 def test_units_are_well_formed(units: Path) -> None:
     names = ["taskq.service", "taskq-worker@shop.service", "taskq-backup.service"]
-    names += ["taskq-backup.timer", "taskq-backup-failed.service"]
+    names += ["taskq-backup.timer", "taskq-backup-failed.service", "taskq-up@shop.service"]
     done = analyze("verify", *(units / name for name in names))
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
@@ -85,6 +85,7 @@ def test_each_service_has_a_user_of_its_own() -> None:
     assert {name: service["Group"] for name, service in services.items()} == users
     # What tells of a backup is a part of it.
     assert users.pop("taskq-backup-failed.service") == users["taskq-backup.service"]
+    assert users.pop("taskq-up@.service") == users["taskq.service"]  # it can take over the data
     assert len(set(users.values())) == len(users) == 3
     made = re.findall(r"^u ([a-z-]+) ", (UNITS / "taskq.sysusers").read_text(), re.M)
     assert sorted(made) == sorted(users.values())

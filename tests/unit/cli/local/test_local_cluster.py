@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from taskq.cli.command import Failure
-from taskq.cli.local import local_cluster, ports
+from taskq.cli.local import local_cluster, ports, supervised
 from taskq.cli.local.local_cluster import (
-    LIVED_SECS,
     SHORT_LIVES_MAX,
     LocalCluster,
     claim,
@@ -23,6 +22,7 @@ from taskq.cli.local.local_cluster import (
 )
 from taskq.cli.local.ports import free_ports, ports_from
 from taskq.cli.local.process import Member
+from taskq.cli.local.supervised import LIVED_SECS
 
 
 class FakeBroker:
@@ -67,7 +67,8 @@ class Clock:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(local_cluster, "time", made)
-    monkeypatch.setattr(local_cluster, "NodeProcess", FakeBroker)
+    monkeypatch.setattr(supervised, "time", made)
+    monkeypatch.setattr(local_cluster, "local_node", FakeBroker)
     return made
 
 
@@ -173,7 +174,7 @@ def test_a_node_that_cannot_be_started_ends_the_others(
         made.append(FakeBroker(*args, **more))
         return made[-1]
 
-    monkeypatch.setattr(local_cluster, "NodeProcess", make)
+    monkeypatch.setattr(local_cluster, "local_node", make)
     with pytest.raises(OSError, match="no more processes"):
         LocalCluster(tmp_path, tmp_path, [1, 2, 3], held=contextlib.nullcontext)
     assert [broker.deeds for broker in made] == [["terminate", "stop"]] * 2

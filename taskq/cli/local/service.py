@@ -1,0 +1,125 @@
+"""The settings of the node of `taskq up MODULE:APP`.
+
+It is configured like any node, but listens on 127.0.0.1 by default, and elsewhere only with keys.
+Its addresses and its folder are chosen once, so that they are the same after a restart.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from taskq.cli.command import Failure
+from taskq.cli.local.ports import choose_port, free_ports, take
+from taskq.cli.local.process import LOCAL_HOST, NodeProcess
+from taskq.cli.node.keys import hash_of
+from taskq.cli.terminal.output import note
+from taskq.client.network.credential import KEY_VARIABLE, Credential
+
+if TYPE_CHECKING:
+    from cluster.config import Config
+
+_PORTS = ("broker.port", "api.rest_port", "api.grpc_port", "monitoring.prometheus_port")
+
+
+class Service(NamedTuple):
+    """`config`: as the user gave it. `settings`: what overrides it at each start, by path."""
+
+    config: Config
+    settings: dict[str, Any]
+
+    def start(self, scratch: Path) -> NodeProcess:
+        """Starts the node."""
+        return NodeProcess("broker", scratch, self.settings, config=self.config.file)
+
+    def url(self, address: str) -> str:
+        """The URL of the node that serves at `address`. A certificate has the advertised name."""
+        if self.config.api.enable_tls:
+            return f"taskqs://{self.config.broker.advertise or address}"
+        return f"taskq://{address}"
+
+
+def plan_service(
+    file: Path | None, options: Mapping[str, Any], ends: contextlib.ExitStack, *, as_json: bool
+) -> Service:
+    """Reads and checks the configuration. `options`: the settings of the command line, by path.
+    The ports are reserved until `ends` ends. Raises Failure."""
+    from cluster.config import ConfigError, load_config
+
+    try:
+        config = load_config(file, os.environ, options)
+    except ConfigError as error:
+        raise Failure(str(error)) from None
+    settings = {**options, **_hosts(config), **_ports(config, options, ends)}
+    settings["persistence.data_dir"] = config.persistence.data_dir.absolute()
+    # If the keys are removed from the file, a restart must not open the ports to everybody.
+    settings["auth.enabled"] = config.auth.enabled
+    if not _is_set(config, "monitoring.json_logging"):
+        settings["monitoring.json_logging"] = as_json
+    if config.auth.enabled:
+        _check_key(config)
+    return Service(config, settings)
+
+
+def _is_set(config: Config, path: str) -> bool:
+    from cluster.config.checks import DEFAULT
+
+    return config.source(path) != DEFAULT
+
+
+def _hosts(config: Config) -> dict[str, str]:
+    from cluster.config.checks import is_open
+
+    if config.raft.enabled and not _is_set(config, "broker.host"):
+        raise Failure("With raft.enabled, set broker.host, so that other nodes can reach this one.")
+    host = config.broker.host if _is_set(config, "broker.host") else LOCAL_HOST
+    hosts = {
+        "broker.host": host,
+        "api.host": config.api.host or host,
+        # Metrics need no key, so they do not follow `broker.host` to the network.
+        "monitoring.host": config.monitoring.host or (LOCAL_HOST if is_open(host) else host),
+    }
+    for path, value in hosts.items():
+        if is_open(value) and not config.auth.enabled:
+            raise Failure(
+                f"{path} is {value} ({config.source(path)}), but without API keys this command"
+                f" listens only on {LOCAL_HOST}. Create a key with `taskq keys create --role"
+                " admin`, and set auth.enabled and auth.api_keys."
+            )
+    return hosts
+
+
+def _ports(
+    config: Config, options: Mapping[str, Any], ends: contextlib.ExitStack
+) -> dict[str, int]:
+    """Programs are configured with the broker's port, so no other one may replace it."""
+    ports: dict[str, int] = {path: attrgetter(path)(config) for path in _PORTS}
+    enabled = {"api.rest_port": config.api.enable_rest, "api.grpc_port": config.api.enable_grpc}
+    is_typed = "broker.port" in options or not _is_set(config, "broker.port")
+    if is_typed and not _is_set(config, "broker.host"):
+        choose_port(config.broker.port, ends)
+    for path, port in ports.items():
+        may_move = path != "broker.port" and enabled.get(path, True) and not _is_set(config, path)
+        if may_move and ([*ports.values()].count(port) > 1 or not take([port], ends)):
+            note(f"Port {port} is in use; using a free port (choose one with {path}).")
+            port = 0
+        ports[path] = port or free_ports(1, {*ports.values(), config.raft.port})[0]
+    return ports
+
+
+def _check_key(config: Config) -> None:
+    """A worker with a wrong key would be restarted for ever."""
+    try:
+        key = Credential(None, os.environ).now()
+    except ValueError as error:
+        raise Failure(str(error)) from None
+    hashes = {one.hash for one in config.auth.api_keys if one.role in ("worker", "admin")}
+    if key is None or hash_of(key) not in hashes:
+        raise Failure(
+            f"The worker needs a key: set {KEY_VARIABLE} to one of auth.api_keys with the role"
+            " admin, or worker if no task submits tasks."
+        )
