@@ -13,7 +13,7 @@ import yaml
 from cluster.config import load_config
 from deploy.k8s.chart.files import members
 from deploy.k8s.values_schema import values_file
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.deploy.rendering import RenderFailed
 from tests.integration.helm.charts import CHART, NEEDS_HELM, PRODUCTION, chart, pods
 
