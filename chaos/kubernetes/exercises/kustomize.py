@@ -20,7 +20,7 @@ from chaos.kubernetes.exercises.installation import (
     WRONG,
     Installation,
 )
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 
 # Their controllers are not installed, or the load takes their place.
 LEFT_OUT = (

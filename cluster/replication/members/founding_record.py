@@ -108,8 +108,8 @@ def claim_folder(folder: Folder, *, member: bool) -> None:
         raise OtherFolder(
             f"the data folder belongs to a single broker (cluster {identity.cluster_id}), and "
             "raft.peers names other nodes. To keep its tasks, start it once with only itself in "
-            "raft.peers, and then add the others with `taskq cluster add`. To join an existing "
-            "cluster, use an empty folder"
+            "raft.peers, and then add the others with `taskq cluster add NODE ADDRESS`. To join "
+            "an existing cluster, use an empty folder"
         )
     # The folder has no data yet: its log is created before the first answer to a client.
     folder.update_identity(with_record(identity, FoundingRecord()))

@@ -16,9 +16,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from taskq.cli.command import Failure
 from taskq.cli.local.ports import choose_port, free_ports, take
 from taskq.cli.local.process import LOCAL_HOST, NodeProcess
-from taskq.cli.node.keys import hash_of
 from taskq.cli.terminal.output import note
-from taskq.client.network.credential import KEY_VARIABLE, Credential
+from taskq.client.network.credential import KEY_VARIABLE, Credential, hash_of
 
 if TYPE_CHECKING:
     from cluster.config import Config

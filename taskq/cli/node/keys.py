@@ -6,7 +6,6 @@ import json
 import re
 import secrets
 import sys
-from hashlib import sha256
 from pathlib import Path
 
 import click
@@ -14,7 +13,7 @@ import click
 from taskq.cli.command import CommandGroup, Failure, Function, json_option
 from taskq.cli.private_file import write_private
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
-from taskq.client.network.credential import FILE_SIZE_MAX
+from taskq.client.network.credential import FILE_SIZE_MAX, hash_of
 from taskq.limits import NAME_PATTERN
 from taskq.roles import ROLES
 from taskq.text.encoding import NotText, decode
@@ -64,11 +63,6 @@ def _rights(function: Function) -> Function:
     )
     name = click.option("--name", callback=_name, help="Name of the key in logs.")
     return role(queues(name(function)))
-
-
-def hash_of(key: str) -> str:
-    """The hash of a key, as it stands in the configuration."""
-    return f"sha256:{sha256(key.encode()).hexdigest()}"
 
 
 def entry_of(digest: str, role: str, queues: str, name: str | None) -> dict[str, str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from hashlib import sha256
 
 from taskq.errors import ConnectionFailed
 from taskq.primitives.tracebacks import hides_variables
@@ -60,6 +61,11 @@ class Credential:
         if not key.isascii():
             raise ValueError(f"{where} contains no key")
         return _checked(key, where)
+
+
+def hash_of(key: str) -> str:
+    """The hash of a key, as it stands in the configuration."""
+    return f"sha256:{sha256(key.encode()).hexdigest()}"
 
 
 def _checked(key: str, where: str) -> str:

@@ -8,7 +8,7 @@ import pytest
 
 import taskq
 from taskq.cli.main import run
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.examples.conftest import PROGRAMS, Started
 from tests.unit.cli.documented import check
 from tests.waiting import until

@@ -14,7 +14,7 @@ import pytest
 import yaml
 
 import taskq
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.docs.conftest import DOCS, ROOT, reader
 from tests.integration.docs.page import Reader, blocks_of
 

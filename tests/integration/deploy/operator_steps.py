@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cluster.certificates.folder import issue
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.deploy.rendering import ROOT, Object, Objects, render
 
 TLS, CLIENTS = "taskq-tls", "taskq-clients"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster.config import load_config
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.deploy.operator_steps import CLIENTS, TLS, Prepared, prepared
 from tests.integration.deploy.pods import Pod
 from tests.integration.deploy.rendering import no_kubectl

@@ -13,7 +13,7 @@ import pytest
 
 import taskq
 from chaos.ports import free_port
-from taskq.cli.node.keys import hash_of
+from taskq.client.network.credential import hash_of
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import blocks_of
 
