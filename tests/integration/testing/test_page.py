@@ -1,4 +1,4 @@
-"""The snippets of docs/howto/testing.md, as they are written there."""
+"""The snippets of docs/howto/testing.md and its reference, as they are written there."""
 
 from __future__ import annotations
 
@@ -10,8 +10,10 @@ import pytest
 
 pytest_plugins = ["pytester"]
 
-PAGE = Path(__file__).parents[3] / "docs" / "howto" / "testing.md"
-SNIPPETS = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.S)
+DOCS = Path(__file__).parents[3] / "docs"
+PAGES = [DOCS / "howto" / "testing.md", DOCS / "testing-reference.md"]
+TEXT = "".join(page.read_text("utf-8") for page in PAGES)
+SNIPPETS = re.findall(r"```python\n(.*?)```", TEXT, re.S)
 
 
 def test_snippets(pytester: pytest.Pytester) -> None:
