@@ -1,4 +1,4 @@
-"""docs/schedules.md, followed by a reader who has a broker and `TASKQ_URL`."""
+"""docs/schedules.md and its reference, followed by a reader who has a broker and `TASKQ_URL`."""
 
 from __future__ import annotations
 
@@ -17,4 +17,5 @@ def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
     with serving_node(tmp_path / "node") as node:
         somebody = reader(PATH=beside(), TASKQ_URL=node.url)
         somebody.follow((DOCS / "schedules.md").read_text("utf-8"))
+        somebody.follow((DOCS / "schedules-reference.md").read_text("utf-8"))
     assert "python week.py" in somebody.commands
