@@ -1,4 +1,4 @@
-"""docs/flow-control.md, followed by a reader who has a broker."""
+"""docs/flow-control.md and its reference, followed by a reader who has a broker."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from tests.nodes import serving_node
 
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
-    page = (DOCS / "flow-control.md").read_text("utf-8").partition("## Documents")[0]
     with serving_node(tmp_path / "node") as node:
         somebody = reader(PATH=beside(), TASKQ_URL=node.url)
-        somebody.follow(page)
+        somebody.follow((DOCS / "flow-control.md").read_text("utf-8"))
+        somebody.follow((DOCS / "flow-control-reference.md").read_text("utf-8"))
     assert any(line.startswith("taskq worker ") for line in somebody.commands)
