@@ -40,4 +40,6 @@ def test_the_page(reader: Callable[..., Reader], url: str, name: str) -> None:
         page = page.replace("from django.tasks ", "from django_tasks ")
     somebody = reader(PATH=beside(), TASKQ_URL=url, **SERVERS)
     somebody.follow(page)
+    if name == "workflows":
+        somebody.follow((DOCS / "workflows-reference.md").read_text("utf-8"))
     assert any(re.search("taskq[ _]worker ", line) for line in somebody.commands)
