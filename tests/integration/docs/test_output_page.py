@@ -1,17 +1,21 @@
-"""docs/output.md, followed by a reader in an empty folder."""
+"""docs/output.md and its reference, followed by a reader who has a broker and `TASKQ_URL`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
 from tests.integration.docs.conftest import DOCS, beside
 from tests.integration.docs.page import Reader
+from tests.nodes import serving_node
 
 
 @pytest.mark.slow
-def test_the_page(reader: Callable[..., Reader]) -> None:
-    somebody = reader(PATH=beside())
-    somebody.follow((DOCS / "output.md").read_text("utf-8"))
+def test_the_page(reader: Callable[..., Reader], tmp_path: Path) -> None:
+    with serving_node(tmp_path / "node") as node:
+        somebody = reader(PATH=beside(), TASKQ_URL=node.url)
+        somebody.follow((DOCS / "output.md").read_text("utf-8"))
+        somebody.follow((DOCS / "output-reference.md").read_text("utf-8"))
     assert {"python listen.py", "python chapters.py"} <= set(somebody.commands)
