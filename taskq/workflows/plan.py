@@ -1,4 +1,4 @@
-"""The plan of a graph, which is its payload. `docs/graphs.md` describes the format.
+"""The plan of a graph, which is its payload. `docs/graphs-reference.md` describes the format.
 
     {"kwargs": {"parts": [{"name": "fetch", "args": ["a.png"], "step": "image"},
                           {"name": "thumb", "args": [{"$result": "image"}, 64]}]}}
