@@ -1,4 +1,4 @@
-"""Every snippet of docs/client.md runs as it stands."""
+"""Every snippet of docs/client.md and its reference runs as it stands."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from taskq.testing import Broker
 from tests.integration.client.scripted_node import ScriptedNode
 from tests.integration.client.test_blocking import ThreadedNode
 
-PAGE = Path(__file__).parents[3] / "docs" / "client.md"
-SNIPPETS = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
+DOCS = Path(__file__).parents[3] / "docs"
+PAGES = "".join((DOCS / name).read_text("utf-8") for name in ("client.md", "client-reference.md"))
+SNIPPETS = re.findall(r"^```python\n(.*?)^```$", PAGES, re.DOTALL | re.MULTILINE)
 # The scripted node cannot search.
 SEARCHING = next(place for place, one in enumerate(SNIPPETS) if "client.search" in one)
 
