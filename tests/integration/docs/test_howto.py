@@ -21,6 +21,8 @@ PAGES = {path.stem: path for path in (DOCS / "howto").glob("*.md") if path.stem 
 PAGES["workflows"] = DOCS / "workflows.md"
 PAGES["talking"] = DOCS / "talking.md"
 PAGES["agents"] = DOCS / "agents.md"
+PAGES["from-rq"] = DOCS / "from-rq-huey-dramatiq.md"
+PAGES["from-temporal"] = DOCS / "from-temporal-dbos.md"
 # Web servers take free ports. `taskq dev` has its page, which other tests switch off.
 SERVERS = {"FLASK_RUN_PORT": "0", "UVICORN_PORT": "0", "TASKQ_API__ENABLE_REST": "true"}
 
