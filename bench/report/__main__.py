@@ -22,7 +22,7 @@ from taskq.compiled import BUILD
 )
 @click.option("--again", is_flag=True, help="Also run parts that are done.")
 @click.option("--list", "is_listing", is_flag=True, help="Show the parts, and run none.")
-@click.option("--page", "is_page_only", is_flag=True, help="Only write RESULTS.md.")
+@click.option("--page", "is_page_only", is_flag=True, help="Only write RESULTS.md and its plot.")
 def main(*, names: tuple[str, ...], again: bool, is_listing: bool, is_page_only: bool) -> None:
     """Run the named benchmarks, or all, one after the other.
 

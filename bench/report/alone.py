@@ -29,11 +29,11 @@ OUTPUT_GOAL_MS = 100
 
 
 def _most(value: float, most: float, unit: str) -> Goal:
-    return f"{most:g} {unit}", value <= most
+    return f"at most {most:g} {unit}", value <= most
 
 
-def _least(ratio: float, least: float) -> Goal:
-    return f"{least:g} x", ratio >= least
+def _least(ratio: float, least: float, unit: str) -> Goal:
+    return f"at least {least:g} {unit}", ratio >= least
 
 
 def further(row: Row) -> Iterator[Line]:
@@ -42,7 +42,7 @@ def further(row: Row) -> Iterator[Line]:
     yield Line(
         "from a submit to the start of its run, at 1,000 tasks/s",
         ", ".join(f"{name} {ms:.1f} ms" for name, ms in delays.items()),
-        [_most(delays[name], most, "ms") for name, most in START_GOALS_MS.items()],
+        [_most(delays[name], most, f"ms at {name}") for name, most in START_GOALS_MS.items()],
     )
     conditions = {
         "large": "with claims of 100, not 10",
@@ -78,7 +78,7 @@ def loads(*rows: Row) -> Iterator[Line]:
     goals = [(_miss(row), False) for row in judged if is_missed(row)]
     if met_count := len(judged) - len(goals):
         goals.append((f"{met_count} of the {len(judged)} goals of `make bench`", True))
-    yield Line("a single node, without replication", "; ".join(figures), goals)
+    yield Line("the loads of `make bench`", f"on a single node: {'; '.join(figures)}", goals)
 
 
 def _miss(load: Row) -> str:
@@ -93,7 +93,7 @@ def where(*rows: Row) -> Iterator[Line]:
     whole = sum(row["us"].values())
     shares = sorted(row["us"].items(), key=lambda pair: -pair[1])
     yield Line(
-        f"shares of the processors' time in batches, {row['load']}",
+        f"processor time in batches, {row['load']}",
         "; ".join(f"{name.partition(':')[0]} {us / whole:.0%}" for name, us in shares),
     )
 
@@ -103,7 +103,10 @@ def flow(row: Row) -> Iterator[Line]:
         f"lanes and limits, against plain tasks; others beside {row['held']:,} tasks that are held",
         f"{row['lanes_ratio']:.2f} x the rate ({row['rated_ratio']:.2f} x with a `lane_rate`);"
         f" {row['held_cost']:.2f} x the time",
-        [_least(row["lanes_ratio"], LANES_GOAL), _most(row["held_cost"], HELD_GOAL, "x")],
+        [
+            _least(row["lanes_ratio"], LANES_GOAL, "x the rate in lanes"),
+            _most(row["held_cost"], HELD_GOAL, "x the time beside held tasks"),
+        ],
     )
 
 
@@ -113,7 +116,7 @@ def rest(row: Row) -> Iterator[Line]:
         f"REST {row['single_rate']:,} and {row['batch_rate']:,}/s, gRPC"
         f" {row['grpc_single_rate']:,} and {row['grpc_batch_rate']:,}/s;"
         f" {row['idle_ratio']:.2f} x the rate",
-        [_least(row["idle_ratio"], IDLE_GOAL)],
+        [_least(row["idle_ratio"], IDLE_GOAL, "x the rate beside the gateway")],
     )
 
 
@@ -121,7 +124,7 @@ def tenants(row: Row) -> Iterator[Line]:
     yield Line(
         "p99 of a tenant's REST requests beside a noisy tenant, on a single node",
         f"{row['beside_p99_ms']:.1f} ms, {row['ratio']:.2f} x its p99 alone",
-        [_most(row["ratio"], TENANTS_GOAL, "x")],
+        [_most(row["ratio"], TENANTS_GOAL, "x its p99 alone")],
     )
 
 
@@ -143,7 +146,7 @@ def waits(row: Row) -> Iterator[Line]:
             f"{ours[f'{kind}_1000_secs']:.1f} s, {ratio:.1f} x the time of 100"
             for kind, ratio in longer.items()
         ),
-        [_most(max(longer.values()), workflows.WAITS_GOAL, "x")],
+        [_most(max(longer.values()), workflows.WAITS_GOAL, "x the time of 100")],
     )
 
 
@@ -155,7 +158,10 @@ def sleepers(row: Row) -> Iterator[Line]:
     yield Line(
         f"{row['count']:,} sleeping workflows: a node's memory; a start after a kill",
         f"{memory:.0f} MiB; {median(starts):.1f} s, {longer:.2f} x that with waiting tasks",
-        [_most(memory, workflows.MEMORY_GOAL_MIB, "MiB"), _most(longer, 1, "x")],
+        [
+            _most(memory, workflows.MEMORY_GOAL_MIB, "MiB"),
+            _most(longer, 1, "x the time to start with waiting tasks"),
+        ],
     )
 
 
@@ -183,7 +189,10 @@ def readers(row: Row) -> Iterator[Line]:
 def backlog(row: Row) -> Iterator[Line]:
     memory = max(row[f"memory_{name}"] for name in ("filling", "at_rest", "claiming"))
     ratio, secs = row["claims_ratio"], row["restart_secs"]
-    goals = [_least(ratio, CLAIMS_GOAL), _most(secs, RESTART_GOAL_SECS, "s")]
+    goals = [
+        _least(ratio, CLAIMS_GOAL, "x a short queue's rate"),
+        _most(secs, RESTART_GOAL_SECS, "s to start"),
+    ]
     if most := MEMORY_GOALS.get((row["tasks"], row["size"])):
         goals.insert(0, _most(memory, most, "MiB"))
     queues = "one queue" if row["queues"] == 1 else f"{row['queues']:,} queues"
@@ -228,7 +237,7 @@ def stalls(row: Row) -> Iterator[Line]:
         f"the slowest submit beside {bursts}{row['dead']:,} deletions, listings and restarts;"
         f" {row['ids']} ids",
         f"{wait_ms} ms, {elections} elections, at {row['rate']:,} tasks/s",
-        [(f"{STALL_GOAL_MS} ms, no election", not elections and wait_ms <= STALL_GOAL_MS)],
+        [(f"at most {STALL_GOAL_MS} ms, no election", not elections and wait_ms <= STALL_GOAL_MS)],
     )
 
 
@@ -255,7 +264,7 @@ def kills(row: Row) -> Iterator[Line]:
         f"{row['due_times']:,} due times of {row['schedules']:,} schedules, {row['kills']} leaders"
         " killed",
         f"{row['missed']} missed, {row['doubled']} doubled",
-        [("none", not row["missed"] and not row["doubled"])],
+        [("none missed or doubled", not row["missed"] and not row["doubled"])],
     )
 
 
@@ -266,7 +275,7 @@ def outbox(row: Row) -> Iterator[Line]:
         " PostgreSQL",
         f"p50 {max(p50s):.1f} ms, p99 {max(p99s):.1f} ms; at least {min(row['backlog_rates']):,}/s"
         f" by a relay of {row['relay_mib']} MiB",
-        [_most(max(p99s), OUTBOX_GOAL_MS, "ms")],
+        [_most(max(p99s), OUTBOX_GOAL_MS, "ms at p99")],
     )
 
 

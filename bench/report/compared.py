@@ -32,7 +32,7 @@ def submits(row: Row) -> Iterator[Line]:
     yield Line(
         "one submit at a time, p50",
         f"{one[OURS]['p50_ms']:.2f} ms",
-        [(f"{ratio:.2f} x RabbitMQ, at most {peers.SUBMIT_GOAL} x", ratio <= peers.SUBMIT_GOAL)],
+        [_most(ratio, peers.SUBMIT_GOAL, "RabbitMQ")],
         _best(one, "p50_ms", "{:.2f} ms"),
     )
     yield Line(
@@ -46,13 +46,12 @@ def plain(row: Row) -> Iterator[Line]:
     figures = row["plain"]
     ours, celery = figures[OURS], _rivals(figures)[0]
     faster = median(ratios(each_run(ours, "submit_ms"), each_run(ours, "pipeline_submit_ms")))
-    text, is_met = _least(faster, peers.PIPELINE_GOAL)
     yield Line(
         "a loop of `submit()`, a worker with four processes, all results read",
         f"{ours['rate']:,.0f} tasks/s; {ours['pipeline_rate']:,.0f}/s in a pipeline",
         [
             _least(_against(figures, celery, "rate"), peers.LOOP_GOAL),
-            (f"the pipeline speeds submits up {text}", is_met),
+            _least(faster, peers.PIPELINE_GOAL, "the loop's submits, in a pipeline"),
         ],
         _best(figures, "rate", "{:,.0f}/s"),
     )
@@ -60,7 +59,7 @@ def plain(row: Row) -> Iterator[Line]:
     yield Line(
         "from `submit()` to its result, p50",
         f"{ours['trip_ms']:.1f} ms",
-        [(f"{ratio:.2f} x, at most {peers.TRIP_GOAL} x", ratio <= peers.TRIP_GOAL)],
+        [_most(ratio, peers.TRIP_GOAL, "Celery")],
         _best(figures, "trip_ms", "{:.1f} ms"),
     )
 
@@ -75,8 +74,7 @@ def workers(row: Row) -> Iterator[Line]:
         ("taskq_limit", "under a limit", 0.5),
     ):
         if name in rates:
-            ratio = rates[name] / rates[OURS]
-            goals.append((f"{text} {ratio:.2f} x, at least {goal} x", ratio >= goal))
+            goals.append(_least(rates[name] / rates[OURS], goal, f"the plain rate {text}"))
     others = sorted((one for one in rates if not one.startswith(OURS)), key=lambda one: -rates[one])
     rival = "; ".join(f"{name} {rates[name]:,.0f}/s" for name in others)
     yield Line(
@@ -99,18 +97,17 @@ def steps(row: Row) -> Iterator[Line]:
     yield Line(
         "one such workflow alone",
         f"{figures[OURS]['alone_ms']:.1f} ms",
-        [(f"{ratio:.2f} x DBOS, at most 1 x", ratio <= 1)],
+        [_most(ratio, 1, "DBOS")],
         _best(figures, "alone_ms", "{:.1f} ms"),
     )
 
 
 def fan_out(row: Row) -> Iterator[Line]:
     figures = row["figures"]
-    text, is_met = _least(_against(figures, _rivals(figures)[0], "rate"), workflows.FAN_OUT_GOAL)
     yield Line(
         "a fan-out of 1,000 tasks with a callback",
         f"{figures[OURS]['secs']:.2f} s",
-        [(f"faster by {text}", is_met)],
+        [_least(_against(figures, _rivals(figures)[0], "rate"), workflows.FAN_OUT_GOAL)],
         _best(figures, "secs", "{:.1f} s"),
     )
 
@@ -126,7 +123,7 @@ def talking(row: Row) -> Iterator[Line]:
         yield Line(
             what,
             form.format_map(figures[OURS]),
-            [(f"{ratio:.2f} x, at most 1 x", ratio <= 1)],
+            [_most(ratio, 1, "Temporal")],
             f"Temporal's {theirs}, on one SQLite: {form.format_map(figures[workflows.TEMPORAL])}",
         )
 
@@ -148,5 +145,9 @@ def _against(figures: Row, name: str, figure: str) -> float:
     return median(peers.against(figures, name, figure))
 
 
-def _least(ratio: float, least: float) -> Goal:
-    return f"{ratio:.{2 if ratio < 10 else 0}f} x, at least {least:g} x", ratio >= least
+def _least(ratio: float, least: float, of: str = "the best rival's rate") -> Goal:
+    return f"at least {least:g} x {of}; it is {ratio:.{2 if ratio < 10 else 0}f} x", ratio >= least
+
+
+def _most(ratio: float, most: float, rival: str) -> Goal:
+    return f"at most {most:g} x {rival}'s time; it is {ratio:.2f} x", ratio <= most

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
+from bench.peers.tables import OURS
 from bench.report.markdown import Line, Row, head, line
 from bench.report.parts import PARTS, release_of
 
+# The file of the plot, beside the page.
+PLOT = "rivals.svg"
 _WIDTH = 120
 # More commits than this are only counted.
 _COMMIT_COUNT_MAX = 3
+_MISSED = "**missed**"
 
 
 def page(results: Mapping[str, list[Row]], version: str) -> str:
@@ -33,7 +37,7 @@ def page(results: Mapping[str, list[Row]], version: str) -> str:
             missing.append(f"`{part.name}`")
     blocks = [
         f"# Benchmarks of taskq {version if is_release or not used else _versions(used)}",
-        _wrapped(f"{_verdict(one for _, one in lines)} {provenance(used)}") if used else "",
+        _wrapped(provenance(used)) if used else "",
         _wrapped(
             "Unless a line says otherwise, three nodes sync every write, payloads have 100 bytes,"
             " and servers and clients share the machine. A figure is the median of its runs, and a"
@@ -42,18 +46,8 @@ def page(results: Mapping[str, list[Row]], version: str) -> str:
             " [sizing](../docs/operations/sizing.md) and"
             " [Celery on taskq](../docs/celery-reference.md#beside-redis)."
         ),
-        _table(
-            ("part", "beside other systems", "taskq", "best rival", "goal"),
-            [
-                (name, one.what, one.figure, one.rival, _goals(one))
-                for name, one in lines
-                if one.rival
-            ],
-        ),
-        _table(
-            ("part", "no rival was measured", "taskq", "goal"),
-            [(name, one.what, one.figure, _goals(one)) for name, one in lines if not one.rival],
-        ),
+        *_figures(lines, used),
+        *_goals([one for _, one in lines]),
         _wrapped(f"Not measured on this version: {', '.join(missing)}.") if missing else "",
     ]
     return "\n\n".join(filter(None, blocks)) + "\n"
@@ -81,17 +75,42 @@ def _versions(rows: Iterable[Row]) -> str:
     return " and ".join(sorted({row["version"] for row in rows}))
 
 
-def _verdict(lines: Iterable[Line]) -> str:
-    met = [is_met for one in lines for _, is_met in one.goals]
-    return f"**{met.count(False)} of {len(met)} goals are missed.**"
+def _figures(lines: list[tuple[str, Line]], rows: list[Row]) -> Iterator[str]:
+    """`lines`: each with the name of its part."""
+    if compared := [(one.what, one.figure, one.rival, part) for part, one in lines if one.rival]:
+        yield "## Beside other systems"
+        yield f"![taskq and its best rivals in each load]({PLOT})"
+        yield _wrapped(
+            "RabbitMQ and NATS run three nodes, too. Redis and PostgreSQL run one server, which"
+            " syncs every write unless the line says otherwise."
+        )
+        yield _table(("measured", "taskq", "best rival", "part"), compared)
+        systems = sorted({pair for row in rows for pair in row.get("versions", {}).items()})
+        versions = (f"{name} ({number})" for name, number in systems if not name.startswith(OURS))
+        yield _wrapped(f"Versions: {'; '.join(versions)}.")
+    if alone := [(one.what, one.figure, part) for part, one in lines if not one.rival]:
+        yield "## taskq alone"
+        yield _table(("measured", "taskq", "part"), alone)
 
 
-def _goals(one: Line) -> str:
-    return "; ".join(f"{text}: {'met' if met else '**missed**'}" for text, met in one.goals)
+def _goals(lines: list[Line]) -> Iterator[str]:
+    rows = [
+        ("" if index else one.what, text, "met" if is_met else _MISSED)
+        for one in lines
+        for index, (text, is_met) in enumerate(one.goals)
+    ]
+    if rows:
+        yield "## Our own goals"
+        yield _wrapped(
+            "These are the project's targets for the figures above. Many ask for a lead over the"
+            " best rival, so taskq can be faster and still miss one."
+            f" **{sum(_MISSED in row for row in rows)} of {len(rows)} goals are missed.**"
+        )
+        yield _table(("measured", "goal", "outcome"), rows)
 
 
-def _table(titles: tuple[str, ...], rows: list[tuple[str, ...]]) -> str:
-    return "\n".join([*head(*titles), *(line(*cells) for cells in rows)]) if rows else ""
+def _table(titles: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    return "\n".join([*head(*titles), *(line(*cells) for cells in rows)])
 
 
 def _wrapped(text: str) -> str:

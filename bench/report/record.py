@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from bench.report.markdown import Row
-from bench.report.page import page
+from bench.report.page import PLOT, page
+from bench.report.plot import plot
 from chaos import stamp
 from taskq.compiled import BUILD
 
@@ -74,7 +75,9 @@ def save(name: str, *rows: Row) -> None:
 
 
 def write_page() -> None:
-    PAGE.write_text(page(results(), stamp.version()), "utf-8")
+    rows, version = results(), stamp.version()
+    PAGE.write_text(page(rows, version), "utf-8")
+    PAGE.with_name(PLOT).write_text(plot(rows, version), "utf-8")
 
 
 def _key(row: Row, same: Iterable[str]) -> tuple[Any, ...]:

@@ -7,6 +7,7 @@ import re
 import subprocess
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pytest
 import yaml
@@ -15,8 +16,9 @@ from click.testing import CliRunner
 from bench.report import __main__ as everything
 from bench.report import record
 from bench.report.markdown import Row
-from bench.report.page import page
+from bench.report.page import PLOT, page
 from bench.report.parts import PARTS
+from bench.report.plot import plot
 from bench.sizing.tables import with_tables
 from bench.stalls import questions
 from chaos import stamp
@@ -51,6 +53,20 @@ def results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_the_page_is_made_from_the_results() -> None:
     text = record.PAGE.read_text("utf-8")
     assert text == page(record.results(), stamp.version()), "out of date: make docs"
+    assert record.PAGE.with_name(PLOT).read_text("utf-8") == plot(record.results(), stamp.version())
+
+
+def test_the_plot_shows_the_best_rivals_to_scale_also_if_they_win() -> None:
+    times = {"taskq": 4, "slowest": 3, "A & B": 1, "second": 2}
+    submits = {"1": {name: {"p50_ms": ms} for name, ms in times.items()}}
+    results = {"peers": [{**LISTING, "part": "submits", "submits": submits}]}
+    bars = ElementTree.fromstring(plot(results, "1.2.0")).findall("{*}g/{*}g")
+    assert [(name.text, bar.get("width"), figure.text) for name, bar, figure in bars] == [
+        ("A & B", "37.5", "1.00 ms"),
+        ("second", "75.0", "2.00 ms"),
+        ("taskq", "150.0", "4.00 ms"),
+    ]
+    assert "taskq" not in plot(results, "1.3.0")
 
 
 @pytest.mark.parametrize(("version", "is_shown"), [("1.2.0", 1), ("1.2.0.dev0", 1), ("1.1.0", 0)])
@@ -69,17 +85,20 @@ def test_a_development_version_shows_a_figure_until_it_is_measured_again() -> No
     newer = {**load("batches of 100", 222, 1), "version": "1.3.0.dev0", "when": "2027-02-01 10:00"}
     text = page({**released, "results": [newer]}, "1.3.0.dev0")
     assert text.startswith("# Benchmarks of taskq 1.2.0 and 1.3.0.dev0\n")
-    assert re.search(r"\| listing \(1\.2\.0\) \|.*\| 12 ms \|", text)
-    assert re.search(r"\| loads \(1\.3\.0\.dev0\) \|.*222 tasks/s", text)
+    assert "| 12 ms | listing (1.2.0) |" in text
+    assert "222 tasks/s in batches of 100 | loads (1.3.0.dev0) |" in text
 
 
 def test_a_missed_goal_is_shown_and_counted() -> None:
     loads = [load("batches of 100", 30, 20), load("3 nodes: batches of 100", 11, 12)]
     slow = {**LISTING, "listing": {"by queue": [51, 1]}}
     text = page({"results": loads, "listing": [slow]}, "1.2.0")
-    assert "**2 of 3 goals are missed.**" in text
-    assert "| 51 ms | 50 ms: **missed** |" in text
-    assert "3 nodes: batches of 100, 0.92 x the goal's rate: **missed**" in text
+    figures, _, goals = text.replace("\n", " ").partition("## Our own goals")
+    assert "| 51 ms |" in figures
+    assert "missed" not in figures
+    assert "**2 of 3 goals are missed.**" in goals
+    assert "| at most 50 ms | **missed** |" in goals
+    assert "3 nodes: batches of 100, 0.92 x the goal's rate | **missed**" in goals
 
 
 def test_a_result_replaces_the_one_of_the_same_load(results: Path) -> None:
