@@ -33,7 +33,7 @@ modules of `taskq.contrib` are described on their own pages. Other names may cha
 - `Duration` is a number of seconds or a `timedelta`.
 - `TaskIdLike` is a `UUID`, its text or its 16 bytes.
 - Every method that sends a request may raise the errors in
-  [repeats and errors](client.md#repeats-and-errors).
+  [the reference of the client](client-reference.md#errors).
 
 This page is generated from the docstrings. After a change, run `make docs`.
 """

@@ -142,7 +142,7 @@ def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **k
     StepFailed.
 
     `step.options(max_retries=, backoff=, backoff_max=, timeout=, retry_on=, give_up_on=)` returns
-    the same function for steps with [options of their own](workflows.md#failures).
+    the same function for steps with [options of their own](workflows-reference.md#failures).
 
     Raises ValueError if the run has used the name before, TypeError if the result cannot be stored,
     and CancelRequested.

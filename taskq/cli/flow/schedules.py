@@ -160,7 +160,7 @@ def put_schedule(
     """Create or replace a schedule that submits TASK to QUEUE.
 
     The task has only the options of the flags. Those of @app.task or @app.workflow, such as
-    max_retries, timeout and unique, do not apply (docs/app.md).
+    max_retries, timeout and unique, do not apply (docs/functions.md).
 
     \b
     taskq schedules put report default shop.report --cron '30 2 * * *' --timezone Europe/Berlin
