@@ -33,6 +33,7 @@ def test_first_screen_says_what_matters() -> None:
     first_screen = "\n".join(README.splitlines()[:28])
     for words in ("make run", "make test", "pip install", "@app.task", "periodic", "@app.workflow"):
         assert words in first_screen
+    assert blocks_of(README)[0].body.startswith("pip install")
     program = next(block.body for block in blocks_of(README) if block.kind == "python")
     assert len([line for line in program.splitlines() if line]) <= 10
 
@@ -43,20 +44,11 @@ def test_it_is_short_and_promises_no_more_than_holds() -> None:
     assert "exactly " + "once" not in README.lower()
 
 
-def test_its_figures_are_those_of_the_results() -> None:
-    """A row repeats the page to which its first cell links, or else the benchmarks."""
-    number = r"\d+(?:[.,]\d+)*"
-    table = README.partition("| measured | taskq | best rival |\n")[2].partition("\n\n")[0]
-    rows = table.splitlines()[1:]
-    assert rows
-    for row in rows:
-        what, _, figures = row.partition(" | ")
-        link = re.search(r"\]\(([^#)]+)", what)
-        source = link[1] if link else "bench/RESULTS.md"
-        measured = re.findall(number, (ROOT / source).read_text("utf-8"))
-        stated = re.findall(rf"({number})(?:/s| m?s)", figures)
-        assert stated, row
-        assert set(stated) <= set(measured), f"copy the figures from {source}: {row}"
+def test_its_times_of_failover_are_those_of_the_results() -> None:
+    results = (ROOT / "chaos/RESULTS.md").read_text("utf-8")
+    measured = re.findall(r"leader (?:crash|pause), .*? gap: median ([\d,]+ ms)", results)
+    assert len(measured) == 2
+    assert re.findall(r"\*\*([\d,]+ ms)\*\*", README) == measured, "copy them to the README"
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
