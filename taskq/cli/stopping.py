@@ -45,6 +45,8 @@ class StopSignals:
         self._ignored = False
         # Whether a later signal has come. A clean-up that waits may look at it, and hurry.
         self.repeated = False
+        # Set by a SIGHUP that does not stop the command.
+        self.is_reload_asked = False
         self._before: dict[int, Any] = {}
         # Called instead of raising `Interrupted`, while an exception at any line would do harm.
         self._instead: Callable[[], object] | None = None
@@ -65,10 +67,11 @@ class StopSignals:
             signal.signal(number, handler)
 
     def _received(self, number: int, _: object) -> None:
+        if number == _HANG_UP and not self._heeds_hang_up():
+            self.is_reload_asked = True
+            return
         if self._ignored or self._number:
             self.repeated = True
-            return
-        if number == _HANG_UP and not self._heeds_hang_up():
             return
         self._number = number
         if self._instead is None:

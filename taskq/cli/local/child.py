@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import runpy
 import shutil
 import signal
 import sys
@@ -28,9 +29,16 @@ def broker(parent_pid: int, arguments: Sequence[str], scratch: str) -> None:
             shutil.rmtree(scratch, ignore_errors=True)
 
 
-def command_line(parent_pid: int, arguments: Sequence[str], _: str) -> None:
-    """Runs a `taskq` command that ends with its parent."""
+def worker(parent_pid: int, arguments: Sequence[str], _: str) -> None:
+    """Runs `taskq worker ...` or `manage.py ...`. SIGTERM drains it; a SIGINT then hurries it."""
     end_with_parent(parent_pid, signal.SIGTERM)
     from taskq.cli.main import run
+    from taskq.worker.executors.signals import COUNTED_ONCE
 
-    sys.exit(run(arguments))
+    COUNTED_ONCE.add(signal.SIGTERM)
+    if arguments[0] == "worker":
+        sys.exit(run(arguments))
+    script = os.path.abspath(arguments[0])
+    sys.argv = list(arguments)
+    sys.path.insert(0, os.path.dirname(script))
+    runpy.run_path(script, run_name="__main__")

@@ -120,7 +120,7 @@ def _start(
     arguments = ["worker", FUNCTION, f"--queue={QUEUE}", f"--concurrency={max(2, concurrency)}"]
     arguments += [f"--url={cluster.url}", "--name=demo", "--prefetch=20"]
     with stops.held():
-        worker = ChildProcess("command_line", arguments, scratch / "worker.log")
+        worker = ChildProcess("worker", arguments, scratch / "worker.log")
         ends.callback(worker.stop)
         ends.callback(stops.ignore)
     return cluster, worker

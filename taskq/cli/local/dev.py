@@ -49,7 +49,7 @@ def dev_command(
             # A node warns of what is meant here, such as an empty data folder.
             broker = start_broker(stops, ends, data, port, "error")
             _announce(events, rest=broker.wait_ready().get("rest"), url=broker.url, data=data)
-            arguments = [*(["--json"] if as_json else []), *arguments]
+            arguments = [*arguments, *(["--json"] if as_json else [])]
             reloader = Reloader(arguments, folders_of(target), events, stops, broker.url)
             ends.callback(reloader.stop)
             reloader.start()

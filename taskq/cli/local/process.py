@@ -10,6 +10,7 @@ import contextlib
 import importlib.util
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -61,7 +62,7 @@ def require_broker(what: str) -> None:
 class ChildProcess:
     """A child process. `log`: the file for its output; None: this process's standard error.
     `environment`: added to that of this process. `output`: without a log, another place for its
-    standard output."""
+    standard output. `folder`: its working folder."""
 
     def __init__(
         self,
@@ -71,6 +72,7 @@ class ChildProcess:
         scratch: Path | None = None,
         environment: Mapping[str, str] | None = None,
         output: IO[str] | None = None,
+        folder: str | None = None,
     ) -> None:
         self.log = log
         boot = [sys.path, entry, os.getpid(), list(arguments), str(scratch or "")]
@@ -84,6 +86,7 @@ class ChildProcess:
                 stdout=stream or output or sys.stderr,
                 stderr=stream,
                 env={**os.environ, **(environment or {})},
+                cwd=folder,
                 start_new_session=True,
             )
 
@@ -107,6 +110,11 @@ class ChildProcess:
         """Asks it to end."""
         if self._process.poll() is None:
             self._process.terminate()
+
+    def interrupt(self) -> None:
+        """Sends it SIGINT. On Windows, `terminate` has ended it already."""
+        if sys.platform != "win32":
+            self._process.send_signal(signal.SIGINT)
 
     def kill(self) -> None:
         """Kills it, as a crash would."""

@@ -17,7 +17,11 @@ from taskq.cli.command import Failure
 from taskq.cli.local.ports import choose_port, free_ports, take
 from taskq.cli.local.process import LOCAL_HOST, NodeProcess
 from taskq.cli.terminal.output import note
+from taskq.client import Client
+from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, parse_url
 from taskq.client.network.credential import KEY_VARIABLE, Credential, hash_of
+from taskq.commands import GetCluster
+from taskq.errors import ConnectionFailed
 
 if TYPE_CHECKING:
     from cluster.config import Config
@@ -41,12 +45,28 @@ class Service(NamedTuple):
             return f"taskqs://{self.config.broker.advertise or address}"
         return f"taskq://{address}"
 
+    def check_certificate(self, url: str) -> None:
+        """Raises Failure if TLS keeps the worker out, which would try again for ever."""
+        if not self.config.api.enable_tls:
+            return
+        try:
+            with Client(url, name="taskq up") as client:
+                client.call(GetCluster(stale=True))
+        except (ConnectionFailed, ValueError) as error:
+            raise Failure(
+                f"The worker cannot connect to {url}: {error}\nSet broker.advertise to a name in"
+                " the certificate, and TASKQ_CA_FILE to its authority."
+            ) from None
+
 
 def plan_service(
     file: Path | None, options: Mapping[str, Any], ends: contextlib.ExitStack, *, as_json: bool
 ) -> Service:
-    """Reads and checks the configuration. `options`: the settings of the command line, by path.
-    The ports are reserved until `ends` ends. Raises Failure."""
+    """Reads and checks the configuration, and puts the worker's part into the environment.
+
+    `options`: the settings of the command line, by path. The ports are reserved until `ends` ends.
+    Raises Failure.
+    """
     from cluster.config import ConfigError, load_config
 
     try:
@@ -60,7 +80,10 @@ def plan_service(
     if not _is_set(config, "monitoring.json_logging"):
         settings["monitoring.json_logging"] = as_json
     if config.auth.enabled:
-        _check_key(config)
+        _pass_on_key(config)
+    for name, value in config.worker:  # `taskq worker` reads no file
+        if _is_set(config, f"worker.{name}"):
+            os.environ[f"TASKQ_WORKER__{name.upper()}"] = str(value)
     return Service(config, settings)
 
 
@@ -110,15 +133,20 @@ def _ports(
     return ports
 
 
-def _check_key(config: Config) -> None:
-    """A worker with a wrong key would be restarted for ever."""
+def _pass_on_key(config: Config) -> None:
+    """Checks the worker's key, with which it would otherwise be restarted for ever."""
     try:
-        key = Credential(None, os.environ).now()
+        url_key = parse_url(os.environ.get(URL_VARIABLE) or URL_DEFAULT).key
+        key = Credential(url_key, os.environ).now()
     except ValueError as error:
         raise Failure(str(error)) from None
-    hashes = {one.hash for one in config.auth.api_keys if one.role in ("worker", "admin")}
-    if key is None or hash_of(key) not in hashes:
-        raise Failure(
-            f"The worker needs a key: set {KEY_VARIABLE} to one of auth.api_keys with the role"
-            " admin, or worker if no task submits tasks."
-        )
+    where = URL_VARIABLE if url_key else KEY_VARIABLE
+    if key is None:
+        raise Failure(f"The worker needs an API key: set {KEY_VARIABLE}.")
+    role = {one.hash: one.role for one in config.auth.api_keys}.get(hash_of(key))
+    if role is None:
+        raise Failure(f"The key in {where} is not one of auth.api_keys.")
+    if role not in ("worker", "admin"):
+        raise Failure(f"The key in {where} has the role {role}; the worker needs admin or worker.")
+    if url_key:  # the worker gets another URL, on a command line that everybody can read
+        os.environ[KEY_VARIABLE] = url_key

@@ -14,7 +14,13 @@ import click
 
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure, on_command_line
-from taskq.cli.local.app_worker import checked_target, start_worker, stop_worker
+from taskq.cli.local.app_worker import (
+    checked_target,
+    is_django,
+    start_worker,
+    stop_worker,
+    working_folder,
+)
 from taskq.cli.local.local_cluster import LocalCluster, nodes_in, status_of
 from taskq.cli.local.ports import (
     choose_port,
@@ -55,7 +61,9 @@ class _UpCommand(Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Reads the command line."""
         begins_with_app = bool(args) and not args[0].startswith("-")
-        ctx.ignore_unknown_options = begins_with_app or any(":" in word for word in args)
+        ctx.ignore_unknown_options = begins_with_app or any(
+            ":" in word or is_django(word) for word in args
+        )
         return super().parse_args(ctx, args)
 
 
@@ -113,6 +121,7 @@ def up_command(
     \b
     taskq up
     taskq up shop:app --concurrency 8
+    taskq up manage.py
     """
     worker = _worker_arguments(ctx, words)
     if config is not None and (count > 1 or not worker):
@@ -153,13 +162,12 @@ def _worker_arguments(ctx: click.Context, words: Sequence[str]) -> list[str]:
         raise click.UsageError("--reload is for development: use taskq dev.")
     checked_target(ctx, words)
     level = [f"--log-level={ctx.params['log_level']}"] if on_command_line("log_level") else []
-    return [*level, *(["--json"] if ctx.params["as_json"] else []), *words]
+    return [*words, *level, *(["--json"] if ctx.params["as_json"] else [])]
 
 
 def _closed_terminal() -> Callable[[], bool]:
     """A function that says whether the terminal of this process was closed since now. Only then
-    SIGHUP stops the nodes. Otherwise it means that files should be read again, and there are none.
-    """
+    SIGHUP stops the nodes. Otherwise it replaces the worker, if there is one."""
     from cluster.early_signals import has_terminal
 
     had_terminal = has_terminal()
@@ -240,9 +248,12 @@ def _run_service(
         ends.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
     served = broker.process.wait_ready()
     url = service.url(served["broker"])
+    service.check_certificate(url)
     tls = {"api_tls": config.api.enable_tls, "metrics_tls": config.monitoring.enable_tls}
     node = _node(raft.node_id, served, **tls)
     _announce(events, node, url, data, "" if raft.enabled else raft.node_id)
+    if (host := service.settings["broker.host"]) in ("0.0.0.0", "::"):
+        events.aside("node", f"It also listens on all other addresses of this machine ({host}).")
     look_at_broker = partial(_keep_running, events, stops, "node", broker)
     look = _add_worker(events, stops, ends, worker, url, look_at_broker)
     while True:
@@ -265,6 +276,9 @@ def _add_worker(
         # Only at the start: later the broker must go on accepting tasks, whatever was deployed.
         if not worker.short_lives and worker.process.status == exits.USAGE:
             raise Failure("The worker did not start.", exits.USAGE)
+        if stops.is_reload_asked:
+            stops.is_reload_asked = False
+            worker.process.terminate()
         _keep_running(events, stops, "worker", worker)
 
     def may_wait() -> bool:
@@ -272,7 +286,7 @@ def _add_worker(
         return not stops.repeated
 
     with stops.held():
-        worker = Supervised("worker", partial(start_worker, arguments, url))
+        worker = Supervised("worker", partial(start_worker, arguments, url, working_folder()))
         ends.callback(lambda: stop_worker(worker.process, may_wait))
     return look
 

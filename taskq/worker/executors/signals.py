@@ -9,6 +9,7 @@ import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from functools import cache
 from typing import Any
 
 from taskq.warning import warn_once
@@ -17,6 +18,9 @@ from taskq.warning import warn_once
 STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
+# Signals of which only the first counts. `taskq up` adds SIGTERM, which it passes on to its worker:
+# a service manager may have sent one to the worker, too.
+COUNTED_ONCE: set[int] = set()
 
 
 def warn_of_handlers() -> None:
@@ -58,7 +62,7 @@ def handled(stop: Callable[[], None], *, has_pool: bool) -> Iterator[None]:
             for number in (*numbers, signal.SIGPIPE, *[signal.SIGCHLD] * has_pool):
                 undo.callback(_restore, number, signal.getsignal(number))
             for number in numbers:
-                loop.add_signal_handler(number, stop)
+                loop.add_signal_handler(number, cache(stop) if number in COUNTED_ONCE else stop)
                 undo.callback(loop.remove_signal_handler, number)
             # By default, a write to a pool process or a node that has gone would end the worker.
             signal.signal(signal.SIGPIPE, signal.SIG_IGN)

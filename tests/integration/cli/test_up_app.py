@@ -2,6 +2,8 @@
 
 import json
 import os
+import shutil
+import signal
 import socket
 
 import pytest
@@ -9,7 +11,7 @@ import pytest
 import taskq
 from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
-from tests.integration.examples.conftest import PROGRAMS, Started
+from tests.integration.examples.conftest import EXAMPLES, PROGRAMS, Started
 from tests.unit.cli.documented import check
 from tests.waiting import until
 
@@ -34,13 +36,17 @@ def keys(role):
 
 @pytest.fixture
 def up(tmp_path):
-    (tmp_path / "app").mkdir()
+    (tmp_path / "first").mkdir()
+    (tmp_path / "app").symlink_to("first")
     (tmp_path / "app/shop.py").write_text(APP)
     started = []
 
     def start(*words):
-        command = [*PROGRAMS["taskq"], "up", *words, "--port=0", "--json", "--concurrency", "1"]
-        environment = os.environ | {"TASKQ_MONITORING__PROMETHEUS_PORT": "0"}
+        command = [*PROGRAMS["taskq"], "up", *words, "--port=0", "--json"]
+        environment = os.environ | {
+            "TASKQ_MONITORING__PROMETHEUS_PORT": "0",
+            "PWD": str(tmp_path / "app"),
+        }
         started.append(one := Started(command, tmp_path / "app", environment))
         one.printed('"ready"')
         (ready,) = [line for line in one.log.splitlines() if '"ready"' in line]
@@ -57,28 +63,58 @@ def child(process, entry):
 
 
 @pytest.mark.slow
-def test_it_restarts_what_dies_and_lets_running_tasks_finish(up, tmp_path):
-    process, url = up("shop:app")
+def test_it_restarts_what_dies(up, tmp_path):
+    process, url = up("shop:app", "--executor", "thread")
     source = tmp_path / "app/shop.py"
+    (tmp_path / "app/go").touch()
     process.printed("Tasks: shop.work")
     source.write_text("def (")
-    child(process, "command_line").kill()
-    process.printed("worker exited (status 2)")
+    child(process, "worker").kill()
     with taskq.Client(url) as client:
-        task_id = client.submit("default", b"", name="shop.work").id
-    source.write_text(APP)
+        handle = client.submit("default", b"", name="shop.work", delay=1)
+        child(process, "broker").kill()
+        process.printed("worker exited (status 2)")
+        source.write_text(APP)
+        assert handle.result(timeout=40) == b"7"
+    process.stop()
+
+
+@pytest.mark.slow
+def test_tasks_finish_after_a_sigterm_to_all_processes(up, tmp_path):
+    process, url = up("shop:app", "--concurrency", "1")
+    with taskq.Client(url) as client:
+        client.submit("default", b"", name="shop.work")
     process.printed("working")
-    child(process, "broker").kill()
-    until(lambda: process.log.count('"serving"') == 2)
     process.process.terminate()
     process.printed("waiting for running tasks")
-    child(process, "broker").kill()
+    for one in process.nodes():
+        one.terminate()
+    until(lambda: process.log.count('"serving"') == 2, within_secs=30)
     (tmp_path / "app/go").touch()
-    assert process.process.wait(40) == 0
+    assert process.process.wait(30) == 0
+    assert '"completed":1' in process.log.replace(" ", "")
 
-    process, url = up("shop:app")
-    with taskq.Client(url) as client:
-        assert (client.status(task_id).attempt, client.result(task_id, timeout=30)) == (1, b"7")
+
+@pytest.mark.slow
+def test_sighup_loads_the_next_release(up, tmp_path):
+    (tmp_path / "taskq.yaml").write_text("worker: {concurrency: 1}")
+    process, _ = up("shop:app", "--config", "../taskq.yaml", "--executor=thread")
+    process.printed("1 at a time")
+    (tmp_path / "second").mkdir()
+    (tmp_path / "second/shop.py").write_text(APP.replace("work(", "play("))
+    (tmp_path / "app").unlink()
+    (tmp_path / "app").symlink_to("second")
+    process.process.send_signal(signal.SIGHUP)
+    process.printed("Tasks: shop.play")
+    assert process.log.count('"serving"') == 1
+    process.stop()
+
+
+@pytest.mark.slow
+def test_a_django_project(up, tmp_path):
+    shutil.copytree(EXAMPLES / "django_signup", tmp_path / "app", dirs_exist_ok=True)
+    process, _ = up("manage.py", "--concurrency=1")
+    process.printed("Tasks: ")
     process.stop()
 
 
@@ -96,14 +132,16 @@ def test_an_app_that_cannot_be_loaded_ends_it(up, nodes):
         ("shop:app", {"TASKQ_BROKER__HOST": "0.0.0.0"}, 1, "without API keys"),
         ("shop:app", {"TASKQ_API__HOST": "::"}, 1, "api.host is ::"),
         ("shop:app", {"TASKQ_MONITORING__HOST": "example.com"}, 1, "without API keys"),
-        ("shop:app", keys("admin"), 1, "The worker needs a key"),
-        ("shop:app", keys("admin") | {"TASKQ_API_KEY": "other"}, 1, "The worker needs a key"),
-        ("shop:app", keys("viewer") | {"TASKQ_API_KEY": "key"}, 1, "The worker needs a key"),
+        ("shop:app", keys("admin"), 1, "needs an API key"),
+        ("shop:app", keys("admin") | {"TASKQ_API_KEY": "other"}, 1, "not one of"),
+        ("shop:app", keys("viewer") | {"TASKQ_URL": "taskq://key@a"}, 1, "role viewer"),
         ("shop:app --config missing.yaml", {}, 1, "missing.yaml"),
         ("shop:app --port BUSY", {}, 1, "in use"),
         ("shop:app --reload", {}, 2, "taskq dev"),
         ("shop:app --url taskq://127.0.0.1:1", {}, 2, "starts its own broker"),
         ("--config taskq.yaml", {}, 2, "taskq broker --config"),
+        ("shop:app --dat here", {}, 2, "--data"),
+        ("manage.py", {}, 2, "no file manage.py"),
         ("--node 3", {}, 2, "--nodes"),
     ],
 )
