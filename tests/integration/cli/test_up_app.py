@@ -69,10 +69,11 @@ def test_it_restarts_what_dies(up, tmp_path):
     (tmp_path / "app/go").touch()
     process.printed("Tasks: shop.work")
     source.write_text("def (")
+    broker = child(process, "broker")
     child(process, "worker").kill()
     with taskq.Client(url) as client:
         handle = client.submit("default", b"", name="shop.work", delay=1)
-        child(process, "broker").kill()
+        broker.kill()
         process.printed("worker exited (status 2)")
         source.write_text(APP)
         assert handle.result(timeout=40) == b"7"
