@@ -26,17 +26,17 @@ RUN build/bin/python -c "import tomllib; \
     print(*needed, sep='\n')" > needed.txt \
     && build/bin/pip install --constraint constraints.txt hatchling mypy setuptools msgpack
 
-# plyvel has wheels for x86-64 only. Elsewhere it is compiled, and LevelDB is put into the wheel, so
-# that the image below needs neither compiler nor library. PLYVEL_FROM_SOURCE=1 does so anywhere.
+# On Python 3.11, LevelDB's binding has wheels for x86-64 only. Elsewhere it is compiled, and LevelDB
+# is put into the wheel, so that the image needs no library. PLYVEL_FROM_SOURCE=1 does so anywhere.
 ARG PLYVEL_FROM_SOURCE=
-RUN mkdir wheels \
+RUN mkdir wheels && grep ^plyvel needed.txt > binding.txt \
     && { [ -z "$PLYVEL_FROM_SOURCE" ] \
         && build/bin/pip download --constraint constraints.txt --no-deps --only-binary :all: \
-            --dest wheels plyvel; } \
+            --dest wheels --requirement binding.txt; } \
     || { apt-get install --yes --no-install-recommends g++ libleveldb-dev python3-dev \
         && build/bin/pip install auditwheel patchelf setuptools wheel \
-        && build/bin/pip wheel --constraint constraints.txt --no-deps --no-binary plyvel \
-            --wheel-dir compiled plyvel \
+        && build/bin/pip wheel --constraint constraints.txt --no-deps --no-binary plyvel,plyvel-next \
+            --wheel-dir compiled --requirement binding.txt \
         && PATH="$PWD/build/bin:$PATH" auditwheel repair --wheel-dir wheels compiled/*.whl; }
 RUN build/bin/pip --python /opt/taskq/bin/python install \
     --constraint constraints.txt --find-links wheels --requirement needed.txt wheels/*.whl

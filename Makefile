@@ -11,7 +11,7 @@ WORKERS := $(shell n=$$(getconf _NPROCESSORS_ONLN); if [ $$n -lt 4 ]; then echo 
 # Runs a command where it reaches containers, if the engine has its own network namespace.
 NEAR_ENGINE := chaos/docker-engine.sh run
 
-# Helm, SeaweedFS and grpcurl, where `chaos/kubernetes/kubernetes.sh fetch` puts them.
+# Helm, SeaweedFS, grpcurl and actionlint, where `chaos/kubernetes/kubernetes.sh fetch` puts them.
 export PATH := $(PATH):$(or $(KUBERNETES_STATE),/var/tmp/kubernetes)/extras/bin
 
 .DEFAULT_GOAL := help
@@ -31,7 +31,7 @@ ifneq ($(PYTHON),)
 .PHONY: $(READY) $(RUNS)
 endif
 
-SET_UP_FROM := pyproject.toml constraints.txt .ci/setup .ci/system
+SET_UP_FROM := pyproject.toml constraints.txt .ci/setup
 $(READY): $(SET_UP_FROM)
 	@PYTHON="$(PYTHON)" sh .ci/setup
 $(RUNS): $(SET_UP_FROM)
@@ -119,7 +119,7 @@ test-later: $(READY) ## Run tests on a later day (DAYS=400 ahead; ARGS=tests for
 		-m "not root and not docker and not slow"
 
 .PHONY: test-leveldb
-test-leveldb: $(READY) ## Run the tests of the disk with this system's LevelDB (1 minute; compiles plyvel)
+test-leveldb: $(READY) ## Run the tests of the disk with the other build of LevelDB, and move a folder between both
 	@sh .ci/leveldb $(ARGS)
 
 .PHONY: test-lowest
@@ -149,6 +149,8 @@ lint: $(READY) ## Format, lint and types, also as macOS and Windows have them
 	@if command -v node >/dev/null; then \
 		PYRIGHT_PYTHON_IGNORE_WARNINGS=1 $(BIN)/pyright -p examples --pythonpath $(BIN)/python; \
 		else echo "pyright: SKIPPED, it needs Node.js"; fi
+	@if command -v actionlint >/dev/null; then actionlint .github/workflows/*.yml; \
+		else echo "actionlint: SKIPPED, it is not on PATH"; fi
 
 .PHONY: check
 check: lint ## Lint and unit tests: what must be green before a commit

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness.broker import Cluster
+from chaos.live.released import provide_plyvel
 
 ROOT = Path(__file__).parents[2]
 
@@ -19,6 +20,7 @@ def export(commit: str, folder: Path) -> Path:
     folder.mkdir()
     archive = subprocess.check_output(["git", "archive", commit, "taskq", "cluster"], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=folder, check=True)
+    provide_plyvel(folder)
     # Else each process may have to compile them.
     compileall.compile_dir(folder, quiet=1)
     return folder

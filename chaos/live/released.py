@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import subprocess
 import zipfile
+from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple
 
@@ -25,6 +26,7 @@ class Release(NamedTuple):
     def unpack(self, folder: Path) -> Path:
         """Writes this version to `folder`; see `upgrade.environment`. Raises NoHistory."""
         name_version(self.extract(folder, "taskq", "cluster"), self.version)
+        provide_plyvel(folder)
         return folder
 
     def extract(self, folder: Path, *paths: str) -> Path:
@@ -48,6 +50,12 @@ RELEASES = {
         Release("0.3.0", "7febf5cb", 3),
     )
 }
+
+
+def provide_plyvel(folder: Path) -> None:
+    """Puts an alias of plyvel-next into `folder`, if needed: up to 0.3.0, nodes import `plyvel`."""
+    if find_spec("plyvel") is None:
+        (folder / "plyvel.py").write_text("from plyvel_next import *\n", "utf-8")
 
 
 def name_version(folder: Path, version: str) -> None:

@@ -38,7 +38,8 @@ IMPURE = {
 # Third-party systems and the only places that may know them.
 DOORS = {
     "botocore": "taskq/backup/s3_service.py",
-    "plyvel": "cluster/storage/",
+    "plyvel": "cluster/storage/leveldb/binding.py",
+    "plyvel_next": "cluster/storage/leveldb/binding.py",
     "pysyncobj": "cluster/replication/",
     "grpc": "cluster/gateway/grpc/",
     "opentelemetry": "taskq/telemetry/",
@@ -458,7 +459,7 @@ GOOD = [
     ("taskq/client/shell.py", "import asyncio\nfrom taskq.protocol.frame import Frame"),
     ("taskq/worker/plain.py", "try:\n    import psutil\nexcept ImportError:\n    psutil = None"),
     ("taskq/cli/local/up.py", "def up():\n    from cluster.node import main\n    main()"),
-    ("cluster/storage/log.py", "import plyvel"),
+    ("cluster/storage/leveldb/binding.py", "import plyvel"),
     ("cluster/gateway/grpc/interface.py", "import grpc.aio"),
     ("cluster/replication/driver.py", "import pysyncobj.syncobj"),
     ("taskq/client/shell.py", "from taskq.telemetry.points import sending"),

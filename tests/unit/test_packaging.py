@@ -6,6 +6,7 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
 import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -19,12 +20,32 @@ MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 
 def pinned() -> dict[str, str]:
     lines = (ROOT / "constraints.txt").read_text("utf-8").splitlines()
-    pairs = [line.split("==") for line in lines if line and not line.startswith("#")]
+    pairs = [
+        line.partition(";")[0].split("==") for line in lines if line and not line.startswith("#")
+    ]
     return {canonicalize_name(name): version for name, version in pairs}
 
 
 def test_the_foundations_are_pinned_exactly() -> None:
-    assert {"plyvel==1.5.1", "pysyncobj==0.3.17"} <= set(EXTRAS["broker"])
+    pins = {line.partition(";")[0] for line in EXTRAS["broker"]}
+    assert {"plyvel==1.5.1", "plyvel-next==2.1.2", "pysyncobj==0.3.17"} <= pins
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "with_fork"),
+    [
+        ("linux", "x86_64", {"3.13", "3.14"}),
+        ("linux", "aarch64", {"3.12", "3.13", "3.14"}),
+        ("darwin", "x86_64", {"3.12", "3.13", "3.14"}),
+        ("darwin", "arm64", {"3.12", "3.13", "3.14"}),
+    ],
+)
+def test_each_platform_gets_one_binding_of_leveldb(system, machine, with_fork) -> None:
+    bindings = [Requirement(line) for line in EXTRAS["broker"] if line.startswith("plyvel")]
+    for python in ("3.11", "3.12", "3.13", "3.14", "3.15"):
+        platform = {"python_version": python, "sys_platform": system, "platform_machine": machine}
+        chosen = [one.name for one in bindings if one.marker.evaluate(platform)]
+        assert chosen == ["plyvel-next" if python in with_fork else "plyvel"]
 
 
 def test_uvicorn_is_bounded_at_the_version_that_is_tested() -> None:
@@ -49,7 +70,8 @@ def test_every_requirement_has_a_known_good_version_that_fits() -> None:
     versions = pinned()
     for requirement in map(Requirement, lines):
         version = versions[canonicalize_name(requirement.name)]
-        assert requirement.specifier.contains(version), requirement
+        if not requirement.marker or requirement.marker.evaluate({"sys_platform": "linux"}):
+            assert requirement.specifier.contains(version), requirement
 
 
 def test_hooks_run_what_make_check_runs() -> None:

@@ -17,11 +17,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol
 
-import plyvel
-
 from cluster.storage.errors import DataDamaged, FolderGone, StorageError, StorageFailed
 from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.folder.held_folder import HeldDatabase
+from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.manifest import read_manifest, table_path
 from cluster.storage.leveldb.table import check_table
 

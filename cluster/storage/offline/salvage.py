@@ -14,11 +14,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import plyvel
-
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.folder.files import discard_unfinished, is_there
 from cluster.storage.leveldb.batches import PREFIX, STOP, batch_number, check_format
+from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.manifest import live_logs, read_manifest, table_path
 from cluster.storage.leveldb.wal import frame_records, readable_records

@@ -30,7 +30,7 @@ POLL_SECS = 0.02
 LOCAL_HOST = "127.0.0.1"
 # The modules that a node needs, by the names of their distributions in the extra [broker].
 BROKER_MODULES = {
-    "plyvel": "plyvel",
+    "plyvel": "plyvel_next" if importlib.util.find_spec("plyvel_next") else "plyvel",
     "pysyncobj": "pysyncobj",
     "pydantic": "pydantic",
     "pyyaml": "yaml",

@@ -13,12 +13,12 @@ from contextlib import closing
 from pathlib import Path
 
 import httpx
-import plyvel
 import pytest
 
 import taskq
 from chaos.live.cluster import LiveCluster
 from chaos.ports import free_port
+from cluster.storage.leveldb.binding import plyvel
 from taskq.functions.encryption import seal_spec
 from tests.integration.app.lab import Lab
 from tests.integration.app.test_released_with_workflows import environment_of

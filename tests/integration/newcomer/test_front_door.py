@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[3]
-FRONT = ("Makefile", ".ci/setup", ".ci/system", "pyproject.toml", "constraints.txt")
+FRONT = ("Makefile", ".ci/setup", "pyproject.toml", "constraints.txt")
 
 
 @pytest.fixture
@@ -58,6 +58,33 @@ def test_a_python_that_is_none_is_named(clone: Path) -> None:
     assert "PYTHON=/nowhere/python3 does not start" in done.stderr
     assert "make PYTHON=/path/to/python3.12" in done.stderr
     assert not (clone / ".venv").exists()
+
+
+@pytest.mark.parametrize(
+    ("system", "pythons", "said"),
+    [
+        ("Linux x86_64", [], "No usable Python found"),
+        ("Linux x86_64", ["bin/python3.11", "bin/python3.13"], "with Python 3.11"),
+        ("Linux x86_64", ["bin/python3.29"], "with Python 3.29"),
+        ("Darwin arm64", ["bin/python3.11", "bin/python3.13"], "with Python 3.13"),
+        ("Linux aarch64", ["bin/python3.11", "versions/3.12.1/bin/python3.12"], "with Python 3.12"),
+        ("Linux aarch64", ["bin/python3.11"], "with Python 3.11"),
+    ],
+)
+def test_a_python_that_needs_no_compiler_is_preferred(
+    clone: Path, tmp_path: Path, monkeypatch, system: str, pythons: list[str], said: str
+) -> None:
+    """These Pythons only print their version, so the set-up ends after its choice."""
+    programs = {"bin/uname": system} | {path: path.rpartition("python")[2] for path in pythons}
+    for path, output in programs.items():
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / path).write_text(f"#!/bin/sh\necho {output}\n")
+        (tmp_path / path).chmod(0o755)
+    for name in ("cat", "dirname", "getconf", "grep", "head", "make", "mkdir", "rm", "sh"):
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
+    monkeypatch.setenv("PYENV_ROOT", str(tmp_path))
+    done = make(clone, "run", path=str(tmp_path / "bin"))
+    assert said in done.stdout + done.stderr
 
 
 def test_what_is_set_up_is_not_set_up_again(clone: Path) -> None:

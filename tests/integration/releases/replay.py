@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import NamedTuple
 from xml.etree import ElementTree
 
-from chaos.live.released import Release
+from chaos.live.released import Release, provide_plyvel
 
 PACKAGES = ("taskq", "cluster")
 # Every interpreter of the environment imports this at its start. Pages run without PYTHONPATH.
@@ -141,6 +141,7 @@ class Replay:
         venv.create(folder, symlinks=True)
         python = folder / "bin/python"
         (site,) = folder.glob("lib/*/site-packages")
+        provide_plyvel(site)
         (site / "witness.py").write_text(WITNESS.format(packages=PACKAGES, log=str(self._imports)))
         libraries = sysconfig.get_path("purelib")
         (site / "code.pth").write_text(f"{self._code}\n{libraries}\nimport witness\n")

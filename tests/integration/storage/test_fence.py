@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import plyvel
-
 from cluster.storage.leveldb.batches import FENCE
+from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
 

@@ -1,0 +1,36 @@
+"""A data folder moves between the two builds of LevelDB. That takes two environments, so only
+`make test-leveldb` collects this file. It names the second one in OTHER_PYTHON."""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from pathlib import Path
+
+from chaos.live.node import LiveNode
+from taskq import Client
+from tests.nodes import bring_up
+
+
+def test_a_folder_moves_both_ways_after_a_stop_and_after_a_crash(tmp_path: Path) -> None:
+    one, other = sys.executable, os.environ["OTHER_PYTHON"]
+    payloads, has_fork = {}, []
+    with LiveNode(tmp_path) as node:
+        # A start turns write-ahead files into tables, so each build reads both kinds of the other.
+        turns = (one, node.terminate), (other, node.terminate), (one, node.kill), (other, node.kill)
+        for python, end in turns:
+            node.program[0] = python
+            bring_up(node)
+            has_fork.append("plyvel_next" in Path(f"/proc/{node.pid}/maps").read_text())
+            with Client(node.url) as client:
+                for _ in range(20):
+                    payload = random.randbytes(50_000)  # more than one block of a file
+                    payloads[client.submit("move", payload).id] = payload
+            end()
+        assert has_fork[0] != has_fork[1]
+        assert len({table.parent for table in node.folder.rglob("*.ldb")}) == 2
+        node.program[0] = one
+        bring_up(node)
+        with Client(node.url) as client:
+            assert {id_: client.status(id_).payload for id_ in payloads} == payloads
