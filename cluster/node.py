@@ -407,7 +407,8 @@ def note_build() -> None:
         host_log.info("this node runs pure Python", why=BUILD.reason)
     else:
         host_log.warning(
-            f"this node runs pure Python, at about half the rate: run `{COMMAND}`, and restart it",
+            "this node runs pure Python, at about half the rate: install a compiled wheel or run"
+            f" `{COMMAND}`, and restart it",
             why=BUILD.reason,
             environment=sys.prefix,
         )

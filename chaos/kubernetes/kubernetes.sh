@@ -62,8 +62,8 @@ fetch() {
     mkdir -p "$STATE"
     [ -x "$TOOLS/bin/kubelet" ] || micromamba create -q -y -p "$TOOLS" -c conda-forge \
         "kubernetes-server$pin" "kubernetes-node$pin" "kubernetes-client$pin" etcd coredns >&2
-    [ -x "$EXTRAS/bin/grpcurl" ] ||
-        micromamba create -q -y -p "$EXTRAS" -c conda-forge kubernetes-helm seaweedfs grpcurl >&2
+    [ -x "$EXTRAS/bin/actionlint" ] ||
+        micromamba create -q -y -p "$EXTRAS" -c conda-forge kubernetes-helm seaweedfs grpcurl actionlint >&2
     if ! dpkg -s "${wanted[@]}" >/dev/null 2>&1; then
         apt-get update -q >&2
         DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends \

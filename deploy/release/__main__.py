@@ -11,31 +11,32 @@ import click
 
 from deploy.release.checksums import SUMS, deliver
 from deploy.release.parts import Parts
-from deploy.release.programs import ReleaseFailed, lack_of_docker, lack_of_helm, run
+from deploy.release.programs import (
+    ReleaseFailed,
+    lack_of_compiler,
+    lack_of_docker,
+    lack_of_helm,
+    run,
+)
 from deploy.release.versions import problems_of, version_of
-from taskq.compiled.tools import CannotCompile, check_system
 
 ROOT = Path(__file__).parents[2]
 # In the order in which they are made, the quick ones first.
-PARTS: dict[str, Callable[[Parts], Path]] = {
+PARTS: dict[str, Callable[[Parts], Iterator[Path]]] = {
     "sdist": Parts.sdist,
     "chart": Parts.chart,
-    "pure": lambda parts: parts.wheel("pure"),
-    "compiled": lambda parts: parts.wheel("compiled"),
+    "pure": Parts.pure,
+    "compiled": Parts.compiled,
     "image": Parts.image,
 }
 
 
-def _lack_of_compiler() -> str:
-    try:
-        check_system()
-    except CannotCompile as error:
-        return str(error)
-    return ""
-
-
 def _missing_programs(names: list[str]) -> Iterator[str]:
-    checks = {"chart": lack_of_helm, "compiled": _lack_of_compiler, "image": lack_of_docker}
+    checks: dict[str, Callable[[], str]] = {
+        "chart": lack_of_helm,
+        "compiled": lambda: lack_of_compiler(ROOT),
+        "image": lack_of_docker,
+    }
     lacks = {name: why for name in names if name in checks and (why := checks[name]())}
     for name, why in lacks.items():
         yield f"{name}: {why}"
@@ -68,16 +69,16 @@ def main(wanted: tuple[str, ...], out: Path, dirty: bool) -> None:
     problems = [*problems_of(ROOT), *(() if dirty else _uncommitted()), *_missing_programs(names)]
     if problems:
         raise ReleaseFailed("\n    ".join(["nothing was built:", *problems]))
+    began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="taskq-release-") as work:
         parts, files = Parts(ROOT, version_of(ROOT), Path(work)), []
         for name in names:
-            click.echo(f"{name:<9}", nl=False)
-            began = time.monotonic()
-            files.append(PARTS[name](parts))
-            size = f"{files[-1].stat().st_size / 1e6:.2f} MB"
-            click.echo(f"{files[-1].name} ({size}, {time.monotonic() - began:.0f} s)")
+            for file in PARTS[name](parts):
+                click.echo(f"{name:<9}{file.name} ({file.stat().st_size / 1e6:.2f} MB)")
+                files.append(file)
         deliver(files, out)
-    click.echo(f"The files and {SUMS} are in {out}. Nothing was published.")
+    took = time.monotonic() - began
+    click.echo(f"The files and {SUMS} are in {out}, after {took:.0f} s. Nothing was published.")
 
 
 if __name__ == "__main__":

@@ -4,26 +4,36 @@ from __future__ import annotations
 
 import gzip
 import json
+import os
+import platform
 import shutil
 import subprocess
 import sys
-import venv
+import tempfile
+import time
+from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.release.programs import ReleaseFailed, run
+import click
+
+from deploy.release.programs import ReleaseFailed, interpreters, run
 from deploy.release.versions import CHART
 
 TRIAL = Path(__file__).with_name("trial.py")
-# In the development environment, whose tools have the versions of constraints.txt.
-_BUILD = (sys.executable, "-P", "-m", "build", "--no-isolation")
+# The development environment, whose tools have the versions of constraints.txt.
+_TOOLS = Path(sys.executable).parent
+_UV = str(_TOOLS / "uv")
+_BUILD = (_UV, "build", "--build-constraints", "constraints.txt")
+# auditwheel refuses a wheel that needs a newer glibc, whichever this machine has.
+_MANYLINUX = f"manylinux_2_17_{platform.machine()}"
 _TWINE = (sys.executable, "-P", "-m", "twine", "check", "--strict")
 
 
 class Parts:
     """The files of `version` of the sources at `root`. `work` is an empty folder outside of them.
 
-    Each public method returns the file that it has made below `work`, and raises ReleaseFailed.
-    `sdist` comes first.
+    Each public method yields the files that it makes in `work`, and raises ReleaseFailed.
+    `sdist` comes first, and `pure` before `compiled`, whose wheels installers would prefer.
     """
 
     def __init__(self, root: Path, version: str, work: Path) -> None:
@@ -31,60 +41,92 @@ class Parts:
         self._name = f"taskq_cluster-{version}"
         self._sdist = work / f"{self._name}.tar.gz"
 
-    def sdist(self) -> Path:
+    def sdist(self) -> Iterator[Path]:
         """The sources, with tests, pages and manifests."""
-        run(*_BUILD, "--sdist", "--outdir", self._work, self._root, folder=self._work)
+        run(*_BUILD, "--sdist", "--out-dir", self._work, folder=self._root)
         run(*_TWINE, self._sdist, folder=self._work)
-        return self._sdist
+        yield self._sdist
 
-    def wheel(self, build: str) -> Path:
-        """The "pure" or "compiled" wheel, tried in a new environment."""
-        home = self._work / build
-        run(*_BUILD, "--wheel", "--outdir", home, folder=self._sources(build), TASKQ_BUILD=build)
-        (wheel,) = home.glob("*.whl")
-        if wheel.name.endswith("-py3-none-any.whl") != (build == "pure"):
-            raise ReleaseFailed(f"{wheel.name} is not the name of a {build} wheel")
-        run(*_TWINE, wheel, folder=home)
-        venv.create(home / "environment", symlinks=True)
-        python = home / "environment/bin/python"
-        pip = (sys.executable, "-P", "-m", "pip", "--python", python)
-        # Without constraints.txt: a user gets the newest version of each dependency.
-        run(*pip, "install", "--no-compile", f"{wheel}[broker]", folder=home)
-        shutil.copy(TRIAL, home)
-        self._judge(wheel.name, build, run(python, TRIAL.name, folder=home))
-        return wheel
+    def pure(self) -> Iterator[Path]:
+        """The wheel that installers take where no compiled one fits."""
+        wheel = Path(shutil.move(self._build("pure", sys.executable), self._work))
+        yield wheel
+        self._try(wheel, "pure", sys.executable)
 
-    def image(self) -> Path:
+    def compiled(self) -> Iterator[Path]:
+        """A manylinux wheel for each supported Python."""
+        for python in interpreters(self._root):
+            built = self._build("compiled", python)
+            repair = ("repair", "--plat", _MANYLINUX, "--only-plat", "--wheel-dir", "repaired")
+            path = f"{_TOOLS}{os.pathsep}{os.environ['PATH']}"  # it looks for patchelf there
+            run(_TOOLS / "auditwheel", *repair, built, folder=built.parent, PATH=path)
+            (repaired,) = built.parent.glob("repaired/*.whl")
+            wheel = Path(shutil.move(repaired, self._work))
+            yield wheel
+            self._try(wheel, "compiled", python)
+
+    def image(self) -> Iterator[Path]:
         """The image, as `docker load` reads it. It also stays in the engine, as taskq:VERSION."""
         tag = f"taskq:{self._version}"
-        run("sh", ".ci/image", tag, folder=self._sources("image"))
+        run("sh", ".ci/image", tag, folder=self._sources())
         closed = ("--network=none", "--read-only", "--cap-drop=ALL", "--tmpfs=/tmp")
         script = f"cat >{TRIAL.name} && exec python {TRIAL.name}"
         command = ("docker", "run", "--rm", "--interactive", *closed, tag, "sh", "-c", script)
         said = run(*command, folder=self._work, stdin=TRIAL.read_text("utf-8"))
         self._judge(tag, "compiled", said)
         inspect = ("docker", "image", "inspect", "--format={{.Os}}-{{.Architecture}}", tag)
-        platform = run(*inspect, folder=self._work).strip()
-        saved = self._work / f"taskq-{self._version}-image-{platform}.tar.gz"
+        system = run(*inspect, folder=self._work).strip()
+        saved = self._work / f"taskq-{self._version}-image-{system}.tar.gz"
         _save(tag, saved)
-        return saved
+        yield saved
 
-    def chart(self) -> Path:
+    def chart(self) -> Iterator[Path]:
         """The Helm chart. The package is what is linted, so a file that it lacks is noticed."""
-        run("helm", "package", CHART, "--destination", self._work, folder=self._sources("chart"))
-        chart = self._work / f"taskq-{self._version}.tgz"
+        run("helm", "package", CHART, "--destination", self._work, folder=self._sources())
+        (chart,) = self._work.glob("taskq-*.tgz")
         run("helm", "lint", "--strict", chart, folder=self._work)
         manifests = run("helm", "template", "taskq", chart, folder=self._work)
         if f"taskq:{self._version}" not in manifests:
             raise ReleaseFailed(f"{chart.name} does not run the image taskq:{self._version}")
-        return chart
+        yield chart
 
-    def _sources(self, part: str) -> Path:
-        """The sdist, unpacked for this part alone: a build leaves files among its sources."""
-        home = self._work / part
-        home.mkdir()
+    def _folder(self) -> Path:
+        return Path(tempfile.mkdtemp(dir=self._work))
+
+    def _sources(self) -> Path:
+        """The sdist, unpacked for one file alone: a build leaves files among its sources."""
+        home = self._folder()
         run("tar", "-xzf", self._sdist, folder=home)
         return home / self._name
+
+    def _build(self, build: str, python: str) -> Path:
+        sources = self._sources()
+        run(*_BUILD, "--wheel", "--python", python, folder=sources, TASKQ_BUILD=build)
+        (wheel,) = sources.glob("dist/*.whl")
+        return wheel
+
+    def _try(self, wheel: Path, build: str, python: str) -> None:
+        """Installs taskq as a user would: by name, among all files so far, and with the newest
+        dependencies. PATH has no compiler, and no cache has anything that was compiled before."""
+        run(*_TWINE, wheel, folder=self._work)
+        wanted = f"taskq-cluster[broker]=={self._version}"
+        options = ("--no-cache-dir", "--find-links", self._work)
+        installers: dict[str, tuple[list[str], list[str]]] = {
+            "pip": ([python, "-m", "venv"], ["pip", "install"]),
+            "uv": ([_UV, "venv", "--python", python], [_UV, "pip", "install"]),
+        }
+        for name, (create, install) in installers.items():
+            home = self._folder()
+            shutil.copy(TRIAL, home)
+            path = str(home / ".venv/bin")
+            began = time.monotonic()
+            run(*create, ".venv", folder=home)
+            run(*install, *options, wanted, folder=home, PATH=path)
+            installed = time.monotonic()
+            self._judge(wheel.name, build, run("python", TRIAL.name, folder=home, PATH=path))
+            times = f"{installed - began:.0f} s, trial {time.monotonic() - installed:.0f} s"
+            click.echo(f"{'':<9}installed by {name} in {times}")
+            shutil.rmtree(home)
 
     def _judge(self, name: str, build: str, said: str) -> None:
         wanted = {

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import os
+import platform
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import click
 
+from deploy.release.versions import pythons_of
+from taskq.compiled.tools import CannotCompile, check_system
+
 _SHOWN_LINE_COUNT = 25
-# These would let a program see the work tree, the caller's cluster or the caller's choice of build.
-_OUR_VARIABLES = ("TASKQ", "PYTHON", "VIRTUAL_ENV")
+# These would let a program see the work tree, the caller's cluster, environment or build.
+_OUR_VARIABLES = ("TASKQ", "PYTHON", "VIRTUAL_ENV", "CONDA_PREFIX")
 
 
 class ReleaseFailed(click.ClickException):
@@ -38,6 +43,23 @@ def run(*words: str | Path, folder: Path, stdin: str = "", **variables: str) -> 
         title = f"`{shlex.join(command)}` ended with exit code {done.returncode}:"
         raise ReleaseFailed("\n    ".join([title, *lines]))
     return done.stdout
+
+
+def interpreters(root: Path) -> list[str]:
+    """The path of each Python that the sources at `root` support. Raises ReleaseFailed."""
+    return [run("sh", ".ci/python", version, folder=root).strip() for version in pythons_of(root)]
+
+
+def lack_of_compiler(root: Path) -> str:
+    """Why not all compiled wheels can be built; empty if they can."""
+    if (sys.platform, platform.machine()) != ("linux", "x86_64"):
+        return "it needs Linux on x86-64. The release workflow builds the wheels of other platforms"
+    try:
+        check_system()
+        interpreters(root)
+    except (CannotCompile, ReleaseFailed) as error:
+        return str(error)
+    return ""
 
 
 def lack_of_docker() -> str:

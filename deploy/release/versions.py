@@ -12,9 +12,10 @@ import yaml
 
 CHART = "deploy/k8s/chart"
 SECTIONS = ["Added", "Changed", "Fixed"]
-# The name of a wheel or an sdist, the output of `taskq --version`, and the tag of an image.
+# The name of a wheel or an sdist, a requirement, the output of `taskq --version`, an image's tag.
 _MENTION = re.compile(
-    r"(?:taskq_cluster-|taskq-cluster |/taskq:|\b(?:newTag|tag): )(\d+\.\d+\.\d+(?:\.dev\d+)?)"
+    r"(?:taskq_cluster-|taskq-cluster(?: |\S*==)|/taskq:|\b(?:newTag|tag): )"
+    r"(\d+\.\d+\.\d+(?:\.dev\d+)?)"
 )
 _MENTIONING = (
     "README.md",
@@ -30,9 +31,19 @@ def version_of(root: Path) -> str:
     return str(tomllib.loads((root / "pyproject.toml").read_text("utf-8"))["project"]["version"])
 
 
+def pythons_of(root: Path) -> list[str]:
+    """The versions of Python among the classifiers of pyproject.toml, such as "3.14"."""
+    return re.findall(r"Python :: (3\.\d+)", (root / "pyproject.toml").read_text("utf-8"))
+
+
 def problems_of(root: Path) -> list[str]:
-    """Everything that keeps the sources at `root` from being released, a sentence each."""
+    """Everything that keeps the sources at `root` from being released, a sentence each.
+
+    A development version is built only to be tried, so it needs no date and no frozen formats.
+    """
     version = version_of(root)
+    if re.fullmatch(r"\d+\.\d+\.\d+\.dev\d+", version):
+        return []
     if not re.fullmatch(r"\d+\.\d+\.\d+", version):
         return [f"pyproject.toml: {version} is not the version of a release, such as 1.2.3"]
     checks = (_chart, _mentions, _changelog, _formats)

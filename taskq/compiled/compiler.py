@@ -82,6 +82,10 @@ def _compile(target: str) -> None:
         def build_extensions(self) -> None:
             if "gcc" in os.path.basename(self.compiler.linker_so[0]):
                 _optimise_at_linking(self.extensions)
+            # Some Pythons add their own folder to the search path for libraries. The extension
+            # needs none of those, and a wheel must not search a folder of the builder's machine.
+            linker = self.compiler.linker_so
+            linker[:] = [word for word in linker if not word.startswith("-Wl,-rpath,")]
             self.compiler.compile = partial(_side_by_side, self.compiler.compile)
             super().build_extensions()
 

@@ -38,7 +38,7 @@ def check_system() -> None:
     if missing:
         raise CannotCompile(
             f"it needs {' and '.join(missing)}. On Debian and Ubuntu, install gcc, libc6-dev and"
-            " python3-dev; on Fedora, gcc and python3-devel"
+            " python3-dev; on Fedora, gcc and python3-devel. Or install a compiled wheel of taskq"
         )
 
 

@@ -55,7 +55,7 @@ def drawn(
     if clocks := clock_text(status):
         facts.append(("clocks", clocks))
     if pure := [one.node_id for one in members if one.build == PURE]:
-        remedy = f"run `{COMMAND}` there, and restart"
+        remedy = f"install a compiled wheel or run `{COMMAND}` there, and restart"
         facts.append(("build", f"pure Python on {list_text(pure)}, which is slower: {remedy}"))
     columns = (
         "node",

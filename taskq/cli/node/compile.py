@@ -17,7 +17,8 @@ def compile_command(as_json: bool) -> None:
     """Compile this installation, so that its nodes run faster.
 
     It needs a C compiler and the headers of Python, and downloads its other tools into a temporary
-    folder. Run it again after each upgrade. If the installation is compiled, it does nothing.
+    folder. Run it again after each upgrade. If the installation is compiled, as one from a
+    compiled wheel is, it does nothing.
     """
     changed = not is_compiled()
     if changed:

@@ -13,7 +13,8 @@ from typing import Any
 
 import pytest
 
-from taskq.cli.install import command_from
+from chaos.live.released import name_version
+from taskq.cli.install import command_from, install_command
 
 pytestmark = pytest.mark.slow
 
@@ -98,9 +99,14 @@ def test_what_came_from_a_server(record: dict[str, Any], command: str) -> None:
     assert command_from(record, "broker") == command
 
 
-@pytest.mark.parametrize("record", [{}, {"url": "file:///nowhere/taskq", "dir_info": {}}])
-def test_what_is_gone_is_not_named(record: dict[str, Any]) -> None:
-    said = command_from(record, "broker")
+def test_what_was_installed_by_name_keeps_its_version(tmp_path: Path, monkeypatch) -> None:
+    name_version(tmp_path, "1.2.3")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert install_command("broker") == "pip install 'taskq-cluster[broker]==1.2.3'"
+
+
+def test_what_is_gone_is_not_named() -> None:
+    said = command_from({"url": "file:///nowhere/taskq", "dir_info": {}}, "broker")
     assert said == "pip install 'PATH[broker]', where PATH is a clone of taskq or its wheel"
 
 

@@ -15,7 +15,6 @@ VERSION = version_of(ROOT)
 pytestmark = [pytest.mark.slow, pytest.mark.thorough, pytest.mark.timeout(300)]
 
 
-@pytest.mark.skipif(".dev" in VERSION, reason="a development version is not released")
 def test_the_wheel_is_built_and_passes_its_trial(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "deploy.release", "pure", "--dirty", "--out", str(tmp_path)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)

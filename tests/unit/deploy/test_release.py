@@ -6,13 +6,14 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 from click.testing import CliRunner
 
 from deploy.release import __main__ as command
 from deploy.release.checksums import SUMS, deliver
 from deploy.release.parts import Parts
 from deploy.release.programs import ReleaseFailed, run
-from deploy.release.versions import problems_of, version_of
+from deploy.release.versions import problems_of, pythons_of
 
 READY = {
     "pyproject.toml": '[project]\nversion = "1.2.0"',
@@ -36,18 +37,28 @@ def root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_this_tree_agrees_on_its_version() -> None:
-    assert ".dev" in version_of(command.ROOT) or problems_of(command.ROOT) == []
+    assert problems_of(command.ROOT) == []
+
+
+def test_the_workflow_builds_every_part_for_every_python() -> None:
+    jobs = yaml.safe_load((command.ROOT / ".github/workflows/release.yml").read_text())["jobs"]
+    parts = jobs["make"]["strategy"]["matrix"]["include"][0]["parts"]
+    assert ["sdist", *parts.split()] == list(command.PARTS)
+    for python in pythons_of(command.ROOT):
+        assert python in str(jobs["make"])
+        assert python == "3.11" or f"cp{python.replace('.', '')}-*" in str(jobs["wheels"])
 
 
 @pytest.mark.parametrize(
     ("name", "before", "after", "problem"),
     [
-        ("pyproject.toml", "1.2.0", "1.2.0.dev0", "is not the version of a release"),
+        ("pyproject.toml", "1.2.0", "1.2", "is not the version of a release"),
         ("CHANGELOG.md", "(2027-02-28)", "(not released)", "the first entry is"),
         ("CHANGELOG.md", "02-28", "02-29", "the first entry is"),
         ("CHANGELOG.md", "## 1.2.0", "## 1.3.0", "the first entry is"),
         ("CHANGELOG.md", "Added\n### Fixed", "Fixed\n### Added", "in that order"),
         ("README.md", "1.2.0", "1.2.0.dev0", "README.md:1: names 1.2.0.dev0"),
+        ("README.md", "_cluster-1.2.0", "-cluster[broker]==1.1.0", "README.md:1: names 1.1.0"),
         ("deploy/k8s/chart/Chart.yaml", "appVersion: 1.2", "appVersion: 1.1", "appVersion is 1.1"),
         ("deploy/k8s/one.yaml", "taskq:1.2", "taskq:1.1", "one.yaml:1: names 1.1.0"),
         ("deploy/k8s/one.yaml", "newTag: 1.2", "newTag: 1.1", "one.yaml:2: names 1.1.0"),
@@ -77,11 +88,11 @@ def test_changes_must_be_committed(root: Path) -> None:
 
 
 def test_a_failed_part_leaves_the_folder_as_it_was(root: Path, monkeypatch) -> None:
-    def sdist(_: Parts) -> Path:
-        return root / "README.md"
+    def sdist(_: Parts) -> list[Path]:
+        return [root / "README.md"]
 
-    def pure(_: Parts) -> Path:
-        return Path(run("sh", "-c", "echo no room >&2; exit 3", folder=root))
+    def pure(_: Parts) -> list[Path]:
+        return [Path(run("sh", "-c", "echo no room >&2; exit 3", folder=root))]
 
     monkeypatch.setattr(command, "PARTS", {"sdist": sdist, "pure": pure})
     done = CliRunner().invoke(command.main, ["--out", f"{root}/dist"])

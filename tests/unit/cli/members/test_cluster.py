@@ -67,7 +67,7 @@ def test_members_that_run_pure_python_are_named(fake: Any, taskq: Any) -> None:
     members = [member(n, MemberRole.FOLLOWER)._replace(build=build) for n, build in builds]
     serve(fake, status(members=members))
     shown = " ".join(taskq("cluster", "status").stdout.split())
-    assert "pure Python on node1, which is slower: run `taskq compile` there" in shown
+    assert "pure Python on node1, which is slower: install a compiled wheel or run" in shown
     serve(fake, status(members=members[1:]))
     assert "pure" not in taskq("cluster", "status").stdout
 

@@ -1,0 +1,99 @@
+# Builds and publishes a release when its tag is pushed. Started by hand, it only builds.
+# docs/releasing.md has the steps, and the settings that it needs.
+name: release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+"]
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  make:
+    strategy:
+      matrix:
+        include:
+          - {runner: ubuntu-24.04, parts: chart pure compiled image, files: "taskq*"}
+          - {runner: ubuntu-24.04-arm, parts: image, files: "*-image-*"}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the tag names the version
+        if: github.event_name == 'push'
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            3.11
+            3.12
+            3.13
+            3.14
+      - run: make release PARTS="${{ matrix.parts }}"
+        env:
+          TASKQ_BUILD: pure # for .venv, which only runs the tools
+      - uses: actions/upload-artifact@v4
+        with:
+          name: make-${{ matrix.runner }}
+          path: dist/${{ matrix.files }}
+          if-no-files-found: error
+
+  wheels:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04-arm, macos-15, macos-15-intel]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: pip install cibuildwheel==4.4.0 && cibuildwheel --output-dir dist
+        env:
+          # Not 3.11: LevelDB's binding has no wheel for it on these platforms.
+          CIBW_BUILD: cp312-* cp313-* cp314-*
+          CIBW_SKIP: "*-musllinux_*"
+          # It also applies to the trial, which then fails unless the extension loads.
+          CIBW_ENVIRONMENT: TASKQ_BUILD=compiled
+          CIBW_TEST_EXTRAS: broker
+          CIBW_TEST_COMMAND: cp {project}/deploy/release/trial.py . && python trial.py
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheels-${{ matrix.runner }}
+          path: dist/*.whl
+          if-no-files-found: error
+
+  publish:
+    if: github.event_name == 'push'
+    needs: [make, wheels]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    environment: release
+    permissions:
+      contents: write
+      id-token: write # the package index trusts this job, so no token is stored
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          path: dist
+          merge-multiple: true
+      - run: mkdir packages && cp dist/taskq_cluster-* packages
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: packages
+          skip-existing: true # so that this job can be repeated if its last step fails
+      - name: Attach all files to a release
+        working-directory: dist
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: |
+          sha256sum taskq* >SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." ./*
