@@ -58,7 +58,7 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import TaskqError
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.encryption import Encrypted
-from taskq.functions.failure import describe, note_own_code
+from taskq.functions.failure import describe_import, note_own_code
 from taskq.functions.function import raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.hooks.carry import Carry
@@ -149,6 +149,8 @@ class App:
         self._defined_hooks: dict[tuple[int, int], Registration] = {}
         # The program may still submit with a definition that another one has replaced.
         self._replaced_queues: list[str] = []
+        # Of the workers that run tasks in this process. Each gets a task that is defined later.
+        self.worker_listeners: list[Callable[[str, Callable[..., Any]], None]] = []
         self._client: Client | None = None
         self._client_url: str | None = None
         # The module that makes the app: pool processes of a worker find it there. Frame 1 is
@@ -304,6 +306,8 @@ class App:
                 self._replaced_queues.append(known.queue)
             self._tasks[name] = made
             note_own_code(innermost(function))
+            for listener in list(self.worker_listeners):
+                listener(name, made.function)
             return made
 
         return make if function is None else make(function)
@@ -486,7 +490,8 @@ class App:
                 prepare_django()
                 importlib.import_module(module)
             except Exception as error:
-                raise WorkerError(f"Cannot include {module}:\n{describe(error)}") from error
+                why = describe_import(error)
+                raise WorkerError(f"Cannot include {module}:\n{why}") from error
         if in_main:
             self._tasks = {**self._tasks_of_twin(), **self._tasks}
         return {name: task.function for name, task in self._tasks.items()}

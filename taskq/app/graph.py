@@ -22,6 +22,7 @@ from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.options import CallOptions
 from taskq.app.task import Submission
+from taskq.client.habits import SUBMIT_HABITS, advises
 from taskq.client.identifier import task_id_bytes
 from taskq.client.keywords import takes
 from taskq.client.submission import Result, TaskSpec, maker_of, options_set_in
@@ -81,6 +82,7 @@ class Part(Generic[Result]):
         return cast("Result", Placeholder(self))
 
 
+@advises(SUBMIT_HABITS)
 class Graph(Generic[Result]):
     """Tasks that need each other's results, submitted as one task. Made by `App.graph`, `chain`
     and `group`; see [Graphs](graphs.md).

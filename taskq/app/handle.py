@@ -12,6 +12,7 @@ from taskq.client import Client
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
 from taskq.client.core import Core, finish, thread_core, through_call
+from taskq.client.habits import HANDLE_HABITS, advises
 from taskq.client.handle import BaseHandle, Source
 from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
@@ -27,14 +28,8 @@ if TYPE_CHECKING:
 # Reads a result. None: nobody knows how it was written, and the task's headers must be asked.
 Decode = Callable[[bytes], Any]
 
-# What the handles of other task queues have -> what takes its place.
-_HABITS = {
-    **dict.fromkeys(("get", "get_result"), "result(timeout=...)"),
-    **dict.fromkeys(("ready", "state", "successful", "failed"), "status(), and read its state"),
-    "revoke": "cancel()",
-}
 
-
+@advises(HANDLE_HABITS)
 class _AppHandle(BaseHandle[Client], Generic[Result]):
     """A handle that decodes the result."""
 
@@ -128,12 +123,6 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         return isinstance(other, _AppHandle) and self.id == other.id
 
     __hash__ = BaseHandle.__hash__
-
-    if not TYPE_CHECKING:  # type checkers would allow every name
-
-        def __getattr__(self, name):
-            hint = f"; write .{_HABITS[name]}" if name in _HABITS else ""
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
 
 
 class Handle(_AppHandle[Result]):

@@ -71,7 +71,14 @@ class Periodic:
         self, task: Any = None, /, *, name: str | None = None, **options: Unpack[ScheduleOptions]
     ) -> Any:
         """Gives a task a schedule; see `App.periodic`."""
-        maker = _maker_of(sys._getframe(1))
+        add = self.decorator(name, options, sys._getframe(1))
+        return add if task is None else add(task)
+
+    def decorator(
+        self, name: str | None, options: ScheduleOptions, caller: FrameType
+    ) -> Callable[[T], T]:
+        """What gives a task a schedule that belongs to the module of `caller`."""
+        maker = _maker_of(caller)
 
         def add(task: T) -> T:
             if isinstance(task, str | int | float):
@@ -85,7 +92,7 @@ class Periodic:
             self._add(put, maker)
             return task
 
-        return add if task is None else add(task)
+        return add
 
     def _add(self, put: PutSchedule, maker: _Maker) -> None:
         known = self._puts.get(put.name, put)

@@ -26,6 +26,7 @@ from taskq.app.keys import CallKeys, tags_of_call
 from taskq.app.options import CallOptions
 from taskq.app.registration import Registration
 from taskq.client.current_run import current_workflow
+from taskq.client.habits import TASK_HABITS, advises
 from taskq.client.keywords import takes
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
@@ -51,13 +52,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 Awaited = TypeVar("Awaited")
 
-# Methods of other task queues -> ours.
-_HABITS = {
-    **dict.fromkeys(("delay", "send", "enqueue"), "submit(...)"),
-    "apply_async": "options(delay=..., run_at=..., queue=...).submit(...)",
-}
 
-
+@advises(TASK_HABITS)
 class Submission(Generic[P, Result]):
     """A task with the options of one submit, or of several. Made by `Task.options`."""
 
@@ -315,12 +311,6 @@ class Task(Submission[P, R]):
 
     def __repr__(self) -> str:
         return f"<Task {self._name}>"
-
-    if not TYPE_CHECKING:  # type checkers would allow every name
-
-        def __getattr__(self, name):
-            hint = f"; write .{_HABITS[name]}" if name in _HABITS else ""
-            raise AttributeError(f"'Task' object has no attribute {name!r}{hint}")
 
 
 # --- in the code of a workflow, a submit makes a child --------------------------------------------

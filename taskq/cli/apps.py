@@ -1,4 +1,4 @@
-"""Loads the app that `--app` names."""
+"""Loads the app that a command names."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import click
 
 from taskq.app.application import App
 from taskq.cli.command import on_command_line
-from taskq.functions.target import WorkerError, load, parse_target
+from taskq.functions.target import WorkerError, app_advice, load, parse_target
 
 
 def load_app(target: str) -> App:
     """The app that "module:name" names, with all its tasks. Raises click.UsageError."""
     import_from_working_folder()
     try:
-        found = load(parse_target(target))
+        found = load(parsed := parse_target(target))
         if isinstance(found, App):
             found.worker_functions()  # also the tasks of `include`
     except WorkerError as error:
         raise click.UsageError(str(error)) from None
     if not isinstance(found, App):
-        raise click.UsageError(f"{target} is not an app: --app takes the name of a taskq.App.")
+        raise click.UsageError(f"{target} is not an app; name a taskq.App.{app_advice(parsed)}")
     return found
 
 

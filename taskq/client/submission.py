@@ -8,6 +8,7 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range
+from taskq.client.habits import SPEC_ADVICE, SPEC_HABITS, advises, refuse_call
 from taskq.client.identifier import new_task_id
 from taskq.client.keywords import keywords, unexpected
 from taskq.client.options import OPTIONS, SubmitOptions, without_aliases
@@ -67,6 +68,7 @@ class SubmitArguments(SubmitOptions, _Content):
     retry_full: bool = False
 
 
+@advises(SPEC_HABITS)
 @dataclass(slots=True, kw_only=True)
 class TaskSpec(SubmitOptions, _Content, Generic[Result]):
     """A task to submit with `submit_many`. Its fields are the arguments of `Client.submit`, except
@@ -75,6 +77,11 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
 
     if not TYPE_CHECKING:  # calling the alias would set an attribute
         __class_getitem__ = classmethod(GenericAlias)
+
+        def __or__(self, other):
+            if not isinstance(other, TaskSpec):
+                return NotImplemented
+            raise TypeError("tasks cannot be joined with |; write taskq.chain(a.spec(...), b)")
 
     def command(self) -> Submit:
         """The command, with an id. Raises what `make_command` raises."""
@@ -92,6 +99,9 @@ class TaskSpec(SubmitOptions, _Content, Generic[Result]):
         defaults = {name: one.default for name, one in OPTIONS.items()}
         for name, value in (defaults | (state[0] or {}) | state[1]).items():
             setattr(self, name, value)
+
+
+refuse_call(TaskSpec, "delay", SPEC_ADVICE)
 
 
 def maker_of(spec: TaskSpec[Any]) -> Any:
@@ -112,7 +122,11 @@ def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:
     lines = ["def options_set_in(spec):", "found = {}"]
     for name, default in names.items():
         known = None if default is None else name
-        lines.append(f"if spec.{name} is not {known}: found[{name!r}] = spec.{name}")
+        value = f"spec.{name}"
+        if name == "delay":  # past `refuse_call`, unless a subclass may have replaced the field
+            value = "(spec._delay if type(spec) is TaskSpec else spec.delay)"
+        lines.append(f"if {value} is not {known}: found[{name!r}] = {value}")
+    names["TaskSpec"] = TaskSpec
     exec("\n  ".join([*lines, "return found"]), names)  # noqa: S102
     return names["options_set_in"]  # type: ignore[no-any-return]
 

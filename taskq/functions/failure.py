@@ -35,6 +35,12 @@ _OURS = tuple(
 # A library, too, if taskq runs from a clone.
 _CLIENT = str(Path(__file__).parents[1] / "client")
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
+_IMPORTERS = (
+    *_OURS,
+    str(Path(__file__).parents[1] / "contrib"),
+    str(Path(_STANDARD_LIBRARY, "importlib")),
+    "<frozen ",
+)
 _INSTALLED = re.compile(r".*(?:site|dist)-packages.[^/\\]+")
 _own_packages: set[str] = set()
 _TRACEBACK = "Traceback (most recent call last):"
@@ -60,6 +66,16 @@ def describe(error: BaseException) -> str:
     elif headline != summary or len(parts) > 1:
         parts.append(summary)
     return cut_middle("\n\n".join(parts))
+
+
+def describe_import(error: BaseException) -> str:
+    """Why a module could not be imported, as Python prints it, from the program's first frame on.
+    It ends with the line at fault, also for a SyntaxError, whose place is in no frame."""
+    shown = traceback.TracebackException.from_exception(error)
+    frames = [one for one in shown.stack if not one.filename.startswith(_IMPORTERS)]
+    own = [at for at, one in enumerate(frames) if not _is_library(one.filename)]
+    shown.stack[:] = frames[own[0] :] if own else [] if isinstance(error, SyntaxError) else frames
+    return cut_middle("".join(shown.format()).rstrip())
 
 
 def _summary(headline: str, error: BaseException) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import importlib.util
 import os
+import re
 import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -14,8 +15,14 @@ from typing import Any, NamedTuple
 
 from taskq.errors import TaskqError
 from taskq.functions.django_setup import prepare_django
-from taskq.functions.failure import describe
+from taskq.functions.failure import describe_import
 from taskq.functions.main_module import main_file, main_name
+
+NOTEBOOK_ADVICE = """In a notebook, run the worker in a thread:
+
+    import threading
+    worker = app.worker(executor="thread")
+    threading.Thread(target=worker.run, daemon=True).start()"""
 
 
 class WorkerError(TaskqError):
@@ -40,13 +47,55 @@ class Target(NamedTuple):
 
 def parse_target(text: str) -> Target:
     """The target that "module:name" stands for. Raises WorkerError for any other form."""
-    module, colon, name = text.partition(":")
-    if not (colon and module and name) or ":" in name:
-        raise WorkerError(
-            f"{text!r} does not name a function or an app; write module:function, for example "
-            "tasks:resize."
-        )
-    return Target(module, name)
+    module, _, name = text.partition(":")
+    is_path = "/" in module or "\\" in module or (module.endswith(".py") and os.path.isfile(module))
+    if module and name and not (is_path or module.startswith(".") or {*name} & {":", "("}):
+        return Target(module, name)
+    raise WorkerError(
+        f"{text!r} does not name an app; write MODULE:APP, the module as you would import it and "
+        f"the variable with your taskq.App, for example {_example(module, name)}.{_django_advice()}"
+    )
+
+
+def _example(module: str, name: str) -> str:
+    """A valid target that resembles an invalid one. Imports nothing."""
+    path = module.removeprefix(os.getcwd() + os.sep).replace("\\", "/")
+    if path.startswith(("/", "../")):
+        folder, _, file = path.rstrip("/").rpartition("/")
+        return f"{_example(file, name)} in the folder {folder or '/'}"
+    parts = re.findall(r"[^./]+", path.removesuffix(".py").removesuffix("__init__")) or ["shop"]
+    if not name and parts[1:] and not _is_here(parts) and _is_here(parts[:-1]):
+        name = parts.pop()  # shop.app
+    return f"{'.'.join(parts)}:{name if name.isidentifier() else 'app'}"
+
+
+def _is_here(parts: list[str]) -> bool:
+    """Whether the working folder has this module."""
+    path = os.path.join(*parts)
+    return os.path.isdir(path) or os.path.isfile(f"{path}.py")
+
+
+def _django_advice() -> str:
+    has_project = os.path.isfile("manage.py")
+    return "\nFor Django's own tasks, run: python manage.py taskq_worker" if has_project else ""
+
+
+def app_advice(target: Target) -> str:
+    """What to try if the module of a target was imported, but the target is not an app. It is
+    empty, or sentences to append to an error."""
+    name = target.module
+    members = getattr(sys.modules.get(name), "__dict__", {}).copy()
+    apps = [key for key, one in members.items() if hasattr(type(one), "worker_functions")]
+    if apps:
+        return f" Did you mean {' or '.join(f'{name}:{app}' for app in apps)}?"
+    if any(type(one).__name__ == "Celery" for one in members.values()):
+        return f" A Celery app keeps its own worker: celery -A {name} worker"
+    own = os.path.abspath(f"{name}.py")
+    if os.path.isfile(own) and members.get("__file__") != own:
+        return f" Another module of that name hides {name}.py; rename your file."
+    if "__path__" in members:
+        return f" For an app inside this package, write {name}.MODULE:APP.{_django_advice()}"
+    return _django_advice()
 
 
 def target_of(function: Callable[..., Any]) -> Target:
@@ -90,7 +139,7 @@ def _in_module(module: str, name: str) -> Target:
     if script is None or real_name is None:
         raise WorkerError(
             f"{name} was defined at a prompt, where another process cannot find it; put it into "
-            'a file, or run it with executor="thread".'
+            f'a file, or run it with executor="thread". {NOTEBOOK_ADVICE}'
         )
     return Target(real_name, name, script)
 
@@ -100,25 +149,32 @@ def load(target: Target) -> Any:
     try:
         prepare_django(target.module)
         module = _load_module(target)
-    except ModuleNotFoundError as error:
-        raise WorkerError(
-            f"Cannot load {target}: there is no module {error.name!r} (looked in the working "
-            f"folder {os.getcwd()} and on sys.path)."
-        ) from error
     except (Exception, SystemExit) as error:
-        raise WorkerError(
-            f"Cannot load {target}: {_where(target)} failed with\n{describe(error)}"
-        ) from error
+        raise WorkerError(f"Cannot load {target}: {_why_not_imported(target, error)}") from error
     found = vars(module)
     first, *rest = target.name.split(".")
     if first not in found:
-        raise WorkerError(f"Cannot load {target}: {_where(target)} has no {first!r}.")
+        raise WorkerError(
+            f"Cannot load {target}: {_where(target)} has no {first!r}.{app_advice(target)}"
+        )
     thing = found[first]
     for part in rest:
         if not hasattr(thing, part):
             raise WorkerError(f"Cannot load {target}: {first} has no {part!r}.")
         thing = getattr(thing, part)
     return thing
+
+
+def _why_not_imported(target: Target, error: BaseException) -> str:
+    text = f"{_where(target)} failed with\n{describe_import(error)}"
+    if isinstance(error, ModuleNotFoundError) and error.name:
+        looked = f"looked in the working folder {os.getcwd()} and on sys.path"
+        if f"{target.module}.".startswith(f"{error.name}."):
+            return f"there is no module {error.name!r} ({looked})."
+        return f"{text} ({looked} of {sys.executable})"
+    if type(error).__module__.startswith("django") and "DJANGO_SETTINGS_MODULE" not in os.environ:
+        return text + _django_advice()
+    return text
 
 
 def _load_module(target: Target) -> ModuleType:

@@ -16,6 +16,7 @@ the failure.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 import socket
@@ -38,7 +39,7 @@ from taskq.client.worker_session import is_metered
 from taskq.commands import Nack, Ping, TaskResult
 from taskq.errors import NotFound, PermissionDenied, StaleToken, TaskqError
 from taskq.functions.function import Ended
-from taskq.functions.target import WorkerError, may_begin
+from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.messages.flow import ReturnTasks
 from taskq.messages.steps import PutSteps, StepsStored
@@ -142,9 +143,7 @@ class Worker:
             raise WorkerError("max_tasks_per_child and max_memory_per_child must be at least 1.")
         self._health = None if health is None else HealthPort(health, self._why_not_ready)
         work = Work(tasks)
-        self.queues = [queues] if isinstance(queues, str) else list(queues) or work.load.queues
-        if not self.queues:
-            raise WorkerError("queues is empty; name at least one queue.")
+        self.queues = _queues_of(work, queues)
         self.name = (name or f"{socket.gethostname()}-{os.getpid()}")[:WORKER_NAME_SIZE_MAX]
         self.counts: Counter[str] = Counter()
         self.url = url or work.load.url
@@ -173,7 +172,8 @@ class Worker:
         self._schedules = work.load.schedules() if link is None else None
         self._catalogue = work.load.catalogue(self._schedules)
         self._safeguards = work.load.safeguards()  # of the names without a warning so far
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._serving_loop: asyncio.AbstractEventLoop | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # the same, once the worker has started
         self._starting: asyncio.Task[None] | None = None
         self._may_probe = link is None
         # What gives back a task that has not started. If it is refused, a Nack follows.
@@ -194,9 +194,20 @@ class Worker:
         WorkerLost, WorkerError (the function cannot be loaded), or the error with which the cluster
         refused the worker.
         """
-        if may_begin():
-            configure()
-            asyncio.run(self._run_with_signals())
+        if not may_begin():
+            return
+        configure()
+        running = self._run_with_signals()
+        try:
+            asyncio.run(running)  # not checked before: with nest_asyncio, it works inside a loop
+        except RuntimeError:
+            if inspect.getcoroutinestate(running) != inspect.CORO_CREATED:
+                raise
+            running.close()
+            raise RuntimeError(
+                "Worker.run() cannot be called from a running event loop. In asyncio code, write "
+                f"`await worker.serve()`. {NOTEBOOK_ADVICE}"
+            ) from None
 
     async def _run_with_signals(self) -> None:
         with signals.handled(self.stop, has_pool=self._has_pool):
@@ -214,9 +225,12 @@ class Worker:
     def stop(self) -> None:
         """Drains: claims nothing more, lets running tasks end. Called again: gives them back now.
 
-        To be called on the worker's loop.
+        It may be called from any thread.
         """
-        if self._has_stop_request or self._error is not None:
+        loop = self._serving_loop
+        if loop is not None and loop is not asyncio._get_running_loop() and loop.is_running():
+            loop.call_soon_threadsafe(self.stop)
+        elif self._has_stop_request or self._error is not None:
             self._hurry()
         else:
             self._has_stop_request = True
@@ -243,6 +257,7 @@ class Worker:
 
     async def serve(self) -> None:
         """Works until `stop`. See `run`."""
+        self._serving_loop = asyncio.get_running_loop()
         async with nullcontext() if self._health is None else self._health.serving():
             await self._serve()
 
@@ -575,6 +590,17 @@ class Worker:
             self._release(holding.task.token, Nack)
         close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
+
+
+def _queues_of(work: Work, given: str | Sequence[str] | Mapping[str, int]) -> list[str]:
+    """The queues to serve. Raises WorkerError if there are none; an app always has some."""
+    queues = [given] if isinstance(given, str) else list(given) or work.load.queues
+    if not queues:
+        raise WorkerError(
+            f"{work.load.title} is not a taskq.App. To call it for every task of a queue, name at "
+            f"least one queue (--queue).{work.load.advice()}"
+        )
+    return queues
 
 
 def _make_executor(

@@ -12,7 +12,6 @@ import click
 
 from taskq.app.application import APP_URL_VARIABLE
 from taskq.cli.local.process import ChildProcess
-from taskq.functions.target import WorkerError, parse_target
 
 LOOK_SECS = 0.05
 
@@ -41,10 +40,7 @@ def checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
     if parsed.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
         other = "taskq worker --reload" if ctx.info_name == "dev" else "taskq worker"
         raise click.UsageError(f"taskq {ctx.info_name} starts its own broker. With --url: {other}")
-    try:
-        return str(parse_target(parsed.params["tasks"]))
-    except WorkerError as error:
-        raise click.UsageError(str(error)) from None
+    return str(parsed.params["tasks"])
 
 
 def start_worker(

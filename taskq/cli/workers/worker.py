@@ -27,7 +27,7 @@ from taskq.cli.workers.relays import (
     running,
 )
 from taskq.client.network.address import parse_url
-from taskq.functions.target import WorkerError
+from taskq.functions.target import WorkerError, parse_target
 from taskq.text.spelling import plain
 from taskq.worker.executors.executor import EXECUTORS
 from taskq.worker.logs.lines import TextLines, configure
@@ -88,8 +88,16 @@ def _bytes(found: re.Match[str]) -> int:
     return int(float(found[1]) * _UNITS[found[2]])
 
 
+def _checked_form(ctx: click.Context, _: click.Parameter, target: str) -> str:
+    """Refuses at once what no reload or restart of the worker could mend."""
+    try:
+        return str(parse_target(target))
+    except WorkerError as error:
+        raise click.UsageError(str(error), ctx) from None
+
+
 @click.command("worker", cls=_WorkerCommand)
-@click.argument("tasks", metavar="MODULE:APP")
+@click.argument("tasks", metavar="MODULE:APP", callback=_checked_form)
 @click.option("--queue", "queues", multiple=True, metavar="NAME[=WEIGHT]",
               help="Queue to take tasks from. May be repeated; earlier queues have priority,"
                   " unless weights share the slots. Default: the app's queues.")  # fmt: skip

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from taskq import sealed
@@ -18,11 +18,12 @@ from taskq.functions.function import Ended, FunctionCall, run, run_coroutine
 from taskq.functions.hooks.around import FindLoop, is_coroutine
 from taskq.functions.hooks.hooks import Hooks, ProcessHooks
 from taskq.functions.interruption import Interruption
-from taskq.functions.main_module import import_path
+from taskq.functions.main_module import import_path, main_file
 from taskq.functions.rules import Rules
 from taskq.functions.target import (
     Target,
     WorkerError,
+    app_advice,
     load,
     parse_target,
     target_of,
@@ -47,6 +48,7 @@ class TaskSource(Protocol):
     It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
     its functions. True says that it has such a function now. With `worker_graph() -> Task`, it
     also runs graphs. With `worker_catalogue(release) -> PublishFunctions`, it is published.
+    With the list `worker_listeners`, it tells of tasks that are defined while a worker runs.
     """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
@@ -94,16 +96,19 @@ class Runnable(NamedTuple):
 class Workload:
     """The functions, found by task name. `queues` and `url` are what an app says, else empty.
 
-    `clean` is what each run begins with.
+    `clean` is what each run begins with. In errors, `title` names the thing, and `advice` says what
+    to try if it is not an app.
     """
 
-    def __init__(self, thing: object, title: str) -> None:
+    def __init__(self, thing: object, title: str, advice: Callable[[], str] = str) -> None:
+        self.title, self.advice = title, advice
         self.queues: list[str] = []
         self.url: str | None = None
         self._only: Runnable | None = None
         self._by_name: dict[str, Runnable] = {}
         self._source = thing if isinstance(thing, TaskSource) else None
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
+        self._listeners: list[Any] = getattr(self._source, "worker_listeners", [])
         self.hooks = ProcessHooks(Hooks())
         # An app has it, and a task has it in its rules.
         encryption = getattr(getattr(thing, "rules", thing), "encryption", None)
@@ -115,13 +120,17 @@ class Workload:
             if not self._by_name and self._discover is None:
                 raise WorkerError(f"{title} has no tasks; does it include the modules with them?")
         elif callable(thing) and getattr(getattr(thing, "rules", None), "workflow", None) is thing:
-            raise WorkerError(f"Cannot load {title}: it is a workflow; name its app instead.")
+            raise WorkerError(
+                f"Cannot load {title}: it is a workflow; name its app instead.{advice()}"
+            )
         elif callable(thing):
             rules = Rules(types=Types(thing), encryption=self.encryption)
             self._only = Runnable(thing, is_coroutine(thing), rules)
         else:
             kind = type(thing).__name__
-            raise WorkerError(f"Cannot load {title}: expected a function or an app, not {kind}.")
+            raise WorkerError(
+                f"Cannot load {title}: expected a function or an app, not {kind}.{advice()}"
+            )
         self._former = _former_names(self._by_name)
         self.clean = CleanContext()
         # One for start and stop: a variable can only be reset in the context that has set it.
@@ -140,13 +149,24 @@ class Workload:
         self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
         return self._by_name[name]
 
+    def _defined(self, name: str, function: Callable[..., Any]) -> None:
+        """Takes a task that a notebook's cell has defined. Whether a worker gathers batches was
+        decided at its start."""
+        assert self._source is not None, "only an app has listeners"
+        if self.has_batches or not self._source.worker_rules(name).batch:
+            self._add(self._source, name, function)
+
     def start(self, loop: FindLoop) -> None:
         """Prepares the process that runs the functions. Blocks. Raises WorkerError."""
         self._hook_context.run(self.hooks.start, loop)
         self.clean = self._hook_context.run(CleanContext)
+        if main_file() is None:
+            self._listeners.append(self._defined)
 
     def stop(self) -> None:
         """That process runs nothing more. Blocks."""
+        if self._defined in self._listeners:
+            self._listeners.remove(self._defined)
         self._hook_context.run(self.hooks.stop)
 
     def find(self, name: str) -> Runnable | None:
@@ -246,7 +266,7 @@ def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:
 
 def load_workload(target: Target) -> Workload:
     """The workload that a target names. Raises WorkerError."""
-    return Workload(load(target), str(target))
+    return Workload(load(target), str(target), partial(app_advice, target))
 
 
 class Work:

@@ -257,7 +257,7 @@ async def test_a_worker_that_was_stopped_while_tasks_arrive_holds_nothing(node: 
         ("shop:nothing", "module 'shop' has no 'nothing'"),
         ("nowhere:app", "there is no module 'nowhere'"),
         ("shop:time", "expected a function or an app, not module"),
-        ("shop", "write module:function"),
+        ("shop", "write MODULE:APP"),
     ],
 )
 @pytest.mark.slow

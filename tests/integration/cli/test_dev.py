@@ -98,7 +98,7 @@ def test_a_second_signal_gives_tasks_back_and_data_keeps_them(dev: Start) -> Non
     ("words", "said"),
     [
         ([], "MODULE:APP"),
-        (["shop"], "module:function"),
+        (["shop"], "MODULE:APP"),
         (["shop:app", "--concurency=2"], "--concurrency"),
         (["shop:app", "--url=taskq://127.0.0.1:1"], "taskq worker --reload"),
     ],

@@ -158,7 +158,7 @@ def test_key_of_the_url_is_never_shown(shell: Any) -> None:
     [
         ("nowhere:f", "there is no module 'nowhere'"),
         ("work:nothing", "module 'work' has no 'nothing'"),
-        ("work", "write module:function"),
+        ("work", "write MODULE:APP"),
     ],
 )
 def test_worker_that_cannot_load_its_function(work: Any, function: str, text: str) -> None:

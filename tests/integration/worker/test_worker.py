@@ -355,7 +355,7 @@ async def test_worker_that_may_not_claim_ends_with_the_reason(
         ("functions:nothing", "module 'functions' has no 'nothing'"),
         ("functions:HERE.x", "has no 'HERE'"),
         ("functions:signal", "expected a function or an app, not module"),
-        ("functions", "write module:function"),
+        ("functions", "write MODULE:APP"),
     ],
 )
 def test_function_that_cannot_be_found_is_named(

@@ -81,9 +81,33 @@ def test_unknown_argument_says_where_options_go(app: App) -> None:
         app.task(one).submit(1, delay=5)  # type: ignore[call-arg]
 
 
-def test_a_method_of_celery_names_ours(app: App) -> None:
-    with pytest.raises(AttributeError, match=r"'delay'; write \.submit"):
-        app.task(function).delay(1)
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        ("task.delay(1)", "write .submit("),
+        ("task.options(priority=1).enqueue(1)", "write .submit("),
+        ("task.send_with_options(args=[1])", "write .options("),
+        ("task.s(1).delay()", "write task.submit("),
+        ("task.options(delay=5).spec(1).delay()", "write task.submit("),
+        ("task.s(1).apply_async(countdown=5)", "write task.submit("),
+        ("task.spec(1).submit()", "write task.submit("),
+        ("task.s(1) | task.s(2)", "taskq.chain("),
+        ("app.graph().delay()", "write .submit("),
+        ("app.handle(bytes(16)).get()", "write .result("),
+    ],
+)
+def test_a_method_of_another_task_queue_names_ours(app: App, code: str, advice: str) -> None:
+    with pytest.raises((AttributeError, TypeError)) as caught:
+        exec(code, {"app": app, "task": app.task(function)})
+    assert advice in str(caught.value)
+
+
+def test_the_advice_is_no_attribute(app: App) -> None:
+    task = app.task(function)
+    assert not hasattr(task, "delay")
+    assert "delay" not in dir(task)
+    spec = task.options(delay=timedelta(minutes=1)).s(1)
+    assert eval("spec.delay.total_seconds()", {"spec": spec}) == 60
 
 
 def test_an_argument_may_have_the_name_of_an_option(app: App) -> None:

@@ -24,7 +24,7 @@ def test_target_by_name() -> None:
 
 @pytest.mark.parametrize("text", ["", "a", "a:", ":b", "a:b:c"])
 def test_target_that_is_none(text: str) -> None:
-    with pytest.raises(WorkerError, match="write module:function"):
+    with pytest.raises(WorkerError, match="write MODULE:APP"):
         parse_target(text)
 
 

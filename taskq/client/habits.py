@@ -1,0 +1,94 @@
+"""What to write in place of the methods of Celery, Dramatiq, RQ, Huey and Django's tasks.
+
+The advice is in attributes of the classes, because a `__getattr__` would slow down every other
+attribute. For `hasattr`, `dir` and type checkers, these names do not exist.
+"""
+
+from __future__ import annotations
+
+import dis
+import sys
+from collections.abc import Callable, Mapping
+from typing import Any, NoReturn, TypeVar
+
+Class = TypeVar("Class", bound=type)
+
+SUBMIT_HABITS = {
+    **dict.fromkeys(("delay", "send", "enqueue"), "write .submit(...)"),
+    "aenqueue": "write .submit_async(...)",
+    **dict.fromkeys(
+        ("apply_async", "send_with_options", "schedule", "using"),
+        "write .options(delay=..., run_at=..., queue=...).submit(...)",
+    ),
+}
+TASK_HABITS = {
+    **SUBMIT_HABITS,
+    **dict.fromkeys(("si", "signature", "message"), "write .spec(...)"),
+    **dict.fromkeys(("apply", "call", "call_local"), "to run a task here, call it like a function"),
+    **dict.fromkeys(("get", "result"), "write .submit(...).result(timeout=...)"),
+    **dict.fromkeys(("AsyncResult", "get_result"), "write app.handle(id)"),
+    "request": "write taskq.current_task()",
+    "retry": "raise taskq.Retry() in the function",
+}
+SPEC_ADVICE = (
+    "task.s(...) and task.spec(...) only describe a task, for a schedule or a graph. To run it, "
+    "write task.submit(...) or task.options(...).submit(...)"
+)
+SPEC_HABITS = {
+    **dict.fromkeys(("apply_async", "send", "enqueue", "submit", "submit_async"), SPEC_ADVICE),
+    **dict.fromkeys(("set", "options"), "put the options first: task.options(...).spec(...)"),
+}
+HANDLE_HABITS = {
+    **dict.fromkeys(("get", "get_result", "return_value", "wait"), "write .result(timeout=...)"),
+    **dict.fromkeys(
+        ("ready", "state", "successful", "failed", "get_status", "is_finished", "refresh"),
+        "write .status(), and read its state",
+    ),
+    "revoke": "write .cancel()",
+}
+
+
+def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
+    """Decorates a class, so that the AttributeError for each of these names has its advice."""
+
+    def names(self: object) -> list[str]:
+        return [one for one in object.__dir__(self) if one not in habits or hasattr(self, one)]
+
+    def decorate(kind: Any) -> Any:
+        for name, advice in habits.items():
+            setattr(kind, name, _Missing(name, advice))
+        kind.__dir__ = names
+        return kind
+
+    return decorate
+
+
+class _Missing:
+    def __init__(self, name: str, advice: str) -> None:
+        self._text = f"object has no attribute {name!r}; {advice}"
+
+    def __get__(self, instance: object, owner: type) -> NoReturn:
+        raise AttributeError(f"{owner.__name__!r} {self._text}")
+
+
+def refuse_call(kind: type, name: str, advice: str) -> None:
+    """Gives advice for `instance.name(...)`, where the name is that of a slot.
+
+    Python would say "'NoneType' object is not callable". Programs rely on that None, so only the
+    caller's instruction can tell a call from a read. `_name` reads the slot without this check.
+    """
+    slot = vars(kind)[name]
+
+    def read(self: object) -> Any:
+        caller = sys._getframe(1)
+        operation, argument = caller.f_code.co_code[caller.f_lasti : caller.f_lasti + 2]
+        if sys.version_info >= (3, 12):
+            is_call = dis.opname[operation] == "LOAD_ATTR" and argument & 1
+        else:
+            is_call = dis.opname[operation] == "LOAD_METHOD"
+        if is_call:
+            raise TypeError(f"{kind.__name__}.{name} is an option, not a method; {advice}")
+        return slot.__get__(self)
+
+    setattr(kind, f"_{name}", slot)
+    setattr(kind, name, property(read, slot.__set__, slot.__delete__))
