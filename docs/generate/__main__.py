@@ -9,22 +9,27 @@ from pathlib import Path
 from chaos.models import page as models
 from cluster.config.page import example_yaml
 from deploy.k8s.values_schema import defaults, schema, values_file
-from docs.generate import configuration, proto, protocol, reference, rest_routes
+from docs.generate import command_line, configuration, proto, protocol, reference, rest_routes
 
 ROOT = Path(__file__).parents[2]
 
 # The path of a file in the repository -> the function that returns its text.
 FILES: dict[str, Callable[[], str]] = {
-    "docs/protocol.md": lambda: protocol.render((ROOT / "docs/protocol.md.in").read_text("utf-8")),
+    "docs/protocol.md": lambda: protocol.render(_text("docs/protocol.md.in")),
     "docs/taskq.example.yaml": example_yaml,
     "docs/configuration.md": configuration.render,
     "docs/rest-routes.md": rest_routes.render,
     "docs/reference.md": reference.render,
+    "docs/command-line.md": lambda: command_line.render(_text("docs/command-line.md")),
     "cluster/gateway/grpc/taskq.proto": proto.render,
     "deploy/k8s/chart/values.schema.json": lambda: _json(schema()),
     "deploy/k8s/chart/files/defaults.json": lambda: _json(defaults(values_file())),
     "chaos/models/README.md": models.render,
 }
+
+
+def _text(path: str) -> str:
+    return (ROOT / path).read_text("utf-8")
 
 
 def _json(document: object) -> str:

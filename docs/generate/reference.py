@@ -30,6 +30,16 @@ BEGINNING = """\
 Everything that `taskq` and `taskq.outbox` offer. [`taskq.testing`](howto/testing.md) and the
 modules of `taskq.contrib` are described on their own pages. Other names may change without notice.
 
+## Common names
+
+Most programs need only these.
+
+| to | use |
+|---|---|
+{rows}
+
+## Conventions
+
 - `Duration` is a number of seconds or a `timedelta`.
 - `TaskIdLike` is a `UUID`, its text or its 16 bytes.
 - Every method that sends a request may raise the errors in
@@ -59,6 +69,21 @@ decorator do not apply to [plain submits](functions.md#plain-submits).
 | `result(...)`, `taskq submit --wait --timeout` | How long the caller waits for the result. |
 """
 
+# The thirty names that most programs need, by what they are for.
+COMMON = {
+    "define tasks": ["App", "App.task"],
+    "submit a task": ["Task.submit", "Task.submit_async", "Task.options"],
+    "submit many tasks, or in a transaction": ["App.pipeline", "outbox.add"],
+    "get a result": ["Handle.result", "TaskFailed"],
+    "find, inspect and cancel a task": ["App.handle", "Handle.status", "Handle.cancel"],
+    "control retries inside a task": ["current_task", "Retry", "NoRetry"],
+    "run a task on a schedule": ["App.periodic", "Task.s"],
+    "write a workflow": ["App.workflow", "step", "sleep", "gather"],
+    "talk to a workflow": ["Signal", "Signal.send", "Signal.wait"],
+    "combine tasks": ["Task.spec", "chain", "group"],
+    "add hooks": ["App.on_process_start", "App.on_failure"],
+    "run a worker from Python": ["App.worker"],
+}
 OUTBOX = [f"outbox.{name}" for name in sorted(outbox.__all__, key=str.lower)]
 # A class for asyncio, whose name begins with Async, follows the class that it mirrors.
 CHAPTERS = {
@@ -119,6 +144,7 @@ INSIDE = {
     "App.worker_functions",
     "App.worker_queues",
     "App.worker_url",
+    "App.worker_catalogue",
     "App.worker_graph",
     "App.worker_rules",
     "App.worker_hooks",
@@ -135,6 +161,7 @@ INSIDE = {
     "AsyncClient.send",
     "AsyncClient.pages",
     "TaskSpec.command",
+    "TaskSpec.delay",  # an option, which the signature shows
     "AsyncWorkerSession.pushed",
     "AsyncWorkerSession.lowest_unanswered",
     "TaskContext.wait_begins",
@@ -158,7 +185,13 @@ def render() -> str:
         f"## {title}\n\n" + "\n".join(_entry(name) for name in _with_twins(names))
         for title, names in CHAPTERS.items()
     ]
-    return "\n".join([BEGINNING, _options(), *chapters])
+    rows = [f"| {aim} | {', '.join(map(_link, names))} |" for aim, names in COMMON.items()]
+    return "\n".join([BEGINNING.format(rows="\n".join(rows)), _options(), *chapters])
+
+
+def _link(name: str) -> str:
+    """A link to an entry. A task has its methods from `Submission`."""
+    return f"[`{name}`](#{name.replace('Task.', 'Submission').replace('.', '').lower()})"
 
 
 def _with_twins(names: list[str]) -> list[str]:

@@ -17,17 +17,26 @@ from taskq.cli.command import report
 from taskq.cli.terminal.output import debugging, note, print_json_line
 from taskq.cli.version import version_text
 
+# The commands that most people need. They also open docs/command-line.md.
+COMMON = "Common commands"
 # The headings of `taskq --help`. Below each, the commands with the modules that hold them.
 SECTIONS: dict[str, dict[str, str]] = {
-    "Try it": {"demo": "local.demo", "up": "local.up", "dev": "local.dev"},
-    "Tasks": {
+    COMMON: {
+        "dev": "local.dev",
+        "up": "local.up",
+        "worker": "workers.worker",
         "submit": "submit.submit",
         "status": "tasks.task",
-        "result": "tasks.task",
         "tasks": "tasks.tasks",
+        "cancel": "tasks.actions",
+        "dead": "tasks.dead",
+        "schedules": "flow.schedules",
+        "top": "top.top",
+    },
+    "Tasks": {
+        "result": "tasks.task",
         "search": "tasks.tasks",
         "signal": "submit.signal",
-        "cancel": "tasks.actions",
         "redrive": "tasks.actions",
         "run-now": "tasks.actions",
         "delete": "tasks.actions",
@@ -37,20 +46,16 @@ SECTIONS: dict[str, dict[str, str]] = {
         "queues": "queues.queues",
         "names": "queues.stats",
         "workers": "workers.workers",
-        "dead": "tasks.dead",
     },
     "Flow control": {
-        "schedules": "flow.schedules",
         "limits": "flow.limits",
         "lanes": "flow.lanes",
         "block": "flow.blocks",
         "unblock": "flow.blocks",
         "blocks": "flow.blocks",
     },
-    "Maps": {"maps": "queues.maps"},
-    "Cluster": {"cluster": "members.cluster", "top": "top.top", "backup": "backup.backup"},
+    "Cluster": {"cluster": "members.cluster", "backup": "backup.backup"},
     "Processes": {
-        "worker": "workers.worker",
         "check": "workers.check",
         "outbox": "workers.outbox",
         "broker": "node.broker",
@@ -61,10 +66,21 @@ SECTIONS: dict[str, dict[str, str]] = {
         "certs": "node.certs",
         "repair": "node.repair",
     },
-    "Shell": {"completion": "completion"},
+    "Other": {"demo": "local.demo", "maps": "queues.maps", "completion": "completion"},
 }
 
 _MODULES = {name: module for section in SECTIONS.values() for name, module in section.items()}
+
+
+def summaries(heading: str) -> list[tuple[str, str]]:
+    """The commands of a section, each with the first sentence of its help."""
+    return [(name, _command(name).get_short_help_str(limit=80)) for name in SECTIONS[heading]]
+
+
+def _command(name: str) -> click.Command:
+    module = importlib.import_module(f"taskq.cli.{_MODULES[name]}")
+    command: click.Command = getattr(module, f"{name.replace('-', '_')}_command")
+    return command
 
 
 class TaskqGroup(click.Group):
@@ -75,12 +91,8 @@ class TaskqGroup(click.Group):
         return list(_MODULES)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of this name, or None. In its module it is called `NAME_command`."""
-        if cmd_name not in _MODULES:
-            return None
-        module = importlib.import_module(f"taskq.cli.{_MODULES[cmd_name]}")
-        command: click.Command = getattr(module, f"{cmd_name.replace('-', '_')}_command")
-        return command
+        """The command of this name, or None."""
+        return _command(cmd_name) if cmd_name in _MODULES else None
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -98,14 +110,9 @@ class TaskqGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Writes the commands under their headings."""
-        for heading, names in SECTIONS.items():
-            rows = []
-            for name in names:
-                command = self.get_command(ctx, name)
-                assert command is not None, name
-                rows.append((name, command.get_short_help_str(limit=80)))
+        for heading in SECTIONS:
             with formatter.section(heading):
-                formatter.write_dl(rows, col_max=12)
+                formatter.write_dl(summaries(heading), col_max=12)
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Writes the exit codes and the environment variables."""
@@ -152,8 +159,8 @@ def _show_version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
 def cli() -> None:
     """A task queue that needs no database.
 
-    Start with `taskq demo`, which runs everything once, or with `taskq up`, which starts a broker
-    on this machine.
+    Start with `taskq dev shop:app`, where shop.py defines `app = taskq.App()`. If you have no app
+    yet, `taskq demo` runs everything once.
     """
 
 
@@ -166,7 +173,8 @@ def run(arguments: Sequence[str]) -> int:
     except click.Abort:
         note("")
         return exits.INTERRUPTED
-    except click.ClickException as error:
+    except click.ClickException as raised:
+        error = _with_advice(raised)
         error.show(text := io.StringIO())
         note(text.getvalue().removesuffix("\n"))
         if "--json" in arguments:
@@ -181,6 +189,21 @@ def run(arguments: Sequence[str]) -> int:
             note(traceback.format_exc())
         return report(error, as_json=False)
     return outcome if isinstance(outcome, int) else exits.OK
+
+
+def _with_advice(error: click.ClickException) -> click.ClickException:
+    """Adds how this command takes an app, if it was given as for Celery."""
+    if not (isinstance(error, click.NoSuchOption) and error.option_name in ("-A", "--app")):
+        return error
+    if error.ctx is None or error.ctx.parent is None:
+        usage = "taskq worker"
+    else:
+        takers = [one for one in error.ctx.command.params if "MODULE:APP" in (one.metavar or "")]
+        if not takers:
+            return error
+        usage = "--app" if isinstance(takers[0], click.Option) else error.ctx.command_path
+    advice = f"Write {usage} MODULE:APP, such as shop:app."
+    return click.UsageError(f"{error.message.rstrip('.')}. {advice}", error.ctx)
 
 
 def main() -> None:

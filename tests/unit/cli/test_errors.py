@@ -217,3 +217,10 @@ def test_a_variable_that_is_wrong_is_named_and_not_the_url(
 def test_a_file_that_the_url_names_is_its_mistake(taskq: Any) -> None:
     failed = taskq("stats", "--url", "taskqs://127.0.0.1:1?ca_file=nofile")
     assert "Invalid value for --url / TASKQ_URL: ca_file: nofile: No such" in failed.stderr
+
+
+def test_help_begins_with_the_common_commands_and_lists_each_command_once(taskq: Any) -> None:
+    commands = taskq("--help").stdout.partition("Common commands:")[2].partition("Exit codes")[0]
+    names = re.findall(r"^  ([a-z-]+)  ", commands, re.M)
+    assert names[:3] == ["dev", "up", "worker"]
+    assert len(names) == len(set(names))

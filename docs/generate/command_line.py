@@ -1,0 +1,14 @@
+"""Renders the first section of `docs/command-line.md`, which is that of `taskq --help`."""
+
+from __future__ import annotations
+
+from taskq.cli.main import COMMON, summaries
+
+
+def render(page: str) -> str:
+    """The page with that section replaced. The other sections are not generated."""
+    heading = f"## {COMMON}\n"
+    before, rest = page.split(heading)
+    rows = [f"| `taskq {name}` | {summary} |" for name, summary in summaries(COMMON)]
+    table = ["| command | what it does |", "|---|---|", *rows]
+    return "\n".join([before + heading, *table, rest[rest.index("\n## ") :]])
