@@ -10,14 +10,15 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from taskq.contrib.django.backend import Backend
+    from taskq.contrib.django.schedules import periodic
 
-__all__ = ["Backend"]
+__all__ = ["Backend", "periodic"]
 
 
 def __getattr__(name: str) -> Any:
-    """Loads the backend at its first use: by then the settings say which task framework is used."""
-    if name != "Backend":
+    """Loads a name at its first use: by then the settings say which task framework is used."""
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from taskq.contrib.django.backend import Backend
+    from taskq.contrib.django import backend, schedules
 
-    return Backend
+    return backend.Backend if name == "Backend" else schedules.periodic

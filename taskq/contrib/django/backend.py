@@ -6,7 +6,6 @@ import contextlib
 import functools
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 from uuid import UUID
 
@@ -34,10 +33,10 @@ from taskq.contrib.django.framework import (
     errors_of_both,
     signals_named,
 )
-from taskq.contrib.django.options import TaskTags, TaskWithOptions, read_options
+from taskq.contrib.django.options import TaskWithOptions, read_options
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
-from taskq.functions.encryption import Encrypted, opened, place_of_payload, seal_spec
-from taskq.limits import FRAME_SIZE_MAX, KIB, MIB, PRIORITY_DEFAULT
+from taskq.functions.encryption import Encrypted, opened, place_of_payload
+from taskq.limits import FRAME_SIZE_MAX, KIB, MIB
 from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode
@@ -106,7 +105,7 @@ class Backend(BaseTaskBackend):
         self.validate_task(task)
         result = results.new_result(task, str(UUID(bytes=new_task_id())), args, kwargs)
         results.update(result, backend=self.alias)
-        spec = self._spec(result)
+        spec = self.configured.spec_of_call(result, results.headers_of(task))
 
         def tell() -> None:
             results.update(result, enqueued_at=timezone.now())
@@ -155,24 +154,6 @@ class Backend(BaseTaskBackend):
         if (size_max := channel.payload_size_max) is not None and size > size_max:
             text = f"the arguments have {size} bytes; the limit is {size_max} (payload_size_max)"
             raise as_exception(Refusal(ErrorCode.PAYLOAD_TOO_LARGE, text))
-
-    def _spec(self, result: TaskResult[Any]) -> TaskSpec:
-        task, at = result.task, result.task.run_after
-        if at is not None and timezone.is_naive(at):
-            at = timezone.make_aware(at, timezone.get_default_timezone())
-        has_tags = getattr(task, "tags", None)
-        spec = replace(
-            self.configured.spec(task),
-            payload=results.payload_of(result),
-            headers=results.headers_of(task),
-            priority=PRIORITY_DEFAULT + int(task.priority),
-            run_at=at,
-            task_id=result.id,
-            tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
-        )
-        if self.configured.codec is not None:
-            seal_spec(spec, self.configured.codec.first)
-        return spec
 
     @errors_of_both()
     def get_result(self, result_id: str) -> TaskResult[Any]:

@@ -24,6 +24,9 @@ from asgiref.sync import SyncToAsync
 from django.conf import settings
 from django.db import transaction
 
+_BACKPORT_VERSION_MIN = "0.12"
+_INSTALL = f"pip install 'django-tasks>={_BACKPORT_VERSION_MIN}'"
+
 
 def _uses_backport() -> bool:
     installed = settings.INSTALLED_APPS if settings.configured else ()
@@ -31,10 +34,18 @@ def _uses_backport() -> bool:
 
 
 def _unfit(missing: str) -> ImportError:
+    installed = getattr(sys.modules.get("django_tasks"), "__version__", "") if _BACKPORT else ""
+    if installed and _numbers(installed) < _numbers(_BACKPORT_VERSION_MIN):
+        return ImportError(f"django-tasks {installed} is too old for taskq: {_INSTALL}")
     return ImportError(
         f"taskq.contrib.django needs {missing}, which the installed version lacks. Upgrade taskq, "
-        "or install a version that it supports: Django 5.2 with django-tasks 0.12, or Django 6"
+        "or install a version that it supports: Django 5.2 with django-tasks "
+        f"{_BACKPORT_VERSION_MIN}, or Django 6"
     )
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(part) for part in version.split(".") if part.isdecimal()]
 
 
 def _find(module: str, *names: str) -> Any:
@@ -43,7 +54,7 @@ def _find(module: str, *names: str) -> Any:
         found = importlib.import_module(module)
     except ModuleNotFoundError as error:
         if error.name == "django_tasks":
-            raise ImportError("before Django 6, tasks need: pip install django-tasks") from error
+            raise ImportError(f"before Django 6, tasks need: {_INSTALL}") from error
         raise _unfit(module) from error
     for name in names:
         if hasattr(found, name):

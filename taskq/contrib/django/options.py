@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
 
 from taskq.app.arguments import Arguments
 from taskq.app.keys import Tags, check_names, fixed_tags, tags_of_call
@@ -15,10 +16,12 @@ from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
+from taskq.contrib.django import results
 from taskq.contrib.django.framework import Task, TaskResult, errors_of_both
 from taskq.errors import InvalidRequest
-from taskq.functions.encryption import Encrypted
+from taskq.functions.encryption import Encrypted, seal_spec
 from taskq.functions.output import kept_level
+from taskq.limits import PRIORITY_DEFAULT
 from taskq.outbox.in_django import check_database
 from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.codec import JSON, json_data
@@ -96,6 +99,27 @@ class BackendOptions:
             keep_args=self.of(task, "keep_args"),
             tags=TaskTags(task).fixed if task and getattr(task, "tags", None) else None,
         )
+
+    def spec_of_call(
+        self, result: TaskResult[Any], headers: Mapping[str, str], nonce: bytes | None = None
+    ) -> TaskSpec:
+        """What is submitted for a new result. `nonce` replaces the random one of the encryption."""
+        task, at = result.task, result.task.run_after
+        if at is not None and timezone.is_naive(at):
+            at = timezone.make_aware(at, timezone.get_default_timezone())
+        has_tags = getattr(task, "tags", None)
+        spec = replace(
+            self.spec(task),
+            payload=results.payload_of(result),
+            headers=headers,
+            priority=PRIORITY_DEFAULT + int(task.priority),
+            run_at=at,
+            task_id=result.id or None,
+            tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
+        )
+        if self.codec is not None:
+            seal_spec(spec, self.codec.first, nonce)
+        return spec
 
 
 @hides_variables

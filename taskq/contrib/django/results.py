@@ -81,10 +81,15 @@ def update(frozen: TaskResult[Any] | Task[..., Any], **values: Any) -> None:
 
 def headers_of(task: Task[..., Any]) -> dict[str, str]:
     """The headers of a task that is enqueued now."""
-    headers = {_ENQUEUED_AT: datetime.now(UTC).isoformat(), _PRIORITY: str(int(task.priority))}
+    headers = {_ENQUEUED_AT: datetime.now(UTC).isoformat(), **timeless_headers_of(task)}
     if task.run_after is not None:
         headers[_RUN_AFTER] = task.run_after.isoformat()
     return headers
+
+
+def timeless_headers_of(task: Task[..., Any]) -> dict[str, str]:
+    """The headers of a task that a schedule submits."""
+    return {_PRIORITY: str(int(task.priority))}
 
 
 def as_enqueued(

@@ -135,10 +135,7 @@ class DjangoRun:
     def begin(self) -> list[TaskContext]:
         """Sends `task_started`. Returns what the function takes before its arguments."""
         self._blocks = commit.open_blocks()
-        wait(_slot.last, ASK_TIMEOUT_SECS)  # for the signal of this slot's last run
-        # As around a request: a connection that is broken or too old is replaced.
-        reset_queries()
-        close_old_connections()
+        self._prepare()
         now = timezone.now()
         results.update(
             self._result,
@@ -152,6 +149,12 @@ class DjangoRun:
             results.take_status(self._result, status)
         _send("task_started", self._backend, self._result)
         return [TaskContext(task_result=self._result)] if self._task.takes_context else []
+
+    def _prepare(self) -> None:
+        wait(_slot.last, ASK_TIMEOUT_SECS)  # for the signal of this slot's last run
+        # As around a request: a connection that is broken or too old is replaced.
+        reset_queries()
+        close_old_connections()
 
     def succeed(self, value: Any) -> dict[str, Any]:
         """Returns the result for the cluster. Raises PayloadError for a value that is not JSON: the

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import logging
+from collections.abc import Callable
 from typing import Any
 
 from django.conf import settings
@@ -18,7 +19,8 @@ from taskq.contrib.django import discovery
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import PACKAGES, Task, task_backends
 from taskq.contrib.django.run import runner, tell_crash, wait_for_signals
-from taskq.functions.failure import describe
+from taskq.contrib.django.schedules import schedules_of
+from taskq.functions.failure import describe_import
 from taskq.functions.target import WorkerError
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import DeclareRelease
@@ -28,28 +30,31 @@ _log = logging.getLogger("taskq.worker")
 
 
 class ProjectApp(App):
-    """The tasks of one backend. Raises WorkerError if a module with tasks cannot be imported."""
+    """The tasks of one backend. `runner` makes the function that is called for a task.
 
-    def __init__(self, backend: Backend) -> None:
+    Raises WorkerError if a module with tasks cannot be imported.
+    """
+
+    def __init__(self, backend: Backend, runner: Callable[..., Any] = runner) -> None:
         super().__init__(backend.configured.url, codec=backend.configured.codec or "json")
-        self._backend = backend
+        self._backend, self._runner = backend, runner
+        self._periodic = schedules_of(backend.alias)
         try:
             found = discovery.load_tasks(backend.configured.include)
         except Exception as error:
-            raise WorkerError(f"Cannot load the project's tasks:\n{describe(error)}") from error
-        connections.close_all()
+            why = describe_import(error)
+            raise WorkerError(f"Cannot load the project's tasks:\n{why}") from error
         for task in found:
             if task.backend == backend.alias:
                 self._add_django_task(task.module_path, task)
         self.on_failure(functools.partial(tell_crash, backend))
         self.on_process_stop(wait_for_signals)
-        _log_once()
 
     def _add_django_task(self, name: str, task: Task[..., Any]) -> None:
         keep_logs = self._backend.configured.of(task, "keep_logs")
-        self.task(name=name, queue=task.queue_name, keep_logs=keep_logs)(
-            runner(self._backend, task)
-        )
+        function = self._runner(self._backend, task)
+        function.__module__ = task.func.__module__  # its source files tell the releases apart
+        self.task(name=name, queue=task.queue_name, keep_logs=keep_logs)(function)
 
     def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
         """Nothing: the backend applies the options, so a call of a function would lack them."""
@@ -101,6 +106,8 @@ class _Backends:
         if alias.startswith("_"):
             raise AttributeError(alias)
         app = ProjectApp(backend_of(alias))
+        connections.close_all()
+        _log_once()
         setattr(self, alias, app)
         return app
 

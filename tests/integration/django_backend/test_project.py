@@ -10,10 +10,12 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from taskq.testing import Broker
 from tests.integration.examples.conftest import Started
 from tests.nodes import serving_node
 
@@ -58,6 +60,57 @@ def test_both_frameworks_get_signals_and_exceptions(apps: list[str], tmp_path: P
         command = [PYTHON, str(Path(__file__).parent / "project/both.py"), node.url, *apps]
         done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.fixture
+def broker() -> Iterator[Broker]:
+    with Broker() as made:
+        yield made
+
+
+def in_project(folder: Path, broker: Broker, *arguments: str) -> None:
+    environment = os.environ | {"SHOP_URL": broker.url, "DJANGO_SETTINGS_MODULE": "settings"}
+    command = [PYTHON, *arguments]
+    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_the_tests_of_a_project_leave_its_cluster_alone(tmp_path: Path, broker: Broker) -> None:
+    project = shutil.copytree(Path(__file__).parent / "project", tmp_path / "project")
+    in_project(project, broker, "manage.py", "test", "in_tests")
+    assert not list(broker.client().tasks())
+
+
+@pytest.mark.slow
+def test_a_deploy_deletes_the_last_schedule(tmp_path: Path, broker: Broker) -> None:
+    project = shutil.copytree(Path(__file__).parent / "project", tmp_path / "project")
+    tasks = project / "shop/tasks.py"
+    code = tasks.read_text()
+    schedule = "from taskq.contrib.django import periodic\nperiodic(echo, every=60)\n"
+    target = "taskq.contrib.django.worker:backends.default"
+    for more, names in ((schedule, ["echo"]), ("", [])):
+        tasks.write_text(code + more)
+        in_project(project, broker, "-m", "taskq.cli", "schedules", "sync", target)
+        assert [one.name for one in broker.client().schedules.list()] == names
+
+
+OLD_BACKPORT = """
+import django_tasks
+from django.conf import settings
+settings.configure(INSTALLED_APPS=["django_tasks"])
+django_tasks.__version__ = "0.8.1"
+del django_tasks.task_backends
+import taskq.contrib.django.backend
+"""
+
+
+@pytest.mark.slow
+def test_an_old_backport_is_told_the_version_of_the_extra_and_the_guide() -> None:
+    done = subprocess.run([sys.executable, "-c", OLD_BACKPORT], capture_output=True, text=True)
+    _, wanted = done.stderr.split("django-tasks 0.8.1 is too old for taskq: pip install ")
+    for path in ("pyproject.toml", "docs/howto/django.md"):
+        assert wanted.strip("'\n") in (Path(__file__).parents[3] / path).read_text()
 
 
 CHANGED_FRAMEWORK = """

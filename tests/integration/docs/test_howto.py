@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from importlib.metadata import version
 
+import django
 import pytest
 
 from tests.integration.docs.conftest import DOCS, beside
@@ -25,6 +25,15 @@ PAGES["from-rq"] = DOCS / "from-rq-huey-dramatiq.md"
 PAGES["from-temporal"] = DOCS / "from-temporal-dbos.md"
 # Web servers take free ports. `taskq dev` has its page, which other tests switch off.
 SERVERS = {"FLASK_RUN_PORT": "0", "UVICORN_PORT": "0", "TASKQ_API__ENABLE_REST": "true"}
+# For the example in the reference. `shell` sets Django up, as pytest-django would.
+PYTEST_IN_DJANGO = """
+```console
+$ export PYTEST_DISABLE_PLUGIN_AUTOLOAD=1
+$ python manage.py shell -v 0 -c "import pytest; pytest.main(['-q', 'shop/test_mail.py'])"
+...
+1 passed...
+```
+"""
 
 
 @pytest.fixture(scope="module")
@@ -38,8 +47,12 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 @pytest.mark.slow
 def test_the_page(reader: Callable[..., Reader], url: str, name: str) -> None:
     page = PAGES[name].read_text("utf-8").partition("## Sentry")[0]  # see test_sentry_page.py
-    if version("django").startswith("5."):  # as the page about Django says
+    if django.VERSION < (6,):  # as the page about Django says
         page = page.replace("from django.tasks ", "from django_tasks ")
+    if name == "django":
+        if django.VERSION >= (6, 1):
+            page = re.sub(r"EMAIL_BACKEND = .*", "", page)
+        page += (DOCS / "django-reference.md").read_text("utf-8") + PYTEST_IN_DJANGO
     somebody = reader(PATH=beside(), TASKQ_URL=url, **SERVERS)
     somebody.follow(page)
     if name == "workflows":

@@ -10,7 +10,11 @@ INSTALLED_APPS = ["taskq.contrib.django", "shop"]
 if django.VERSION < (6,):
     INSTALLED_APPS.append("django_tasks")
 DATABASES = {
-    alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": f"{alias}.sqlite3"}
+    alias: {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": f"{alias}.sqlite3",
+        "TEST": {"NAME": f"test-{alias}.sqlite3"},  # Django never closes one in memory
+    }
     for alias in ("default", "other")
 }
 TASKS = {

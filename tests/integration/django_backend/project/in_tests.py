@@ -1,0 +1,152 @@
+"""A project's tests, with `DjangoBroker` and `periodic`. `manage.py test in_tests` runs them."""
+
+import base64
+import os
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+import pytest
+from asgiref.sync import sync_to_async
+from django.db import connection, transaction
+from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
+from shop.tasks import task
+
+import taskq
+from taskq.contrib.django import periodic
+from taskq.contrib.django.framework import signals
+from taskq.contrib.django.testing import DjangoBroker
+
+KEY = base64.urlsafe_b64encode(os.urandom(32)).decode()
+
+
+def sql(text, *values):
+    with connection.cursor() as cursor:
+        cursor.execute(text, values)
+        return [row[0] for row in cursor.fetchall()]
+
+
+def notes():
+    return sql("select text from notes")
+
+
+def with_options(**options):
+    entry = {"BACKEND": "taskq.contrib.django.Backend", "QUEUES": [], "OPTIONS": options}
+    return override_settings(TASKS={"default": entry, "second": entry})
+
+
+@task
+def note(text):
+    sql("insert into notes values (%s)", text)
+
+
+@task
+async def count():
+    return len(await sync_to_async(notes)())
+
+
+@task
+def pass_on(text):
+    transaction.on_commit(partial(note.enqueue, text))
+
+
+@task(takes_context=True)
+def flaky(context, text):
+    if context.attempt == 1:
+        raise ConnectionError
+    return [text, context.task_result.task.priority]
+
+
+class Runs:
+    def setUp(self):
+        sql("create table notes (text)")
+        self.addCleanup(sql, "drop table notes")
+        self.broker = self.enterContext(DjangoBroker())
+
+    def test_tasks_of_tasks_run_but_not_after_a_rollback(self):
+        with transaction.atomic():
+            pass_on.enqueue("kept")
+        with transaction.atomic():
+            note.enqueue("dropped")
+            self.broker.advance(1)  # no commit inside the program's own block
+            transaction.set_rollback(True)
+        assert (self.broker.run(), notes()) == (2, ["kept"])
+
+    async def test_an_async_task_sees_the_rows_of_the_test(self):
+        await note.acall("one")
+        result = await count.aenqueue()
+        assert await sync_to_async(self.broker.run)() == 1
+        await result.arefresh()
+        assert result.return_value == 1
+
+    def test_a_failure_is_signalled_before_run_returns(self):
+        def heard(task_result, **_):
+            note.call(str(task_result.status))
+
+        signals.task_finished.connect(heard)
+        self.addCleanup(signals.task_finished.disconnect, heard)
+        flaky.enqueue("")
+        self.broker.run()
+        assert notes() == ["FAILED"]
+
+    def test_run_after_waits_for_the_clock(self):
+        note.using(run_after=self.broker.now + timedelta(hours=1)).enqueue("late")
+        assert self.broker.run() == 0
+        self.broker.advance(3600)
+        assert (self.broker.run(), notes()) == (1, ["late"])
+
+
+class InTransaction(Runs, TestCase):
+    def test_a_captured_callback_is_not_called_again(self):
+        callback = partial(note.enqueue, "once")
+        with self.captureOnCommitCallbacks(execute=True) as callbacks:
+            transaction.on_commit(callback)
+        assert callbacks[0] == callback
+        assert (self.broker.run(), notes()) == (1, ["once"])
+
+    def test_only_a_robust_callback_may_fail(self):
+        transaction.on_commit(lambda: 1 / 0, robust=True)
+        assert self.broker.run() == 0
+        transaction.on_commit(lambda: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            self.broker.run()
+
+
+class WithCommits(Runs, TransactionTestCase):
+    pass
+
+
+@with_options(outbox=True)
+class WithOutbox(InTransaction):
+    pass
+
+
+class Schedules(SimpleTestCase):
+    @with_options(max_retries=1, codec=taskq.Encrypted([KEY]))
+    def test_a_schedule_has_the_options_and_the_time_zone_of_the_project(self):
+        urgent = flaky.using(backend="second", priority=9)
+        for _ in range(2):  # other bytes would be refused
+            periodic(urgent, kwargs={"text": "secret"}, cron="0 10 * * *")
+        before = dict(os.environ)
+        with DjangoBroker(backend="second", start=datetime(2040, 1, 1, tzinfo=UTC)) as broker:
+            broker.sync_schedules()
+            broker.advance(3600)  # 10:00 in Tokyo
+            [made] = broker.client().tasks()
+            assert b"secret" not in broker.client().status(made.id).payload
+            assert broker.run() == 1
+            broker.advance(2)
+            assert broker.run() == 1
+            assert urgent.get_result(str(made.id)).return_value == ["secret", 9]
+        assert os.environ == before
+
+    def test_mistakes_are_refused_at_the_import(self):
+        for given, options, text in [
+            (notes, {}, "above Django's @task"),
+            ("@daily", {}, "cron="),
+            (note, {"every": 5}, "missing a required argument: 'text'"),
+            (note, {"every": 5, "args": "x"}, "args must be a list"),
+            (note, {"every": 5, "args": [object()]}, "in_tests.note"),
+            (count, {"crontab": "@daily"}, "unknown option"),
+            (count, {}, "cron"),
+        ]:
+            with pytest.raises((TypeError, ValueError), match=text):
+                periodic(given, **options)
