@@ -24,7 +24,7 @@ In the first terminal:
 
 def test_it_leads_to_a_running_workflow(reader: Callable[..., Reader]) -> None:
     after_installing = README.partition("```sh\n")[2].partition("```\n")[2]
-    visitor = reader(PATH=beside())
+    visitor = reader(PATH=beside(), TASKQ_BROKER__PORT="0")
     visitor.follow(after_installing + SCHEDULE_IS_DECLARED)
     assert "shop.welcome.submit" in visitor.commands[-1]
 
