@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import os
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import click
 
 from taskq.app.application import APP_URL_VARIABLE
+from taskq.cli import exits
+from taskq.cli.command import Failure
 from taskq.cli.local.process import ChildProcess
+from taskq.cli.local.supervised import LIVED_SECS, Supervised
+from taskq.cli.stopping import StopSignals
+from taskq.cli.terminal.output import Events
 
 LOOK_SECS = 0.05
 
@@ -23,10 +30,10 @@ def is_django(word: str) -> bool:
 
 def checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
     """The "module:app". Raises UsageError if `taskq worker` would refuse the arguments."""
-    if arguments and is_django(arguments[0]):
-        if not os.path.isfile(arguments[0]):
-            raise click.UsageError(f"There is no file {arguments[0]} in {os.getcwd()}.")
-        return arguments[0]  # it checks its options itself
+    if script := next(filter(is_django, arguments), None):
+        if not os.path.isfile(script):
+            raise click.UsageError(f"There is no file {script} in {os.getcwd()}.")
+        return script  # it checks its options itself
     group = ctx.find_root().command
     assert isinstance(group, click.Group)
     worker = group.get_command(ctx, "worker")
@@ -48,9 +55,9 @@ def start_worker(
 ) -> ChildProcess:
     """Starts `taskq worker ARGUMENTS`. With `url` it takes its tasks from there, and tasks submit
     there, too, even if the app names another cluster."""
-    command = ["worker"]
-    if is_django(arguments[0]):
-        command, arguments = [arguments[0], "taskq_worker", "--no-reload"], arguments[1:]
+    script = next(filter(is_django, arguments), None)
+    command = [script, "taskq_worker", "--no-reload"] if script else ["worker"]
+    arguments = [word for word in arguments if word != script]
     words = [*command, *([f"--url={url}"] if url else []), *arguments]
     environment = {APP_URL_VARIABLE: url} if url else {}
     return ChildProcess(
@@ -74,3 +81,50 @@ def stop_worker(worker: ChildProcess, may_wait: Callable[[], bool]) -> None:
             worker.interrupt()
             break
     worker.stop()
+
+
+class AppWorker:
+    """A worker that is restarted if it dies, and replaced at a SIGHUP. It stops when `ends` ends.
+    `look_at_nodes` keeps the nodes running."""
+
+    def __init__(
+        self,
+        arguments: Sequence[str],
+        url: str,
+        look_at_nodes: Callable[[], None],
+        events: Events,
+        stops: StopSignals,
+        ends: contextlib.ExitStack,
+    ) -> None:
+        self._look_at_nodes, self._events, self._stops = look_at_nodes, events, stops
+        self._draining: list[ChildProcess] = []
+        with stops.held():
+            start = partial(start_worker, arguments, url, working_folder())
+            self._worker = Supervised("worker", start)
+            ends.callback(self._stop)
+        self._first, self._began = self._worker.process, time.monotonic()
+        # The exit codes that mean that the app cannot be loaded.
+        self._mistakes = {exits.USAGE, *([exits.FAILED] if any(map(is_django, arguments)) else [])}
+
+    def look(self) -> None:
+        """Restarts what has ended. Raises Failure if the first worker cannot load the app. Later
+        the broker must go on accepting tasks, whatever was deployed."""
+        self._look_at_nodes()
+        now = time.monotonic()
+        if self._first.status in self._mistakes and now < self._began + LIVED_SECS:
+            raise Failure("The worker did not start.", exits.USAGE)
+        with self._stops.held():
+            self._draining = [one for one in self._draining if one.status is None]
+            if self._stops.is_reload_asked:
+                self._stops.is_reload_asked = False
+                self._draining.append(self._worker.replace())
+            for text in self._worker.look(now):
+                self._events.aside("worker", text)
+
+    def _stop(self) -> None:
+        for process in (self._worker.process, *self._draining):
+            stop_worker(process, self._may_wait)
+
+    def _may_wait(self) -> bool:
+        self._look_at_nodes()  # running tasks need them for their results
+        return not self._stops.repeated

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.cli.command import Failure
+from taskq.cli.local.app_worker import working_folder
 from taskq.cli.local.ports import choose_port, free_ports, take
 from taskq.cli.local.process import LOCAL_HOST, NodeProcess
 from taskq.cli.terminal.output import note
@@ -73,6 +74,11 @@ def plan_service(
         config = load_config(file, os.environ, options)
     except ConfigError as error:
         raise Failure(str(error)) from None
+    if os.path.islink(here := working_folder()) and not _is_set(config, "persistence.data_dir"):
+        raise Failure(
+            f"{here} is a link, so a deploy that changes it would leave the tasks behind. Choose"
+            " a folder for them with --data."
+        )
     settings = {**options, **_hosts(config), **_ports(config, options, ends)}
     settings["persistence.data_dir"] = config.persistence.data_dir.absolute()
     # If the keys are removed from the file, a restart must not open the ports to everybody.

@@ -39,15 +39,25 @@ class Supervised(Generic[Child]):
 
     def look(self, now: float) -> list[str]:
         """Restarts the process if it has ended. Returns sentences about what happened."""
-        if self.given_up or self.process.status is None:
+        if self.given_up:
             return []
         if self._again_at is None:
-            return [self._ended(now)]
+            return [] if self.process.status is None else [self._ended(now)]
         if now < self._again_at:
             return []
-        self.process, self._started, self._again_at = self._start(), now, None
+        try:
+            self.process, self._started, self._again_at = self._start(), now, None
+        except OSError as error:
+            self._again_at = now + PAUSES_SECS[-1]
+            return [f"Cannot restart {self.name} yet: {error}"]
         self._killed = False
         return [f"Restarting {self.name}."]
+
+    def replace(self) -> Child:
+        """Asks the process to end, and returns it. The next one starts without waiting for that."""
+        self.process.terminate()
+        self._again_at = 0.0
+        return self.process
 
     def kill(self) -> None:
         """Kills the process, as a crash would. It is restarted as after any other end."""

@@ -15,11 +15,9 @@ import click
 from taskq.cli import exits
 from taskq.cli.command import Command, Failure, on_command_line
 from taskq.cli.local.app_worker import (
+    AppWorker,
     checked_target,
     is_django,
-    start_worker,
-    stop_worker,
-    working_folder,
 )
 from taskq.cli.local.local_cluster import LocalCluster, nodes_in, status_of
 from taskq.cli.local.ports import (
@@ -254,47 +252,17 @@ def _run_service(
     _announce(events, node, url, data, "" if raft.enabled else raft.node_id)
     if (host := service.settings["broker.host"]) in ("0.0.0.0", "::"):
         events.aside("node", f"It also listens on all other addresses of this machine ({host}).")
-    look_at_broker = partial(_keep_running, events, stops, "node", broker)
-    look = _add_worker(events, stops, ends, worker, url, look_at_broker)
+    look_at_broker = partial(_keep_running, events, stops, broker)
+    look = AppWorker(worker, url, look_at_broker, events, stops, ends).look
     while True:
         look()
         time.sleep(WATCH_SECS)
 
 
-def _add_worker(
-    events: Events,
-    stops: StopSignals,
-    ends: contextlib.ExitStack,
-    arguments: Sequence[str],
-    url: str,
-    look_at_nodes: Callable[[], None],
-) -> Callable[[], None]:
-    """Starts a worker that stops before the nodes do. Returns what keeps them all running."""
-
-    def look() -> None:
-        look_at_nodes()
-        # Only at the start: later the broker must go on accepting tasks, whatever was deployed.
-        if not worker.short_lives and worker.process.status == exits.USAGE:
-            raise Failure("The worker did not start.", exits.USAGE)
-        if stops.is_reload_asked:
-            stops.is_reload_asked = False
-            worker.process.terminate()
-        _keep_running(events, stops, "worker", worker)
-
-    def may_wait() -> bool:
-        look_at_nodes()  # running tasks need them for their results
-        return not stops.repeated
-
+def _keep_running(events: Events, stops: StopSignals, broker: Supervised[NodeProcess]) -> None:
     with stops.held():
-        worker = Supervised("worker", partial(start_worker, arguments, url, working_folder()))
-        ends.callback(lambda: stop_worker(worker.process, may_wait))
-    return look
-
-
-def _keep_running(events: Events, stops: StopSignals, event: str, child: Supervised[Any]) -> None:
-    with stops.held():
-        for text in child.look(time.monotonic()):
-            events.aside(event, text)
+        for text in broker.look(time.monotonic()):
+            events.aside("node", text)
 
 
 def _announce(events: Events, node: dict[str, Any], url: str, data: Path, leader: str) -> None:
@@ -373,7 +341,7 @@ def _run_cluster(
         events.answer("ready", "\n".join(lines), **_ready(cluster.url, data, leader, nodes))
         look: Callable[[], None] = partial(_look, events, cluster)
         if worker:
-            look = _add_worker(events, stops, ends, worker, cluster.url, look)
+            look = AppWorker(worker, cluster.url, look, events, stops, ends).look
         _watch(events, client, cluster, leader, look)
     events.aside("ended", "All nodes keep failing.")
 

@@ -42,7 +42,7 @@ def up(tmp_path):
     started = []
 
     def start(*words):
-        command = [*PROGRAMS["taskq"], "up", *words, "--port=0", "--json"]
+        command = [*PROGRAMS["taskq"], "up", *words, "--port=0", "--json", "--data=../data"]
         environment = os.environ | {
             "TASKQ_MONITORING__PROMETHEUS_PORT": "0",
             "PWD": str(tmp_path / "app"),
@@ -99,8 +99,11 @@ def test_tasks_finish_after_a_sigterm_to_all_processes(up, tmp_path):
 @pytest.mark.slow
 def test_sighup_loads_the_next_release(up, tmp_path):
     (tmp_path / "taskq.yaml").write_text("worker: {concurrency: 1}")
-    process, _ = up("shop:app", "--config", "../taskq.yaml", "--executor=thread")
+    process, url = up("shop:app", "--config", "../taskq.yaml", "--executor=thread")
     process.printed("1 at a time")
+    with taskq.Client(url) as client:
+        client.submit("default", b"", name="shop.work")
+    process.printed("working")
     (tmp_path / "second").mkdir()
     (tmp_path / "second/shop.py").write_text(APP.replace("work(", "play("))
     (tmp_path / "app").unlink()
@@ -108,7 +111,9 @@ def test_sighup_loads_the_next_release(up, tmp_path):
     process.process.send_signal(signal.SIGHUP)
     process.printed("Tasks: shop.play")
     assert process.log.count('"serving"') == 1
+    (tmp_path / "first/go").touch()
     process.stop()
+    assert '"completed":1' in process.log.replace(" ", "")
 
 
 @pytest.mark.slow
@@ -154,3 +159,10 @@ def test_mistakes_start_nothing(words, variables, code, text, tmp_path, monkeypa
         assert run(["up", *words.replace("BUSY", str(busy.getsockname()[1])).split()]) == code
     assert text in capfd.readouterr().err
     assert list(tmp_path.iterdir()) == []
+
+
+def test_tasks_are_not_put_into_a_release(up, tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path / "app")
+    monkeypatch.setenv("PWD", str(tmp_path / "app"))
+    assert run(["up", "shop:app", "--port=0"]) == 1
+    assert "with --data" in capfd.readouterr().err

@@ -7,6 +7,7 @@ import json
 import stat
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -271,3 +272,11 @@ def test_an_even_number_of_nodes_is_refused(taskq: Any) -> None:
     failed = taskq("up", "--nodes", "4")
     assert failed.exit_code == 2
     assert "must be odd: 4 nodes tolerate no more failures than 3" in failed.output
+
+
+def test_a_start_that_fails_is_repeated() -> None:
+    starts = [mock.Mock(status=None), OSError("no memory"), second := mock.Mock(status=None)]
+    child = supervised.Supervised("worker", mock.Mock(side_effect=starts))
+    child.replace()
+    assert child.look(1) == ["Cannot restart worker yet: no memory"]
+    assert (child.look(2), child.look(6), child.process) == ([], ["Restarting worker."], second)
