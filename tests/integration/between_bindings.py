@@ -24,8 +24,8 @@ def test_a_folder_moves_both_ways_after_a_stop_and_after_a_crash(tmp_path: Path)
             bring_up(node)
             has_fork.append("plyvel_next" in Path(f"/proc/{node.pid}/maps").read_text())
             with Client(node.url) as client:
-                for _ in range(20):
-                    payload = random.randbytes(50_000)  # more than one block of a file
+                for _ in range(40):
+                    payload = random.randbytes(4000)  # a status shows up to 4 KiB
                     payloads[client.submit("move", payload).id] = payload
             end()
         assert has_fork[0] != has_fork[1]
