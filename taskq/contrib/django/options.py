@@ -72,6 +72,9 @@ class BackendOptions:
     keep_args: bool = False
     keep_logs: bool | str | int = False
     codec: Encrypted | None = None
+    # As in `App`: whose schedules these are, and which code is newer.
+    name: str | None = None
+    version: str | int | None = None
 
     @property
     def databases(self) -> list[str]:

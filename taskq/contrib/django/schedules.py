@@ -15,7 +15,7 @@ from taskq.client.features.schedule_options import ScheduleOptions
 from taskq.client.submission import TaskSpec
 from taskq.contrib.django import results
 from taskq.contrib.django.backend import Backend
-from taskq.contrib.django.framework import Task, is_task
+from taskq.contrib.django.framework import Task, is_task, task_backends
 from taskq.contrib.django.options import BackendOptions
 from taskq.functions.encryption import FIXED_NONCE
 
@@ -70,14 +70,20 @@ def _spec(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) 
         call = results.new_result(task, "", args, kwargs)
     except TypeError as error:
         raise TypeError(f"periodic: {task.module_path}: {error}; check args and kwargs") from None
-    # The settings of tests may name another backend. The module must be importable there, too.
-    backend = task.get_backend()
-    configured = backend.configured if isinstance(backend, Backend) else BackendOptions()
+    configured = _options_of(task.backend)
     return configured.spec_of_call(call, results.timeless_headers_of(task), FIXED_NONCE)
+
+
+def _options_of(alias: str) -> BackendOptions:
+    # The settings of tests may name another backend. The module must be importable there, too.
+    backend = task_backends[alias]
+    return backend.configured if isinstance(backend, Backend) else BackendOptions()
 
 
 @functools.cache
 def schedules_of(alias: str) -> Periodic:
     """The schedules of a backend. In the cluster they belong to an app such as "mysite.default"."""
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]
-    return Periodic(f"{project or 'django'}.{alias}", None, project or __name__)
+    configured = _options_of(alias)
+    name = configured.name or f"{project or 'django'}.{alias}"
+    return Periodic(name, configured.version, project or __name__)

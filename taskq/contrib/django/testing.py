@@ -11,19 +11,20 @@ import functools
 import inspect
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import ExitStack
-from datetime import datetime
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
 
 from asgiref.sync import async_to_sync
-from django.db import connections
+from django.db import DatabaseError, connections
 
 from taskq.app.application import APP_URL_VARIABLE, App
 from taskq.client.calls.moment import Duration
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import Task
+from taskq.contrib.django.options import BackendOptions
 from taskq.contrib.django.run import DjangoRun
 from taskq.contrib.django.worker import ProjectApp, backend_of
 from taskq.testing import Broker
@@ -58,6 +59,19 @@ class DjangoBroker(Broker):
         for connection in connections.all():
             on_commit = functools.partial(_on_commit, connection.on_commit)
             self._undo.enter_context(mock.patch.object(connection, "on_commit", on_commit))
+        self._shift_run_after()
+
+    def _shift_run_after(self) -> None:
+        """Programs count `run_after` from the real time, which `advance` does not move."""
+        spec_of_call = BackendOptions.spec_of_call
+
+        def shifted(*args: Any) -> Any:
+            spec = spec_of_call(*args)
+            if spec.run_at is not None:
+                spec.run_at = self.now + (spec.run_at - datetime.now(UTC))
+            return spec
+
+        self._undo.enter_context(mock.patch.object(BackendOptions, "spec_of_call", shifted))
 
     def run(self, app: App | None = None, *, replay: bool = False) -> int:
         """Runs the project's tasks, or those of `app`, until none is ready. That includes the tasks
@@ -156,15 +170,34 @@ def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         run = _RunInTest(backend, task, args, kwargs)
         try:
-            value = task.func(*run.begin(), *args, **kwargs)
-            if inspect.iscoroutine(value):
-                value = async_to_sync(_awaited)(value)
+            with _mended_transactions():
+                value = task.func(*run.begin(), *args, **kwargs)
+                if inspect.iscoroutine(value):
+                    value = async_to_sync(_awaited)(value)
             return run.succeed(value)
         except BaseException as error:
             run.fail(error)
             raise
 
     return call
+
+
+@contextmanager
+def _mended_transactions() -> Iterator[None]:
+    """A failed query in the block does not break the test's transaction: the block is rolled back.
+    Other errors leave its rows, as they do in a worker."""
+    inside = [one for one in connections.all(initialized_only=True) if one.in_atomic_block]
+    savepoints, has_failed = [(one, one.savepoint()) for one in inside], False
+    try:
+        yield
+    except DatabaseError:
+        has_failed = True
+        raise
+    finally:
+        for connection, savepoint in savepoints:
+            if has_failed or connection.needs_rollback:
+                connection.set_rollback(False)
+                connection.savepoint_rollback(savepoint)
 
 
 async def _awaited(coroutine: Awaitable[Any]) -> Any:

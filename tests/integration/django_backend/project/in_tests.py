@@ -56,6 +56,12 @@ def flaky(context, text):
     return [text, context.task_result.task.priority]
 
 
+@task
+def bad_query():
+    with transaction.atomic(savepoint=False):  # as in Model.save()
+        sql("select * from missing")
+
+
 class Runs:
     def setUp(self):
         sql("create table notes (text)")
@@ -88,8 +94,14 @@ class Runs:
         self.broker.run()
         assert notes() == ["FAILED"]
 
+    def test_a_failed_query_spares_the_test(self):
+        note.call("before")
+        bad_query.enqueue()
+        assert (self.broker.run(), notes()) == (1, ["before"])
+
     def test_run_after_waits_for_the_clock(self):
-        note.using(run_after=self.broker.now + timedelta(hours=1)).enqueue("late")
+        self.broker.advance(86400)
+        note.using(run_after=datetime.now(UTC) + timedelta(hours=1)).enqueue("late")
         assert self.broker.run() == 0
         self.broker.advance(3600)
         assert (self.broker.run(), notes()) == (1, ["late"])
