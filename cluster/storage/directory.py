@@ -393,7 +393,8 @@ def _claim(path: Path, node_id: str) -> Identity:
     if identity.node_id != node_id:
         raise OtherNode(
             f"{path} belongs to node {identity.node_id}, and this node is {node_id}: correct"
-            f" raft.node_id, or use another folder. A backup is restored with --node-id {node_id}"
+            f" raft.node_id, or use an empty folder if this is a new node. A backup is restored"
+            f" with --node-id {node_id}"
         )
     return identity
 

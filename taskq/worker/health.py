@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing, suppress
 from http import HTTPStatus
 
 from taskq.functions.target import WorkerError
+from taskq.worker.executors import signals
 
 _log = logging.getLogger("taskq.worker")
 
@@ -33,8 +35,12 @@ class HealthPort:
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
         """Answers while the block runs. Raises WorkerError if it cannot listen."""
+        # At a reload, the worker that is being replaced may still listen.
+        is_shared = signals.is_supervised and hasattr(socket, "SO_REUSEPORT")
         try:
-            server = await asyncio.start_server(self._serve, self._host.strip("[]"), self._port)
+            server = await asyncio.start_server(
+                self._serve, self._host.strip("[]"), self._port, reuse_port=is_shared
+            )
         except (OSError, UnicodeError) as error:
             text = f"health: cannot listen on {self._host}:{self._port}: {error}."
             raise WorkerError(text) from None

@@ -573,8 +573,10 @@ class Worker:
         keeper, running = self._keeper, self._keeper.held.unfinished_count
         keeper.claim_from()
         self._give_back_all()
+        # `taskq up` restarts a broker that was stopped with its worker, so outcomes wait for that.
+        awaited = keeper.held.__len__ if signals.is_supervised else running
         await keeper.until(
-            lambda: self._is_hurried or not (running() or self.output.has_ended_runs),
+            lambda: self._is_hurried or not (awaited() or self.output.has_ended_runs),
             self._drain_secs,
         )
         if count := running():

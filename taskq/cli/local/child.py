@@ -33,9 +33,9 @@ def worker(parent_pid: int, arguments: Sequence[str], _: str) -> None:
     """Runs `taskq worker ...` or `manage.py ...`. SIGTERM drains it; a SIGINT then hurries it."""
     end_with_parent(parent_pid, signal.SIGTERM)
     from taskq.cli.main import run
-    from taskq.worker.executors.signals import COUNTED_ONCE
+    from taskq.worker.executors import signals
 
-    COUNTED_ONCE.add(signal.SIGTERM)
+    signals.is_supervised = True
     if arguments[0] == "worker":
         sys.exit(run(arguments))
     script = os.path.abspath(arguments[0])

@@ -71,7 +71,7 @@ def plan_service(
     from cluster.config import ConfigError, load_config
 
     try:
-        config = load_config(file, os.environ, options)
+        config = load_config(file and Path(working_folder(), file), os.environ, options)
     except ConfigError as error:
         raise Failure(str(error)) from None
     if os.path.islink(here := working_folder()) and not _is_set(config, "persistence.data_dir"):

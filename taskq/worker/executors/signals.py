@@ -18,9 +18,9 @@ from taskq.warning import warn_once
 STOP_SIGNALS = [
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 ]
-# Signals of which only the first counts. `taskq up` adds SIGTERM, which it passes on to its worker:
-# a service manager may have sent one to the worker, too.
-COUNTED_ONCE: set[int] = set()
+# Set in a worker that `taskq up` or a reloader has started. Only its first SIGTERM counts, because
+# a service manager may send one to the worker and one to its parent, which passes it on.
+is_supervised = False
 
 
 def warn_of_handlers() -> None:
@@ -62,7 +62,8 @@ def handled(stop: Callable[[], None], *, has_pool: bool) -> Iterator[None]:
             for number in (*numbers, signal.SIGPIPE, *[signal.SIGCHLD] * has_pool):
                 undo.callback(_restore, number, signal.getsignal(number))
             for number in numbers:
-                loop.add_signal_handler(number, cache(stop) if number in COUNTED_ONCE else stop)
+                counts_once = is_supervised and number == signal.SIGTERM
+                loop.add_signal_handler(number, cache(stop) if counts_once else stop)
                 undo.callback(loop.remove_signal_handler, number)
             # By default, a write to a pool process or a node that has gone would end the worker.
             signal.signal(signal.SIGPIPE, signal.SIG_IGN)

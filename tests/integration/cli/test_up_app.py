@@ -13,7 +13,6 @@ from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
 from tests.integration.examples.conftest import EXAMPLES, PROGRAMS, Started
 from tests.unit.cli.documented import check
-from tests.waiting import until
 
 APP = """
 import os, time, taskq
@@ -90,7 +89,7 @@ def test_tasks_finish_after_a_sigterm_to_all_processes(up, tmp_path):
     process.printed("waiting for running tasks")
     for one in process.nodes():
         one.terminate()
-    until(lambda: process.log.count('"serving"') == 2, within_secs=30)
+    process.printed("broker exited")
     (tmp_path / "app/go").touch()
     assert process.process.wait(30) == 0
     assert '"completed":1' in process.log.replace(" ", "")
