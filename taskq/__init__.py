@@ -289,7 +289,9 @@ if not TYPE_CHECKING:  # type checkers would allow every name
     def __getattr__(name):
         """Loads `taskq.outbox` at its first use."""
         if name != "outbox":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+            is_decorator = name in ("task", "shared_task", "workflow")
+            hint = "; write app = taskq.App(), and @app.task or @app.workflow" * is_decorator
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}{hint}")
         import taskq.outbox
 
         return taskq.outbox

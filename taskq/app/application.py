@@ -149,8 +149,6 @@ class App:
         self._defined_hooks: dict[tuple[int, int], Registration] = {}
         # The program may still submit with a definition that another one has replaced.
         self._replaced_queues: list[str] = []
-        # Of the workers that run tasks in this process. Each gets a task that is defined later.
-        self.worker_listeners: list[Callable[[str, Callable[..., Any]], None]] = []
         self._client: Client | None = None
         self._client_url: str | None = None
         # The module that makes the app: pool processes of a worker find it there. Frame 1 is
@@ -306,8 +304,6 @@ class App:
                 self._replaced_queues.append(known.queue)
             self._tasks[name] = made
             note_own_code(innermost(function))
-            for listener in list(self.worker_listeners):
-                listener(name, made.function)
             return made
 
         return make if function is None else make(function)

@@ -1,8 +1,4 @@
-"""What to write in place of the methods of Celery, Dramatiq, RQ, Huey and Django's tasks.
-
-The advice is in attributes of the classes, because a `__getattr__` would slow down every other
-attribute. For `hasattr`, `dir` and type checkers, these names do not exist.
-"""
+"""What to write in place of the methods of Celery, Dramatiq, RQ, Huey and Django's tasks."""
 
 from __future__ import annotations
 
@@ -51,24 +47,15 @@ HANDLE_HABITS = {
 def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
     """Decorates a class, so that the AttributeError for each of these names has its advice."""
 
-    def names(self: object) -> list[str]:
-        return [one for one in object.__dir__(self) if one not in habits or hasattr(self, one)]
+    def missing(self: object, name: str) -> NoReturn:
+        advice = f"; {habits[name]}" if name in habits else ""
+        raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
 
     def decorate(kind: Any) -> Any:
-        for name, advice in habits.items():
-            setattr(kind, name, _Missing(name, advice))
-        kind.__dir__ = names
+        kind.__getattr__ = missing  # in the class's body, type checkers would allow every name
         return kind
 
     return decorate
-
-
-class _Missing:
-    def __init__(self, name: str, advice: str) -> None:
-        self._text = f"object has no attribute {name!r}; {advice}"
-
-    def __get__(self, instance: object, owner: type) -> NoReturn:
-        raise AttributeError(f"{owner.__name__!r} {self._text}")
 
 
 def refuse_call(kind: type, name: str, advice: str) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
 import sys
 import typing
 from collections import Counter, OrderedDict, abc, defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from enum import Enum
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, get_args, get_origin
@@ -189,12 +188,9 @@ def _names_of(thing: Any) -> dict[str, Any]:
 class ByClass(Untyped):
     """The function is in another program. Each value is written as if its class were annotated."""
 
-    _shape_of: Callable[[Any], Shape]
-
     def __init__(self, key_types: tuple[type, ...]) -> None:
         self._key_types = key_types
-        # New Shapes for each class: threads must not see each other's unfinished ones.
-        self._shape_of = functools.cache(lambda kind: Shapes(key_types).of(kind))
+        self._shapes: dict[type, Shape] = {}
 
     def write(self, value: Any) -> Any:
         if isinstance(value, set | frozenset):
@@ -203,3 +199,9 @@ class ByClass(Untyped):
 
     def _write_object(self, value: Any) -> Any:
         return self._shape_of(type(value)).write(value)
+
+    def _shape_of(self, kind: type) -> Shape:
+        if kind not in self._shapes:
+            # New Shapes for each class: threads must not see each other's unfinished ones.
+            self._shapes[kind] = Shapes(self._key_types).of(kind)
+        return self._shapes[kind]

@@ -48,7 +48,6 @@ class TaskSource(Protocol):
     It may also have `worker_discover(name) -> bool`, which is asked for a name that is not among
     its functions. True says that it has such a function now. With `worker_graph() -> Task`, it
     also runs graphs. With `worker_catalogue(release) -> PublishFunctions`, it is published.
-    With the list `worker_listeners`, it tells of tasks that are defined while a worker runs.
     """
 
     def worker_functions(self) -> Mapping[str, Callable[..., Any]]:
@@ -108,7 +107,7 @@ class Workload:
         self._by_name: dict[str, Runnable] = {}
         self._source = thing if isinstance(thing, TaskSource) else None
         self._discover: Callable[[str], bool] | None = getattr(thing, "worker_discover", None)
-        self._listeners: list[Any] = getattr(self._source, "worker_listeners", [])
+        self._variable = _variable_at_prompt(self._source)
         self.hooks = ProcessHooks(Hooks())
         # An app has it, and a task has it in its rules.
         encryption = getattr(getattr(thing, "rules", thing), "encryption", None)
@@ -149,28 +148,29 @@ class Workload:
         self._by_name[name] = Runnable(function, is_coroutine(function), rules, kind)
         return self._by_name[name]
 
-    def _defined(self, name: str, function: Callable[..., Any]) -> None:
-        """Takes a task that a notebook's cell has defined. Whether a worker gathers batches was
-        decided at its start."""
-        assert self._source is not None, "only an app has listeners"
-        if self.has_batches or not self._source.worker_rules(name).batch:
-            self._add(self._source, name, function)
+    def _follow(self, variable: str, name: str) -> None:
+        """Takes a task as a notebook has last defined it, perhaps on a new app in the same
+        variable. Whether a worker gathers batches was decided at its start."""
+        app: Any = vars(sys.modules["__main__"]).get(variable)
+        function = app.worker_functions().get(name) if isinstance(app, TaskSource) else None
+        known = self._by_name.get(name)
+        is_new = known is None or known.function is not function
+        if function and is_new and (self.has_batches or not app.worker_rules(name).batch):
+            self._add(app, name, function)
 
     def start(self, loop: FindLoop) -> None:
         """Prepares the process that runs the functions. Blocks. Raises WorkerError."""
         self._hook_context.run(self.hooks.start, loop)
         self.clean = self._hook_context.run(CleanContext)
-        if main_file() is None:
-            self._listeners.append(self._defined)
 
     def stop(self) -> None:
         """That process runs nothing more. Blocks."""
-        if self._defined in self._listeners:
-            self._listeners.remove(self._defined)
         self._hook_context.run(self.hooks.stop)
 
     def find(self, name: str) -> Runnable | None:
         """What runs a task of this name; None for a name that is not registered."""
+        if self._variable is not None:
+            self._follow(self._variable, name)
         found = self._only or self._by_name.get(name) or self._former.get(name)
         if found is None and name == GRAPH_NAME:
             return self._graph
@@ -240,6 +240,15 @@ class Workload:
         if self._only is not None:
             return self._only.is_async
         return bool(self._by_name) and all(one.is_async for one in self._by_name.values())
+
+
+def _variable_at_prompt(app: TaskSource | None) -> str | None:
+    """The variable that holds the app in a notebook or another interactive session."""
+    if app is None or main_file() is not None:
+        return None
+    variables = vars(sys.modules["__main__"]).copy()
+    # IPython keeps results in variables that begin with an underscore.
+    return next((key for key, one in variables.items() if one is app and key[0] != "_"), None)
 
 
 def _former_names(functions: Mapping[str, Runnable]) -> dict[str, Runnable]:

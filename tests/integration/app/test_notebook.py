@@ -39,6 +39,9 @@ async def test_the_advice_works_and_the_worker_follows_the_cells(
                 exec("@app.task\ndef answer(): return 2", cells)
                 exec("@app.workflow\ndef twice(): return 2 * answer.submit().result()", cells)
                 assert cells["twice"].submit().result(30) == 4
+                exec(f"app = taskq.App({broker.url!r})\n@app.task\ndef answer(): return 3", cells)
+                with cells["app"]:
+                    assert cells["answer"].submit().result(30) == 3
             finally:
                 cells["worker"].stop()
                 until(lambda: not thread.is_alive())

@@ -105,7 +105,7 @@ def test_a_method_of_another_task_queue_names_ours(app: App, code: str, advice: 
 def test_the_advice_is_no_attribute(app: App) -> None:
     task = app.task(function)
     assert not hasattr(task, "delay")
-    assert "delay" not in dir(task)
+    assert "delay" not in dir(task) + dir(type(task))
     spec = task.options(delay=timedelta(minutes=1)).s(1)
     assert eval("spec.delay.total_seconds()", {"spec": spec}) == 60
 
