@@ -13,6 +13,7 @@ permissions:
 jobs:
   make:
     strategy:
+      fail-fast: false
       matrix:
         include:
           - {runner: ubuntu-24.04, parts: chart pure compiled image, files: "taskq*"}
@@ -44,6 +45,7 @@ jobs:
 
   wheels:
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04-arm, macos-15, macos-15-intel]
     runs-on: ${{ matrix.runner }}
@@ -61,7 +63,7 @@ jobs:
           CIBW_BUILD: cp312-* cp313-* cp314-*
           CIBW_SKIP: "*-musllinux_*"
           # It also applies to the trial, which then fails unless the extension loads.
-          CIBW_ENVIRONMENT: TASKQ_BUILD=compiled
+          CIBW_ENVIRONMENT: TASKQ_BUILD=compiled PIP_ONLY_BINARY=cryptography
           CIBW_TEST_EXTRAS: broker
           CIBW_TEST_COMMAND: cp {project}/deploy/release/trial.py . && python trial.py
       - uses: actions/upload-artifact@v4
@@ -96,4 +98,5 @@ jobs:
           GH_REPO: ${{ github.repository }}
         run: |
           sha256sum taskq* >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." ./*
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." ./* ||
+            gh release upload "$GITHUB_REF_NAME" --clobber ./*
