@@ -598,10 +598,9 @@ def _queues_of(work: Work, given: str | Sequence[str] | Mapping[str, int]) -> li
     """The queues to serve. Raises WorkerError if there are none; an app always has some."""
     queues = [given] if isinstance(given, str) else list(given) or work.load.queues
     if not queues:
-        raise WorkerError(
-            f"{work.load.title} is not a taskq.App. To call it for every task of a queue, name at "
-            f"least one queue (--queue).{work.load.advice()}"
-        )
+        # Not both: with --queue, one task of an app would be called for all its other tasks.
+        plain = " To call it for every task of a queue, name at least one queue (--queue)."
+        raise WorkerError(f"{work.load.title} is not a taskq.App.{work.load.advice() or plain}")
     return queues
 
 

@@ -53,7 +53,9 @@ def periodic(task: Any = None, /, **options: Any) -> Any:
                 "periodic: write @periodic(cron=...) or @periodic(every=...) above Django's @task"
             )
         spec = _spec(task, args, kwargs)
-        schedules_of(task.backend).decorator(name, timing, sys._getframe(depth))(spec)
+        # The whole path, because the apps of a project do not know each other's functions.
+        title = task.module_path if name is None else name
+        schedules_of(task.backend).decorator(title, timing, sys._getframe(depth))(spec)
         return task
 
     return add if task is None else add(task, 2)

@@ -19,6 +19,7 @@ from unittest import mock
 
 from asgiref.sync import async_to_sync
 from django.db import DatabaseError, connections
+from django.utils import timezone
 
 from taskq.app.application import APP_URL_VARIABLE, App
 from taskq.client.calls.moment import Duration
@@ -59,7 +60,8 @@ class DjangoBroker(Broker):
         for connection in connections.all():
             on_commit = functools.partial(_on_commit, connection.on_commit)
             self._undo.enter_context(mock.patch.object(connection, "on_commit", on_commit))
-        self._shift_run_after()
+        if start is None:
+            self._shift_run_after()
 
     def _shift_run_after(self) -> None:
         """Programs count `run_after` from the real time, which `advance` does not move."""
@@ -68,7 +70,7 @@ class DjangoBroker(Broker):
         def shifted(*args: Any) -> Any:
             spec = spec_of_call(*args)
             if spec.run_at is not None:
-                spec.run_at = self.now + (spec.run_at - datetime.now(UTC))
+                spec.run_at = self.now + (spec.run_at - timezone.now().astimezone(UTC))
             return spec
 
         self._undo.enter_context(mock.patch.object(BackendOptions, "spec_of_call", shifted))
@@ -190,12 +192,12 @@ def _mended_transactions() -> Iterator[None]:
     savepoints, has_failed = [(one, one.savepoint()) for one in inside], False
     try:
         yield
-    except DatabaseError:
-        has_failed = True
+    except DatabaseError as error:
+        has_failed = error.__cause__ is not None  # it comes from the driver, and not from a mock
         raise
     finally:
         for connection, savepoint in savepoints:
-            if has_failed or connection.needs_rollback:
+            if connection.needs_rollback or (has_failed and connection.vendor == "postgresql"):
                 connection.set_rollback(False)
                 connection.savepoint_rollback(savepoint)
 

@@ -152,7 +152,10 @@ class Workload:
         """Takes a task as a notebook has last defined it, perhaps on a new app in the same
         variable. Whether a worker gathers batches was decided at its start."""
         app: Any = vars(sys.modules["__main__"]).get(variable)
-        function = app.worker_functions().get(name) if isinstance(app, TaskSource) else None
+        try:
+            function = app.worker_functions().get(name) if isinstance(app, TaskSource) else None
+        except WorkerError:
+            return  # a mistake in the new app's `include` must not end the worker
         known = self._by_name.get(name)
         is_new = known is None or known.function is not function
         if function and is_new and (self.has_batches or not app.worker_rules(name).batch):
