@@ -53,12 +53,17 @@ def periodic(task: Any = None, /, **options: Any) -> Any:
                 "periodic: write @periodic(cron=...) or @periodic(every=...) above Django's @task"
             )
         spec = _spec(task, args, kwargs)
-        # The whole path, because the apps of a project do not know each other's functions.
-        title = task.module_path if name is None else name
+        title = _name_of(task) if name is None else name
         schedules_of(task.backend).decorator(title, timing, sys._getframe(depth))(spec)
         return task
 
     return add if task is None else add(task, 2)
+
+
+def _name_of(task: Task[..., Any]) -> str:
+    """Such as "shop.report": it differs between apps, and stays if `tasks.py` becomes a package."""
+    app, is_in_tasks, _ = task.module_path.partition(".tasks.")
+    return f"{app}.{task.name}" if is_in_tasks else app
 
 
 def _spec(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:

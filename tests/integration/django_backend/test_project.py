@@ -89,7 +89,7 @@ def test_a_deploy_deletes_the_last_schedule(tmp_path: Path, broker: Broker) -> N
     code = tasks.read_text()
     schedule = "from taskq.contrib.django import periodic\nperiodic(echo, every=60)\n"
     target = "taskq.contrib.django.worker:backends.default"
-    for more, names in ((schedule, ["shop.tasks.echo"]), ("", [])):
+    for more, names in ((schedule, ["shop.echo"]), ("", [])):
         tasks.write_text(code + more)
         in_project(project, broker, "-m", "taskq.cli", "schedules", "sync", target)
         assert [one.name for one in broker.client().schedules.list()] == names
