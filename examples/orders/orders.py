@@ -52,13 +52,15 @@ def ship(number: int, item: str) -> str:
 @app.workflow(unique=["number"], tags=["number"])
 def order(number: int, item: str, price: Decimal) -> str:
     """Returns what has become of the order."""
-    payment = taskq.step("charge", charge, number, price)
+    with taskq.shield():  # a cancel waits until we know whether the customer has paid
+        payment = taskq.step("charge", charge, number, price)
     try:
         if price > APPROVAL_LIMIT:
             decision = decided.wait(timeout=timedelta(days=3))
             if not decision.approved:
                 raise RejectedError(f"rejected by {decision.by}")
-        parcel = ship.submit(number, item).result()
+        with taskq.shield():  # too late to cancel
+            parcel = ship.submit(number, item).result()
     except (RejectedError, TimeoutError, taskq.TaskFailed) as error:
         taskq.step("refund", refund, payment)
         return f"refunded: {str(error).splitlines()[0]}"
