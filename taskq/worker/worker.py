@@ -599,7 +599,10 @@ def _queues_of(work: Work, given: str | Sequence[str] | Mapping[str, int]) -> li
     queues = [given] if isinstance(given, str) else list(given) or work.load.queues
     if not queues:
         # Not both: with --queue, one task of an app would be called for all its other tasks.
-        plain = " To call it for every task of a queue, name at least one queue (--queue)."
+        plain = (
+            " Name the variable that holds your app. Or, to call this one function for every task,"
+            " whatever the task's name, name at least one queue (--queue)."
+        )
         raise WorkerError(f"{work.load.title} is not a taskq.App.{work.load.advice() or plain}")
     return queues
 
