@@ -201,7 +201,7 @@ def test_the_cluster_is_told_of_while_its_leader_is_killed(cluster: Cluster) -> 
     assert "node" in told
     assert any(event.get("leader") == seen["cluster"]["leader"] for event in cluster.events)
     for event in cluster.events:
-        check("up", event, {"node": 1, "leader": 2}[event["event"]])
+        check("up", event, {"node": 1, "leader": 3}[event["event"]])
 
 
 @pytest.mark.parametrize("command", ["tasks --json", "stats", "top"])
