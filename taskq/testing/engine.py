@@ -28,6 +28,7 @@ from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import Planner
 from taskq.machine.selection import TaskSelection
 from taskq.machine.settings import Settings
+from taskq.machine.steps.memory import Workflows
 from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
 from taskq.registry import MESSAGE_OF, Sort
@@ -351,7 +352,8 @@ class Engine:
     def _act_on_due(self) -> None:
         """Does what a leader's monitors do, until nothing is due or nothing changes any more."""
         before, now = None, self._account()
-        while now != before:
+        chores = self.machine.state.memory(Workflows).chores  # their progress shows in no count
+        while now != before or chores.next() <= self.elapsed_ms:
             (by_elapsed, by_wall), (kept_until, over) = now[:2]
             if by_elapsed <= self.elapsed_ms or by_wall <= self.wall_ms:
                 self._carry_out(commands.Advance(), _nobody)

@@ -19,8 +19,8 @@ from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
 from taskq.machine.steps.signals import awaits_redrive
-from taskq.machine.steps.waking import store_cancel, wake_if_reached
-from taskq.machine.store.task import BEGUN, CANCELLED, COMPLETED, DEAD, EXPIRED, Draft, Task, shown
+from taskq.machine.steps.waking import wake_if_reached
+from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Draft, Task, shown
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
@@ -161,12 +161,6 @@ def give_up(state: State, task: Task) -> bool:
     state.memory(Workflows).head_of(state, task).has_mailbox = False
     note_end(state, task, None)
     return True
-
-
-def cancel_dead(state: State, task: Task) -> None:
-    """The same for a cancel. A later redrive then runs the task's undo, and not its work."""
-    if give_up(state, task) and task.steps & BEGUN:
-        store_cancel(state, task)
 
 
 def store_ends(state: State) -> None:

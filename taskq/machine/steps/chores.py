@@ -56,15 +56,20 @@ _PIECE_SIZE: Final = 16 * KIB
 
 def do_chores(state: State) -> None:
     """Sweeps, drops and searches, each task in its turn."""
-    memory = state.memory(Workflows)
+    memory, unfinished = state.memory(Workflows), []
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
         head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
+        if mailbox.awaits_its_turn(state, head):
+            unfinished.append(head.id)
+            continue
         if not all(one(state, head) for one in (_sweep, _replace, _drop, _hand_on, _search)):
-            memory.chores.add(state.elapsed, head.id)
-            return
+            unfinished.append(head.id)
+            break
         head.has_chore = False
         if head.phase == ERASED:
             memory.erasures.add(state.elapsed, head.id)
+    for task_id in unfinished:
+        memory.chores.add(state.elapsed, task_id)
 
 
 def erase(state: State) -> None:

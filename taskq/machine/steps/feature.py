@@ -22,7 +22,7 @@ from taskq.machine.steps import (
     signals,
     waking,
 )
-from taskq.machine.steps.children import REPLACED, cancel_dead, give_up, note_end, store_ends
+from taskq.machine.steps.children import REPLACED, give_up, note_end, store_ends
 from taskq.machine.steps.chores import count_unread, do_chores, erase
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ALL, BY_FORCE, ERASED
@@ -164,6 +164,17 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
         head.generation += 1
 
 
+def _cancel_dead(state: State, task: Task) -> None:
+    """A parent that has waited for the task's redrive gets its death, also in an ask. A later
+    redrive runs the task's undo, and not its work."""
+    if not give_up(state, task):
+        return
+    if task.steps & BEGUN:
+        waking.store_cancel(state, task)
+    if (head := state.memory(Workflows).head_of(state, task)).has_askers:
+        count_unread(state, head)
+
+
 def _removed(state: State, task: Task, known_until: int) -> None:
     """The id gets a record of its own, so that `keeps_id` is asked about it."""
     give_up(state, task)
@@ -187,6 +198,8 @@ def _keeps_id(state: State, task_id: bytes) -> bool:
 
 def _why_no_redrive(state: State, task: Task) -> Refusal | None:
     """The parent has the end of its child, and redrives it if it is redriven itself."""
+    if (refusal := mailbox.why_no_redrive(state, task)) is not None:
+        return refusal
     if task.id == state.memory(Workflows).wanted_child or signals.awaits_redrive(state, task):
         return None
     if task.parent and task.reason.endswith(REPLACED) and state.runs(levels.REPLACED_CHILDREN):
@@ -259,7 +272,7 @@ STEPS = Feature(
         ended=_ended,
         removed=_removed,
         cancel=waking.store_cancel,
-        cancel_dead=cancel_dead,
+        cancel_dead=_cancel_dead,
         begin=runs.begin_for_cancel,
         unread=signals.unread_count,
         note=questions.note_of,

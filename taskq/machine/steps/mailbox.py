@@ -10,7 +10,8 @@
 
 Such a signal moves if it would otherwise never be read. A holder that restarts may never end, so it
 takes the signals of its successor. One that completes or is replaced hands its unread ones on,
-as if they had been sent a moment later. Each move leaves a receipt, by which askers follow.
+as if they had been sent a moment later. If their receiver ends before it has got them all, its own
+are older, and go first. Each move leaves a receipt, by which askers follow.
 `chaos/models/mailbox.py` shows what goes wrong without each of these rules.
 """
 
@@ -24,7 +25,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one, was_displaced
 from taskq.machine.flow.lines.slots import why_no_slot
 from taskq.machine.flow.repeats import look_again
-from taskq.machine.flow.unique import Hold, find_hold, key_in, living_hold, outlast
+from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, living_hold, outlast
 from taskq.machine.live.state import State
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.records.record import pack, unpack
@@ -48,15 +49,18 @@ from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
 from taskq.messages.steps import SEPARATOR, FindKey, PutSteps, Signal, Signalled, Timer
 from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 
-# In place of a signal's name, the receipt of the task that hands a unique key's signals on.
+# In place of a signal's name, the receipt of the tasks that hand a unique key's signals on.
 _HANDING: Final = ""
 # A move costs as much as looking at so many steps.
 _MOVE_WORK: Final = 7
 _RETRY_AFTER_MS: Final = 10
 
 
-def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refusal:
-    """Refused: as a signal and a submit are."""
+def deliver(
+    state: State, command: Deliver | DeliverFromRun, asked_before: bytes = b""
+) -> Signalled | Refusal:
+    """`asked_before`: the task that has got this signal, if the sender knows one. Refused: as a
+    signal and a submit are."""
     if [command.task_id, command.start, command.unique or None].count(None) != 2:
         text = "exactly one of task_id and start is required, or else only a unique key"
         return refuse(ErrorCode.INVALID_REQUEST, text)
@@ -72,7 +76,7 @@ def deliver(state: State, command: Deliver | DeliverFromRun) -> Signalled | Refu
     key, name = key_in(queue, unique), signal.name + SEPARATOR + signal.key
     if earlier := _earlier_receiver(state, key, name):
         return Signalled(earlier, known=True)
-    receiver = _why_not_yet(state, key) or _addressee(state, command)
+    receiver = asked_before or _why_not_yet(state, key) or _addressee(state, command)
     if isinstance(receiver, Refusal):
         return receiver
     start = pack(*command.start) if command.start else b""
@@ -93,8 +97,7 @@ def address_of(command: Deliver | DeliverFromRun) -> tuple[str, str]:
 
 
 def _why_not_yet(state: State, key: bytes) -> Refusal | None:
-    handing = answers.find_receipt(state, key, _HANDING)
-    if handing and (head := state.memory(Workflows).read_head(handing[0])) and head.hands_on:
+    if _handing(state, answers.find_receipt(state, key, _HANDING)):
         text = "earlier signals are being handed on to the next task of this unique key"
         return refuse(ErrorCode.TOO_MANY_REQUESTS, text, _RETRY_AFTER_MS)
     return None
@@ -133,6 +136,14 @@ def _why_dead(state: State, key: bytes, signal: str) -> Refusal | None:
     text = f"task {shown(dead.id)} has died with this unique key; a new one would lack its state"
     advice = "redrive it, or delete it to start anew"
     return refuse(ErrorCode.WRONG_STATE, f"{text}: {advice}", waking.DEAD_RETRY_AFTER_MS)
+
+
+def why_no_redrive(state: State, task: Task) -> Refusal | None:
+    """A workflow that has died with an open mailbox keeps its key from earlier dead letters."""
+    unique = "" if task.terms is None else task.terms.unique
+    dead = answers.dead_holder(state, key_in(task.queue, unique)) if unique else None
+    is_kept = dead is not None and dead.id != task.id and awaits_redrive(state, dead)
+    return key_is_taken(dead.id) if dead and is_kept else None
 
 
 def _is_dead(state: State, task_id: bytes) -> bool:
@@ -194,6 +205,8 @@ def keep_longer(state: State, digest: bytes) -> bool:
             look_again(state, digest, since)
         case [bytes(task_id), int(since)] if _is_dead(state, task_id):
             look_again(state, digest, since)
+        case [list()] as receipt if _handing(state, receipt):
+            look_again(state, digest, state.elapsed)
         case _:
             return False
     return True
@@ -207,15 +220,34 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
     lease = state.leases.valid(command.sender, command.token)
     if lease is None:
         return stale(state, command.sender)
-    asker = None if command.ask is None else _add_asker(state, command, Timer(*command.ask))
+    timer = None if command.ask is None else Timer(*command.ask)
+    before = b"" if timer is None else _unanswered_receiver(state, command.sender, timer)
+    asker = None if timer is None else _add_asker(state, command, timer)
     if isinstance(asker, Refusal):
         return asker
-    reply = deliver(state, command)
+    reply = deliver(state, command, before)
+    if asker:
+        _note_receiver(state, asker, before if isinstance(reply, Refusal) else reply.task_id)
     if isinstance(reply, Refusal):
         return reply
     waking.admit_receiver(state, state.leases.task_of(lease), reply.task_id)
     name = command.name + SEPARATOR + command.key
     return (_note_asker(state, reply.task_id, name, asker) if asker else None) or reply
+
+
+def _unanswered_receiver(state: State, sender: bytes, timer: Timer) -> bytes:
+    """The task that an earlier run has asked without an outcome, or empty bytes. A redrive after a
+    time-out may come long after the repeat window, and must not start that task's work again."""
+    found = state.memory(Workflows).find(sender, name_key(sender, timer.name))
+    is_unanswered = found is not None and found[1].kind == TIMER and found[1].child_id is None
+    return bytes.fromhex(found[1].child_name) if found and is_unanswered else b""
+
+
+def _note_receiver(state: State, asker: list[Any], receiver: bytes) -> None:
+    """Until the timer of an ask has an answer, its `child_name` is free for the receiver's id."""
+    memory, timer = state.memory(Workflows), answers.open_ask(state, asker)
+    if timer is not None and (head := memory.find_head(state, asker[0])):
+        memory.change(state, head, timer, child_name=receiver.hex())
 
 
 def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any] | Refusal:
@@ -322,15 +354,34 @@ def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> 
         memory.change(state, head, first, start=b"")
     if head.start_count and not (hold and hold.kept_until):
         head.hands_on = True
-        answers.keep_receipt(state, key, _HANDING, head.id)
+        earlier = _handing(state, answers.find_receipt(state, key, _HANDING))
+        answers.keep_receipt(state, key, _HANDING, [*earlier, head.id])
         memory.add_chore(state, head)
 
 
+def _handing(state: State, receipt: list[Any]) -> list[bytes]:
+    """The tasks of a `_HANDING` receipt that still have signals. The last one has the oldest."""
+    heads = map(state.memory(Workflows).read_head, receipt[0] if receipt else [])
+    return [head.id for head in heads if head is not None and head.hands_on]
+
+
+def awaits_its_turn(state: State, head: StepsHead) -> bool:
+    """Whether a task cannot hand its signals on yet, because another one has older ones."""
+    task = state.tasks.load(head.id) if head.hands_on else None
+    if task is None or task.terms is None:
+        return False
+    receipt = answers.find_receipt(state, key_in(task.queue, task.terms.unique), _HANDING)
+    return head.id in _handing(state, receipt)[:-1]
+
+
 def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:
-    """Sends a signal of an ended task anew. The next task takes the room of that one. If it is
-    refused for another reason, the signal stays where it is, unread."""
+    """Sends a signal of an ended task anew. The next task takes the room of that one. If it has
+    died meanwhile, it gets the signal for its redrive. A refused signal stays where it is."""
     new, name = NewTask(*unpack(signal.start)), signal.name.partition(SEPARATOR)[0]
     receiver = _receiver(state, new, name, needs_room=False)
+    if isinstance(receiver, Refusal) and receiver.code == ErrorCode.WRONG_STATE:
+        dead = answers.dead_holder(state, key_in(new.queue, new.terms["unique"]))
+        receiver = receiver if dead is None else dead.id
     if (
         isinstance(receiver, Refusal)
         or receiver == head.id
@@ -344,7 +395,8 @@ def _move(state: State, origin: StepsHead, signal: StoredStep, receiver: bytes) 
     """Returns whether the receiver has taken the signal."""
     name, _, key = signal.name.partition(SEPARATOR)
     again = Signal(receiver, name, key, signal.value or b"")
-    if isinstance(waking.signal(state, again, asked=signal.asked, start=signal.start), Refusal):
+    reply = waking.signal(state, again, asked=signal.asked, start=signal.start, is_moved=True)
+    if isinstance(reply, Refusal):
         return False
     memory, new = state.memory(Workflows), NewTask(*unpack(signal.start))
     memory.work_left -= _MOVE_WORK

@@ -183,12 +183,12 @@ class Workflows:
         head.size += growth
         state.step_counts.add_size(head.phase, growth)
 
-    def change(self, state: State, head: StepsHead, signal: StoredStep, **fields: Any) -> None:
-        """Changes fields of a signal that no run reads."""
-        changed = signal._replace(**fields)
-        _count_step(state.step_counts, head, signal, -1)
+    def change(self, state: State, head: StepsHead, step: StoredStep, **fields: Any) -> None:
+        """Changes fields that no run reads, of a signal or an open timer."""
+        changed = step._replace(**fields)
+        _count_step(state.step_counts, head, step, -1)
         _count_step(state.step_counts, head, changed, 1)
-        self.view.put(step_key(head.id, signal.made), encode_step(changed))
+        self.view.put(step_key(head.id, step.made), encode_step(changed))
 
     def remove(self, state: State, head: StepsHead, position: int, step: StoredStep) -> None:
         """Deletes a step with all its keys."""

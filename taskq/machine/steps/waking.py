@@ -136,9 +136,16 @@ def save_task(state: State, task: Task) -> None:
 
 
 def signal(
-    state: State, command: Signal, *, asked: bool = False, start: bytes = b""
+    state: State,
+    command: Signal,
+    *,
+    asked: bool = False,
+    start: bytes = b"",
+    is_moved: bool = False,
 ) -> Signalled | Refusal:
-    """Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
+    """A signal that `is_moved` was accepted earlier, so a task that awaits its redrive takes it.
+
+    Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
     if (refusal := why_invalid(command)) is not None:
         return refusal
     task = state.tasks.load(command.task_id)
@@ -152,7 +159,8 @@ def signal(
     step = StoredStep(
         name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
     )
-    if (refusal := _why_no_signal(state, task, head, step)) is not None:
+    refusal = _why_ended(state, task, is_moved) or _why_no_room(task, head, step)
+    if refusal is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
         text = f'task {shown(task.id)} has closed the signal "{command.name}"'
@@ -217,15 +225,17 @@ def knows_signal(state: State, head: StepsHead, name: str) -> bool:
     return is_kept or was_dropped(state, head, name)
 
 
-def _why_no_signal(
-    state: State, task: Task, head: StepsHead | None, step: StoredStep
-) -> Refusal | None:
+def _why_ended(state: State, task: Task, is_moved: bool) -> Refusal | None:
     if awaits_redrive(state, task):
         text = f"task {shown(task.id)} is dead: it takes no signals until it is redriven"
-        return refuse(ErrorCode.WRONG_STATE, text, DEAD_RETRY_AFTER_MS)
+        return None if is_moved else refuse(ErrorCode.WRONG_STATE, text, DEAD_RETRY_AFTER_MS)
     if task.state >= COMPLETED:
         text = f"task {shown(task.id)} is {TaskState(task.state).name.lower()}: it takes no signals"
         return refuse(ErrorCode.WRONG_STATE, text)
+    return None
+
+
+def _why_no_room(task: Task, head: StepsHead | None, step: StoredStep) -> Refusal | None:
     refusal = why_too_large(step.value or b"")
     if refusal is not None or head is None:
         return refusal

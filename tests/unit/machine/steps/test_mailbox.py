@@ -1,5 +1,7 @@
 """The races around a closing signal, in the order of the log."""
 
+from string import ascii_letters
+
 import pytest
 
 from taskq import commands
@@ -70,6 +72,45 @@ def test_no_signal_overtakes_those_that_are_handed_on(runs, monkeypatch, work_ma
     heir = runs.do(sending(runs, "4")).task_id
     assert keys_of(runs, heir) == list("1234")
     assert runs.machine.ask(ReadAnswer(run.task_id, "go", "3")).task_id == heir
+
+
+def handing_on(runs, monkeypatch, keys):
+    """The run of the next workflow, which has only the first few of these signals yet."""
+    run = looping(runs)
+    runs.do(*[sending(runs, key) for key in keys])
+    monkeypatch.setattr(runs.machine.state.memory(memory.Workflows), "work_left", 24)
+    monkeypatch.setattr(memory, "WORK_MAX", 24)
+    runs.finish(run)
+    heir = runs.run()
+    assert 1 < len(keys_of(runs, heir.task_id)) < len(keys)
+    return heir
+
+
+def test_signals_keep_their_order_if_their_next_receiver_ends_at_once(runs, monkeypatch):
+    heir = handing_on(runs, monkeypatch, ascii_letters)
+    runs.put(heir, StepResult("read", "wait", b'{"signal": "go/a"}'))
+    runs.finish(heir)
+    while code(reply := runs.do(sending(runs, "0"))):
+        runs.wait(1)
+    assert "".join(keys_of(runs, reply.task_id)) == ascii_letters[1:] + "0"
+
+
+def test_a_receiver_that_dies_at_once_gets_the_rest_for_its_redrive(runs, monkeypatch):
+    heir = handing_on(runs, monkeypatch, ascii_letters)
+    runs.do(commands.TaskResult(*heir[:2], False, None, "no", False))
+    runs.settle()
+    assert "".join(keys_of(runs, heir.task_id)) == ascii_letters
+
+
+def test_an_earlier_dead_letter_cannot_take_the_key_of_an_open_mailbox(runs):
+    first = looping(runs)
+    runs.put(first, closing(runs.load(first).last))
+    runs.do(commands.TaskResult(*first[:2], False, None, "no", False))
+    runs.do(sending(runs, "1"))
+    second = runs.run()
+    runs.do(commands.TaskResult(*second[:2], False, None, "no", False))
+    reply = runs.do(commands.RedriveDead([first.task_id, second.task_id]))
+    assert [is_done for is_done, _ in reply[0]] == [False, True]
 
 
 def test_no_signal_overtakes_those_that_are_taken_back(runs, monkeypatch):
