@@ -207,8 +207,7 @@ class Signal(Generic[Sent, Reply]):
         """
         sending = self._sending(to, value, key, start, queue, app)
         if current_workflow.get(None) is not None:
-            blocking_run("send")
-            return step(_step_name(f"send {self.name} to", to, key), sending.blocking)
+            return step(self._name_of_send(blocking_run("send"), to, key), sending.blocking)
         return sending.blocking()
 
     async def send_async(
@@ -223,9 +222,13 @@ class Signal(Generic[Sent, Reply]):
     ) -> bool:
         """`send` for asyncio code."""
         sending = self._sending(to, value, key, start, queue, app)
-        if current_workflow.get(None) is not None:
-            return await step_async(_step_name(f"send {self.name} to", to, key), sending.awaited)
+        if (run := running_workflow()) is not None:
+            return await step_async(self._name_of_send(run, to, key), sending.awaited)
         return await sending.awaited()
+
+    def _name_of_send(self, run: Run, to: Target, key: str | None) -> str:
+        name = _step_name(f"send {self.name} to", to, key)
+        return _shortened(run.mailbox.in_round(name)) if key is None else name
 
     def spec(
         self,

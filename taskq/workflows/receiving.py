@@ -35,6 +35,7 @@ class SignalLoop(Generic[Item]):
     ) -> None:
         if idle_ms != 0:
             run.mailbox.check_open(kinds)
+        run.mailbox.began(self, kinds)
         self._kinds, self._idle_ms, self._make = kinds, idle_ms, make
         self._last = 0  # the number of its latest signal
 
@@ -79,6 +80,7 @@ class SignalLoop(Generic[Item]):
     def _item(self, run: Run, received: Received) -> Item:
         signal, kind, value = received
         run.mailbox.received(signal, kind)
+        run.mailbox.begin_round(signal)
         self._last = signal.number
         return self._make(kind.name, value)
 

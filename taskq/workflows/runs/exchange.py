@@ -101,7 +101,7 @@ class Exchange:
 
     @property
     def is_last_release(self) -> bool:
-        """Whether the task would die if it were released once more for a missing key."""
+        """Whether the task would die if it were released once more, for other code or keys."""
         return self.page is not None and self.page.unknown_releases >= UNKNOWN_RELEASES_MAX - 1
 
     @property

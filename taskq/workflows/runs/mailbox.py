@@ -16,6 +16,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, NamedTuple
+from weakref import ref
 
 from taskq.errors import NotAnswered
 from taskq.functions.rules import NoRetry
@@ -38,6 +39,8 @@ _log = logging.getLogger("taskq.worker")
 
 # By task and name, the signal that the caller has taken last. Its asyncio tasks inherit that.
 _last_taken: ContextVar[dict[tuple[bytes, str], Step]] = ContextVar("taskq_last_taken")
+# The number of the signal that a loop has given the caller last, with the mailbox of that run.
+_round: ContextVar[tuple[object, int]] = ContextVar("taskq_round", default=(None, 0))
 
 
 class SignalKind(NamedTuple):
@@ -70,6 +73,8 @@ class Mailbox:
         self._checked: set[str] = set()
         # Asks of an earlier run whose numbers other asks have now: each name, with a checksum.
         self.displaced_asks: set[tuple[str, str]] = set()
+        # By the name of a signal, the latest loop over it.
+        self._loops: dict[str, ref[object]] = {}
         # The invalid signals that its loops leave unread.
         self._left: set[str] = set()
         # By `name/key`, the signals that are owed an answer, each with the code that may give it.
@@ -83,6 +88,15 @@ class Mailbox:
         """A name for a step that the code does not name. From its second use on it has a number."""
         count = self._counts[name] = self._counts.get(name, 0) + 1
         return name if count == 1 else f"{name}{separator}{count}"
+
+    def begin_round(self, signal: Step) -> None:
+        """A loop gives the caller this signal."""
+        _round.set((ref(self), signal.number))
+
+    def in_round(self, name: str) -> str:
+        """A name for a step that the code does not name, and may make once for each signal."""
+        owner, number = _round.get()
+        return f"{name} after {number}" if owner == ref(self) else name
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -116,7 +130,7 @@ class Mailbox:
         halts the run if its code has passed over signals that an earlier run has handled. Its state
         would lack them. Until the end, another branch may still be on its way to them."""
         steps, history = self._run.steps, self._history
-        if names and (steps.has_had_branches or self._checked.issuperset(names)):
+        if names and (self._checked.issuperset(names) or not self._run.is_alone):
             return
         self._checked.update(names)
         for step, (kind, source) in history.winners.items():
@@ -124,8 +138,18 @@ class Mailbox:
             if signal is None or step in steps.used or step == mark_of(signal):
                 continue
             if step == read_of(signal) or source.partition(SEPARATOR)[0] in names:
-                steps.changed(step, "has read a signal that this code passes over")
+                steps.leave_to_other_code(f"has read a signal that this code passes over ({step})")
                 return
+
+    def began(self, loop: object, kinds: Sequence[SignalKind]) -> None:
+        """The code has made a loop. Python tells it of no `break`, but then lets go of it."""
+        self._loops.update(dict.fromkeys([kind.name for kind in kinds], ref(loop)))
+
+    def has_left_a_loop_early(self) -> bool:
+        """Whether a loop is over before all the signals that an earlier run has read. A new step
+        would then act on a part of the state."""
+        left = (name for name, loop in self._loops.items() if loop() is None)
+        return self._run.is_alone and any(map(self.replayed, left))
 
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
         """The unread signal that a wait would take."""

@@ -200,15 +200,23 @@ class RunSteps:
                 raise self._run.fail(NoRetry(text))
         for note in self._history.patches.values():
             if note.name not in self.used and self._is_passed_over(note):
-                run, context = self._run, self._run.context
                 patch = note.name.removesuffix(PATCHED)
                 text = (
                     f"has taken the way of patched({patch!r}), but this code goes on with {name!r}"
                 )
-                if run.exchange.is_last_release:
-                    raise run.fail(NoRetry(f"The workflow {text}. Deploy that patch, and redrive."))
-                _log.warning("Task %s %s is released: it %s.", context.name, context.id, text)
-                raise run.release()
+                raise self.leave_to_other_code(text, "Deploy that patch, and redrive.")
+        if self._run.mailbox.has_left_a_loop_early():
+            self._run.mailbox.check_replayed()
+            raise Suspended
+
+    def leave_to_other_code(self, problem: str, advice: str = _ADVICE) -> Suspended:
+        """Gives the task back, because during a deploy another worker may have the code that fits
+        its steps. The last try kills it."""
+        run, context = self._run, self._run.context
+        if run.exchange.is_last_release:
+            return run.fail(NoRetry(f"The workflow {problem}. {advice}"))
+        _log.warning("Task %s %s is released: it %s.", context.name, context.id, problem)
+        return run.release()
 
     def _is_passed_over(self, note: Step) -> bool:
         """Whether steps behind a patch are not reached. If they are, the code has only dropped the

@@ -132,6 +132,8 @@ class Run:
         # By step, how many names were used when its error was first raised.
         self._raised_at: dict[str, int] = {}
         self._has_raised = False
+        # After a release, no wait or restart of this code may count.
+        self._is_released = False
 
     @property
     def is_alone(self) -> bool:
@@ -229,9 +231,9 @@ class Run:
     def release(self) -> Suspended:
         """Halts the run, and leaves the task to a worker that has other code or keys. The cluster
         counts such releases; see `Exchange.is_last_release`."""
-        return self.halt(
-            Nack(self.state.task_id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True)
-        )
+        self.halt(Nack(self.state.task_id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+        self._is_released = True
+        return Suspended()
 
     def prepare_step(self) -> None:
         """Requests all that must be stored or known before a step has its effects. If the worker is
@@ -245,12 +247,12 @@ class Run:
         self.send_values()
 
     def halt(self, report: Report) -> Suspended:
-        """Halts the run, which will end with this command unless it has failed."""
+        """Halts the run, which will end with this command unless it has failed or is released."""
         if self.phase is _GOING:
             self.phase = RunPhase.HALTED
             if not isinstance(report, Nack):
                 self.send_values()
-        if self.failure is None:
+        if self.failure is None and not self._is_released:
             self.report = report
         return Suspended()
 

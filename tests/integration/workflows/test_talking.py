@@ -3,10 +3,13 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
+from itertools import islice
 
 import pytest
 
 import taskq
+from taskq.limits import UNKNOWN_RELEASES_MAX
+from taskq.machine.steps import memory
 from taskq.messages.mailbox import Deliver
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 from tests.waiting import until
@@ -14,6 +17,8 @@ from tests.waiting import until
 added = taskq.Signal("added", int, answer=Decimal)
 paid = taskq.Signal("paid")
 HOUR = 3600
+# The pauses until a task that no worker has the code for is dead.
+RELEASES = [65] * UNKNOWN_RELEASES_MAX
 
 
 @pytest.fixture(params=["plain", "async"])
@@ -255,6 +260,23 @@ def test_a_workflow_that_leaves_its_loop_hands_its_signals_on(app, work):
     assert (last.result(0), first.status().unread_signals) == (52, 1)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_one_run_of_the_broker_reads_a_long_backlog_in_order(app, broker, monkeypatch, restarts):
+    monkeypatch.setattr(memory, "WORK_MAX", 40)
+    seen = []
+
+    @app.workflow(unique=True)
+    def batch():
+        taskq.step("see", seen.extend, list(islice(added.each(), 4)))
+        if restarts:
+            taskq.restart()
+
+    for item in range(40):
+        added.send(batch.spec(), item, start=True)
+    broker.run(app)
+    assert seen == list(range(40))
+
+
 def test_a_signal_that_is_never_read_starts_only_one_workflow(app, work, caplog):
     once = app.workflow(name="once", unique=True)(lambda: None)
     for _ in range(2):
@@ -376,6 +398,16 @@ def test_its_parent_waits_for_the_operator(app, divisors, after, verb, result):
         app.client.redrive([dead.id])
         after(1, 2 * HOUR)
         assert app.client.status(dead.id).state.name == "CANCELLED"
+
+
+@pytest.mark.parametrize("verb", ["cancel", "delete"])
+def test_the_end_of_a_dead_child_ends_the_ask_of_its_parent(app, account, after, verb):
+    handle = app.workflow(name="flow")(lambda: added.ask(account.submit(0), 5)).submit()
+    after(1)
+    (dead,) = app.client.dead()
+    app.client.cancel(dead.id) if verb == "cancel" else app.client.delete_dead([dead.id])
+    after(1)
+    assert "NotAnswered" in error_of(handle)
 
 
 def test_a_redrive_goes_on_with_a_child_that_has_restarted(app, divisors, after):
@@ -581,6 +613,56 @@ def test_a_redrive_after_a_time_out_asks_with_the_same_key(app, after):
     assert handle.result(0) == 1
 
 
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_late_redrive_does_not_ask_a_second_workflow(app, after, is_deleted):
+    payments = []
+
+    @app.workflow(unique=True)
+    def wallet():
+        for count, amount in enumerate(added.each(idle=1)):
+            taskq.sleep(f"bank {count}", 10)
+            taskq.step(f"pay {count}", payments.append, amount)
+            added.answer(Decimal(amount))
+
+    @app.workflow(max_retries=1)
+    def flow() -> Decimal:
+        return added.ask(wallet.spec(), 100, start=True, timeout=8)
+
+    handle = flow.submit()
+    after()
+    first = holder(app, wallet.spec())
+    after(8, 2, 1)
+    if is_deleted:
+        app.client.actions.delete([first.id])
+    for _ in range(1 + is_deleted):
+        after(HOUR)
+        app.client.redrive([handle.id])
+        after(60, 60)
+    assert payments == [100]
+    assert str(first.id) in error_of(handle) if is_deleted else handle.result(0) == 100
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_loop_may_send_once_for_each_signal(app, cart, after, is_async):
+    def plain():
+        for count, (_, item) in enumerate(taskq.each(paid), 1):
+            added.send(cart.spec("ann"), item, start=True)
+            if count == 2:
+                taskq.restart()
+
+    async def coroutine():
+        async for item in paid.each():
+            await added.send_async(cart.spec("ann"), item, start=True)
+
+    till = app.workflow(name="till")(coroutine if is_async else plain).submit()
+    for item in range(1, 6):
+        paid.send(till, item)
+        after()
+    first = holder(app, cart.spec("ann"))
+    after(HOUR, 60)
+    assert first.result(0) == [1, 2, 3, 4, 5]
+
+
 def test_all_of_it_is_encrypted(broker):
     secret = taskq.Signal("secret", str, answer=str)
     last = taskq.Value("last", str)
@@ -645,15 +727,90 @@ def test_a_step_that_a_signal_has_stopped_keeps_its_output(app, broker):
     ],
     ids=["an earlier restart", "a loop in place of waits", "one kind less", "an earlier end"],
 )
-def test_new_code_cannot_forget_signals_in_silence(app, work, old, new):
+def test_new_code_cannot_forget_signals_in_silence(app, after, old, new):
     handle = app.workflow(name="flow")(old).submit()
     for item in (1, 2):
         added.send(handle, item)
-    work()
+    after()
     deploy(app, "flow")(new)
     added.send(handle, 3)
-    work()
+    after(*RELEASES)
     assert "has read a signal that this code passes over" in error_of(handle)
+
+
+def test_an_earlier_gather_does_not_hide_forgotten_signals(app, after):
+    kinds = [added, paid]
+
+    @app.workflow
+    async def flow():
+        await asyncio.gather(taskq.step_async("a", int), taskq.step_async("b", int))
+        async for _ in taskq.each(*kinds):
+            pass
+
+    paid.send(handle := flow.submit())
+    after()
+    kinds.remove(paid)
+    added.send(handle, 1)
+    after(*RELEASES)
+    assert "passes over" in error_of(handle)
+
+
+@pytest.mark.parametrize("is_child", [False, True])
+def test_no_step_follows_a_loop_that_a_deploy_has_cut_short(app, after, is_child):
+    most, charged = [4], []
+    charge = app.task(name="charge")(lambda amount: charged.append(amount))  # noqa: PLW0108
+
+    @app.workflow
+    def flow():
+        total = sum(islice(added.each(), most[0]))
+        return charge.submit(total).result() if is_child else taskq.step("a", charged.append, total)
+
+    handle = flow.submit()
+    for _ in range(3):
+        added.send(handle, 10)
+    after()
+    most[0] = 2
+    added.send(handle, 10)
+    after(*RELEASES)
+    assert ("passes over" in error_of(handle), charged) == (True, [])
+    most[0] = 4
+    app.client.redrive([handle.id])
+    after()
+    assert charged == [40]
+
+
+def test_a_deploy_may_add_a_step_to_a_loop(app, after):
+    seen, has_step = [], []
+
+    @app.workflow
+    def flow():
+        for item in added.each(idle=HOUR):
+            if has_step:
+                taskq.step(f"see {item}", seen.append, item)
+
+    handle = flow.submit()
+    for item in (1, 2):
+        added.send(handle, item)
+    after()
+    has_step.append(True)
+    after(HOUR)
+    assert (state_of(handle), seen) == ("COMPLETED", [1, 2])
+
+
+@pytest.mark.parametrize("idle", [0, HOUR])
+def test_old_code_leaves_a_loop_with_a_further_kind_to_new_code(app, after, idle):
+    def code_with(*kinds, idle=HOUR):
+        return lambda: [value for _, value in taskq.each(*kinds, idle=idle)]
+
+    handle = app.workflow(name="flow")(code_with(added, paid)).submit()
+    paid.send(handle, 1)
+    after()
+    deploy(app, "flow")(code_with(added, idle=idle))
+    added.send(handle, 2)
+    after(1, 2)
+    deploy(app, "flow")(code_with(added, paid))
+    after(60, HOUR)
+    assert handle.result(0) == [1, 2]
 
 
 def test_a_further_kind_does_not_reopen_a_loop(app, after):
