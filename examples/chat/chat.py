@@ -114,6 +114,13 @@ async def remember(ctx: RunContext[Memory], request: ModelRequestContext) -> Mod
     return request
 
 
+def tell_failure(_: RunContext[Memory], *, error: Exception, **__: Any) -> str:
+    """A tool that fails must not end the turn, or the results of the others would be forgotten."""
+    if not isinstance(error, taskq.StepFailed):
+        raise error
+    return "The tool has failed, and may have done a part of its work."
+
+
 def refund(order: int) -> str:
     """Refunds an order."""
     log.info("Refunding order %d with the key %s.", order, taskq.current_task().step_key)
@@ -129,6 +136,6 @@ agent = Agent(
     capabilities=[
         TaskqDurability(),
         HandleDeferredToolCalls(ask_user),
-        Hooks(before_model_request=remember),
+        Hooks(before_model_request=remember, tool_execute_error=tell_failure),
     ],
 )
