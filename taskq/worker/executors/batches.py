@@ -21,7 +21,7 @@ from typing import Any
 from taskq.functions.function import Ended
 from taskq.limits import FRAME_SIZE_MAX, LEASES_PER_WORKER_MAX, LIMITS_HEADER
 from taskq.worker.executors.batch_call import as_one, outcomes_of
-from taskq.worker.executors.executor import CANCELLED_IN_LINE, Executor, Runs, TaskRun
+from taskq.worker.executors.executor import Executor, Runs, TaskRun, ended_in_line
 from taskq.worker.executors.pace import NAMES_MAX, Pace
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.runs.host import Done
@@ -175,7 +175,7 @@ class Batches:
         elif self._gathering.get(batch.name) is batch:
             del self._by_token[token]
             batch.size -= len(batch.runs.pop(token).task.payload)
-            self._runs.run_ended(token, Ended(False, None, reason) if reason else CANCELLED_IN_LINE)
+            self._runs.run_ended(token, ended_in_line(reason))
         else:
             batch.unwanted.add(token)
             if reason or len(batch.unwanted) == len(batch.runs):

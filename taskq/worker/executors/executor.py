@@ -23,7 +23,11 @@ from taskq.workflows.runs.host import Done, Host
 EXECUTORS = ("auto", "process", "thread", "coroutine")
 
 CANCELLED = Ended(ok=False, error=CANCELLED_REASON)
-CANCELLED_IN_LINE = Ended(ok=False, error="cancelled before it was started")
+
+
+def ended_in_line(reason: str) -> Ended:
+    """The end of a run that is stopped before its start. `reason` is empty for a cancel."""
+    return Ended(ok=False, error=reason or "cancelled before it was started")
 
 
 # A task that was claimed ahead and has waited here for so long is given back: runs turned out long,

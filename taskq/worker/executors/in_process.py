@@ -27,11 +27,11 @@ from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON, Thre
 from taskq.functions.target import WorkerError
 from taskq.worker.executors.executor import (
     CANCELLED,
-    CANCELLED_IN_LINE,
     BlockedRuns,
     Runs,
     StartCheck,
     TaskRun,
+    ended_in_line,
     ends_round,
 )
 from taskq.worker.executors.pace import Pace
@@ -327,7 +327,7 @@ class _Line:
             waited = len(kept) < len(self._waiting)
             self._waiting = kept
         if waited:
-            self._runs.run_ended(token, CANCELLED_IN_LINE)
+            self._runs.run_ended(token, ended_in_line(reason))
         elif context is not None:
             context.cancel(reason or CANCELLED_REASON)
             self._on_stop(token, bool(reason))

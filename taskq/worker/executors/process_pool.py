@@ -21,7 +21,7 @@ from taskq.functions.target import Target, WorkerError
 from taskq.registry import MESSAGES
 from taskq.telemetry.points import process_died
 from taskq.worker.executors import pipe
-from taskq.worker.executors.executor import CANCELLED, CANCELLED_IN_LINE, BlockedRuns, Runs, TaskRun
+from taskq.worker.executors.executor import CANCELLED, BlockedRuns, Runs, TaskRun, ended_in_line
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.pool_process import PoolProcess
 from taskq.worker.executors.shared_loop import BACKGROUND_SECS
@@ -151,7 +151,7 @@ class ProcessPool:
         for run in self._line:
             if run.task.token == token:
                 self._line.remove(run)
-                self._end(token, CANCELLED_IN_LINE)
+                self._end(token, ended_in_line(reason))
                 return
         for process in self._processes:
             tokens = [run.task.token for run in process.line]
@@ -355,7 +355,7 @@ class ProcessPool:
             token = run.task.token
             if token in self._unwanted:
                 self._unwanted.discard(token)
-                self._end(token, CANCELLED_IN_LINE)
+                self._end(token, ended_in_line(""))
             elif self._giving_back:
                 self._give_back(token)
             else:
