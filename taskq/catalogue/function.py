@@ -8,7 +8,7 @@ signature without annotations, and each argument in the form that its annotation
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import SequenceMatcher
 from functools import lru_cache
 from inspect import Parameter, Signature
@@ -22,7 +22,7 @@ from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, NotFound, RequestRefused
 from taskq.functions.hooks.carry import HEADER_PREFIX, Carry
 from taskq.limits import BATCH_COUNT_MAX
-from taskq.messages.catalogue import Function, ListFunctions
+from taskq.messages.catalogue import Function, GetFunction, ListFunctions
 from taskq.primitives.slices import Steps
 from taskq.typed.codec import JSON, codec_named
 from taskq.typed.scalars import BY_FORMAT, Base64
@@ -38,6 +38,9 @@ ARGUMENT_COUNT_MAX = 255
 # From 0 to 1, as `difflib` counts.
 _SIMILARITY = 0.6
 _ONLY_PYTHON = "whose exact form only Python knows, as for all floats, objects and models"
+_NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
+
+Ask = Callable[[Any], Awaitable[Any]]
 
 
 class MustBeGiven(ValueError):
@@ -275,6 +278,30 @@ def read_function(function: Function) -> PublishedFunction:
             f"the definition of {function.name} is invalid, or of a newer version: {error!a:.300}"
         )
         raise RequestRefused(ErrorCode.WRONG_STATE.value, text) from None
+
+
+async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
+    """A function, or None if nothing is known of it."""
+    try:
+        return read_function(await ask(GetFunction(queue, name))) if name else None
+    except RequestRefused as error:
+        if error.code not in _NOT_KNOWN:
+            raise
+    return None
+
+
+async def function_of_task(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
+    """The function that tells the types of a task. It may have been submitted to another queue than
+    its function's, so this also takes the only function of that name that the key can see."""
+    if (found := await find_function(ask, queue, name)) or not name:
+        return found
+    try:
+        queues = [one.queue for one in (await ask(ALL_NAMES)).functions if one.name == name]
+    except RequestRefused as error:
+        if error.code not in _NOT_KNOWN:
+            raise
+        return None
+    return await find_function(ask, queues[0], name) if len(queues) == 1 else None
 
 
 def with_similar(error: NotFound, name: str, known: Iterable[Function]) -> Steps[NotFound]:

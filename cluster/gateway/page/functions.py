@@ -9,11 +9,10 @@ from contextlib import suppress
 from typing import Any
 
 from cluster.gateway.page.asking import Asker
-from cluster.gateway.rest.functions import find_function
 from cluster.gateway.rest.json_text import JsonParser, text_of
 from taskq.app.given_options import MADE_OF_ARGUMENTS
 from taskq.catalogue.checking import type_text
-from taskq.catalogue.function import ALL_NAMES, MustBeGiven, PublishedFunction
+from taskq.catalogue.function import ALL_NAMES, MustBeGiven, PublishedFunction, find_function
 from taskq.functions.function import PayloadError, arguments
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.messages.flow import NewTask
@@ -113,7 +112,8 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     bring. None if it has not ended, or its arguments are not all there."""
     view, payload = details.tasks[0], details.payload or b""
     is_whole = len(payload) == view.size <= EDITED_LENGTH_MAX
-    if view.state not in FINAL_STATES or function.is_encrypted or not is_whole:
+    is_callable = function.queue == view.queue and not function.is_encrypted
+    if not (view.state in FINAL_STATES and is_callable and is_whole):
         return None
     try:
         args, named = arguments(dict, payload, view.headers)  # as for any function that is not raw

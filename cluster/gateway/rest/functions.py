@@ -6,7 +6,7 @@ So a definition can make no task that its caller could not have submitted.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 from uuid import UUID
@@ -28,10 +28,17 @@ from cluster.gateway.rest.submits import Submits, location_of
 from cluster.gateway.upstream.broker import Broker, Caller
 from taskq import sealed
 from taskq.app.given_options import MADE_OF_ARGUMENTS
-from taskq.catalogue.function import ALL_NAMES, PublishedFunction, read_function, with_similar
+from taskq.catalogue.function import (
+    ALL_NAMES,
+    Ask,
+    PublishedFunction,
+    function_of_task,
+    read_function,
+    with_similar,
+)
 from taskq.client.calls.moment import datetime_of
 from taskq.commands import QueryStatus
-from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
+from taskq.errors import ErrorCode, NotFound, TaskqError
 from taskq.keyed_ids import FINGERPRINT
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import NewTask
@@ -51,9 +58,6 @@ OPTION_FIELDS = {
     name: field for name, field in (fields_by_name(NewTask) | TERM_FIELDS).items() if name != "name"
 }
 _COMPARED = (*MADE_OF_ARGUMENTS, "limits", "priority", "max_retries")
-_NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
-
-Ask = Callable[[Any], Awaitable[Any]]
 
 
 class FunctionCalls:
@@ -166,16 +170,6 @@ def _options_of(given: dict[str, Any], function: PublishedFunction) -> dict[str,
     return options
 
 
-async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
-    """A function, or None if nothing is known of it."""
-    try:
-        return read_function(await ask(GetFunction(queue, name))) if name else None
-    except RequestRefused as error:
-        if error.code not in _NOT_KNOWN:
-            raise
-    return None
-
-
 def take_check(given: dict[str, Any]) -> bool:
     """Takes `CHECK` out of the properties of a signal. Raises ValueError."""
     if not isinstance(value := given.pop(CHECK, None), bool | None):
@@ -188,7 +182,7 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
     receiver = signal.start if isinstance(signal, Deliver) else None
     if receiver is None and signal.task_id is not None:
         receiver = await ask(QueryStatus(signal.task_id, 0, False))
-    function = receiver and await find_function(ask, receiver.queue, receiver.name)
+    function = receiver and await function_of_task(ask, receiver.queue, receiver.name)
 
     def check() -> Steps[None]:
         if not function or sealed.key_id_of(signal.value):

@@ -13,6 +13,7 @@ from uuid import UUID, uuid4
 import click
 
 from taskq import sealed
+from taskq.catalogue.function import function_of_task
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
@@ -30,13 +31,14 @@ from taskq.cli.tasks.task import with_cause
 from taskq.cli.tasks.task_id import TASK_ID, whole
 from taskq.cli.terminal.output import note, print_answer, print_json, write_bytes
 from taskq.client import Client
-from taskq.client.core import finish, thread_core
+from taskq.client.core import finish, thread_core, through_call
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.errors import NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
+from taskq.primitives import slices
 from taskq.text.duration import duration_text
 from taskq.typed.codec import JSON
 
@@ -47,6 +49,8 @@ from taskq.typed.codec import JSON
 @click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
+@click.option("--check", "is_checked", is_flag=True, help="Refuse a VALUE that does not fit the type"
+              " that the workflow has published.")  # fmt: skip
 @click.option("--app", "app_name", metavar="MODULE:APP", help="Use this app's keys and URL.")
 @click.option("--clear", "is_clear", is_flag=True, help="Send it unencrypted to an encrypted task.")
 @click.option("--start", metavar="WORKFLOW", help="Instead of ID: this workflow of --app, which is"
@@ -61,6 +65,7 @@ def signal_command(
     queue: str | None,
     key: str | None,
     is_text: bool,
+    is_checked: bool,
     app_name: str | None,
     is_clear: bool,
     start: str | None,
@@ -82,12 +87,7 @@ def signal_command(
     taskq signal --queue orders --unique order-17 approved --text Ann
     taskq signal --app shop:app --start shop.cart --json-args '["ann"]' added 4 --ask
     """
-    if (unique is None) != (queue is None):
-        raise click.UsageError("--unique and --queue must be given together.")
-    if start is not None and app_name is None:
-        raise click.UsageError("--start requires --app.")
-    if json_args is not None and start is None:
-        raise click.UsageError("--json-args requires --start.")
+    _check_receiver(unique, queue, start, json_args, app_name)
     if timeout is not None and not ask:
         raise click.UsageError("--timeout requires --ask.")
     rest = words[1:] if unique is None and start is None else words
@@ -109,6 +109,8 @@ def signal_command(
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     with connected(url, request_timeout) as client:
         signal = Deliver(name, key, value, None, new, ask, queue, unique or "")
+        if is_checked:
+            _check_type(client, signal, words[0])
         task_id, is_known = _send(
             client, _addressed(client, signal, words[0], encryption, is_clear)
         )
@@ -124,6 +126,17 @@ def signal_command(
     print_answer(document, text, as_json)
 
 
+def _check_receiver(
+    unique: str | None, queue: str | None, start: str | None, json_args: str | None, app: str | None
+) -> None:
+    if (unique is None) != (queue is None):
+        raise click.UsageError("--unique and --queue must be given together.")
+    if start is not None and app is None:
+        raise click.UsageError("--start requires --app.")
+    if json_args is not None and start is None:
+        raise click.UsageError("--json-args requires --start.")
+
+
 def _to_start(
     app_name: str, name: str, json_args: str | None, queue: str | None, unique: str | None
 ) -> NewTask:
@@ -137,6 +150,18 @@ def _to_start(
     if spec.unique is None:
         raise click.UsageError(f"{name} has no unique key. Pass --queue and --unique.")
     return NewTask(*spec.command())
+
+
+def _check_type(client: Client, signal: Deliver, word: str) -> None:
+    to = signal.start or client.status(
+        _receiver(client, word, signal.queue, signal.unique or None), args=False
+    )
+    function = finish(function_of_task(through_call(client).call, to.queue, to.name))
+    try:
+        if function is not None:
+            slices.finish(function.check_signal(signal.name, JSON.decode(signal.value)))
+    except ValueError as error:
+        raise click.UsageError(f"{error}.") from None
 
 
 def _addressed(

@@ -31,6 +31,16 @@ def shop(broker, request, monkeypatch):
 
 
 @also_encrypted
+def test_a_checked_signal_must_fit_its_published_type(shop, taskq):
+    sys.modules[__name__].app.sync_schedules(force=True)
+    cart = json.loads(taskq(*START, "4", "--check", "--json").stdout)["id"]
+    for words in (START, ("signal", *APP, cart, "added")):
+        refused = taskq(*words, "--text", "tea", "--check")
+        assert (refused.exit_code, "value: must be an integer" in refused.stderr) == (2, True)
+    assert "tea" not in taskq("status", *APP, cart).stdout
+
+
+@also_encrypted
 def test_start_and_ask(shop, taskq, broker):
     cart = json.loads(taskq(*START, "4", "--json").stdout)["id"]
     for value in ("30", "0", '"tea"'):

@@ -15,7 +15,7 @@ export function definition(one) {
 export function runAgainButton(page) {
   const { task, again: { kwargs, ...options }, function: published } = page.data;
   const onclick = () => {
-    let key = newKey();
+    let key = newKey(), warnedOf = kwargs;
     const fields = [
       { label: "Arguments, as JSON", name: "kwargs", value: kwargs, rows: Math.min(kwargs.split("\n").length + 1, 12), required: true, spellcheck: "false", hint: () => lines(published.arguments) },
       ...Object.entries(options).map(([name, value]) => ({ label: upper(name), name, value, autocomplete: "off", hint: () => "The app computes this. Adjust it if you change the arguments." })),
@@ -23,6 +23,11 @@ export function runAgainButton(page) {
     const text = "A new task does all the work again, including finished steps. It has the options that its function has now. Where that sets none, this task's priority, retries, lane, limits and tags are kept.";
     const emptied = Object.fromEntries(Object.keys(options).map((name) => [name, ""]));
     page.confirm({ title: `Run ${own(task.name)} again?`, text, yes: "Run again", fields }, async ({ typed }) => {
+      const stale = Object.keys(options).filter((name) => options[name] && typed[name] === options[name]);
+      if (stale.length && ![kwargs, warnedOf].includes(typed.kwargs)) {
+        warnedOf = typed.kwargs;
+        throw new Error(`These were computed from the old arguments: ${stale.join(", ")}. Change them, or confirm once more to keep them.`);
+      }
       const { id, joined } = await act("run_again", { task: task.id, key, ...emptied, ...typed });
       key = newKey(); // the old one would give the same task, whatever is edited
       if (id === task.id) throw new Error("This task still has the unique key of these arguments, so no new task was created.");
