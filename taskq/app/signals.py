@@ -227,8 +227,7 @@ class Signal(Generic[Sent, Reply]):
         return await sending.awaited()
 
     def _name_of_send(self, run: Run, to: Target, key: str | None) -> str:
-        name = _step_name(f"send {self.name} to", to, key)
-        return _shortened(run.mailbox.in_round(name)) if key is None else name
+        return _shortened(run.mailbox.in_round(_step_name(f"send {self.name} to", to, key)))
 
     def spec(
         self,

@@ -35,7 +35,6 @@ class SignalLoop(Generic[Item]):
     ) -> None:
         if idle_ms != 0:
             run.mailbox.check_open(kinds)
-        run.mailbox.began(self, kinds)
         self._kinds, self._idle_ms, self._make = kinds, idle_ms, make
         self._last = 0  # the number of its latest signal
 

@@ -73,8 +73,6 @@ class Mailbox:
         self._checked: set[str] = set()
         # Asks of an earlier run whose numbers other asks have now: each name, with a checksum.
         self.displaced_asks: set[tuple[str, str]] = set()
-        # By the name of a signal, the latest loop over it.
-        self._loops: dict[str, ref[object]] = {}
         # The invalid signals that its loops leave unread.
         self._left: set[str] = set()
         # By `name/key`, the signals that are owed an answer, each with the code that may give it.
@@ -94,9 +92,12 @@ class Mailbox:
         _round.set((ref(self), signal.number))
 
     def in_round(self, name: str) -> str:
-        """A name for a step that the code does not name, and may make once for each signal."""
+        """A name for a step that the code does not name, and that a loop may repeat. From its
+        second use on, it has the number of the loop's signal."""
         owner, number = _round.get()
-        return f"{name} after {number}" if owner == ref(self) else name
+        if self.numbered(name, " #") == name or owner != ref(self):
+            return name
+        return self.numbered(f"{name} after {number}", " #")
 
     # --- reading ----------------------------------------------------------------------------------
 
@@ -140,16 +141,6 @@ class Mailbox:
             if step == read_of(signal) or source.partition(SEPARATOR)[0] in names:
                 steps.leave_to_other_code(f"has read a signal that this code passes over ({step})")
                 return
-
-    def began(self, loop: object, kinds: Sequence[SignalKind]) -> None:
-        """The code has made a loop. Python tells it of no `break`, but then lets go of it."""
-        self._loops.update(dict.fromkeys([kind.name for kind in kinds], ref(loop)))
-
-    def has_left_a_loop_early(self) -> bool:
-        """Whether a loop is over before all the signals that an earlier run has read. A new step
-        would then act on a part of the state."""
-        left = (name for name, loop in self._loops.items() if loop() is None)
-        return self._run.is_alone and any(map(self.replayed, left))
 
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
         """The unread signal that a wait would take."""

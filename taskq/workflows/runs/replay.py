@@ -205,9 +205,6 @@ class RunSteps:
                     f"has taken the way of patched({patch!r}), but this code goes on with {name!r}"
                 )
                 raise self.leave_to_other_code(text, "Deploy that patch, and redrive.")
-        if self._run.mailbox.has_left_a_loop_early():
-            self._run.mailbox.check_replayed()
-            raise Suspended
 
     def leave_to_other_code(self, problem: str, advice: str = _ADVICE) -> Suspended:
         """Gives the task back, because during a deploy another worker may have the code that fits

@@ -663,6 +663,23 @@ def test_a_loop_may_send_once_for_each_signal(app, cart, after, is_async):
     assert first.result(0) == [1, 2, 3, 4, 5]
 
 
+def test_a_loop_may_repeat_a_key_and_be_followed_by_sends(app, cart, after):
+    @app.workflow
+    def till():
+        for item in paid.each(idle=0):
+            added.send(cart.spec("ann"), item, start=True, key=str(item))
+            added.send(cart.spec("ann"), 10)
+        added.send(cart.spec("ann"), 99)
+
+    handle = till.submit()
+    for item in (1, 2, 1):
+        paid.send(handle, item)
+    after()
+    first = holder(app, cart.spec("ann"))
+    after(HOUR, 60)
+    assert first.result(0) == [1, 10, 2, 10, 10, 99]
+
+
 def test_all_of_it_is_encrypted(broker):
     secret = taskq.Signal("secret", str, answer=str)
     last = taskq.Value("last", str)
@@ -755,28 +772,43 @@ def test_an_earlier_gather_does_not_hide_forgotten_signals(app, after):
     assert "passes over" in error_of(handle)
 
 
-@pytest.mark.parametrize("is_child", [False, True])
-def test_no_step_follows_a_loop_that_a_deploy_has_cut_short(app, after, is_child):
-    most, charged = [4], []
-    charge = app.task(name="charge")(lambda amount: charged.append(amount))  # noqa: PLW0108
+def test_a_child_between_two_loops_can_be_redriven(app, after):
+    divisors = [1, 0]
+    book = app.task(name="book", max_retries=0)(lambda total: total // divisors.pop())
 
     @app.workflow
     def flow():
-        total = sum(islice(added.each(), most[0]))
-        return charge.submit(total).result() if is_child else taskq.step("a", charged.append, total)
+        child = book.submit(sum(islice(added.each(), 2)))
+        return [*added.each(idle=0), child.result()]
 
     handle = flow.submit()
-    for _ in range(3):
-        added.send(handle, 10)
+    for item in (1, 2, 4):
+        added.send(handle, item)
     after()
-    most[0] = 2
-    added.send(handle, 10)
-    after(*RELEASES)
-    assert ("passes over" in error_of(handle), charged) == (True, [])
-    most[0] = 4
     app.client.redrive([handle.id])
     after()
-    assert charged == [40]
+    assert handle.result(0) == [4, 3]
+
+
+def test_a_further_loop_does_not_repeat_a_send(app, cart, after):
+    is_new = []
+
+    @app.workflow
+    def flow():
+        next(paid.each())
+        if is_new:
+            list(paid.each(idle=0))
+        added.send(cart.spec("ann"), 1, start=True)
+        taskq.sleep("rest", 5)
+
+    handle = flow.submit()
+    for _ in range(2):
+        paid.send(handle)
+    after()
+    first = holder(app, cart.spec("ann"))
+    is_new.append(True)
+    after(5, HOUR, 60)
+    assert (state_of(handle), first.result(0)) == ("COMPLETED", [1])
 
 
 def test_a_deploy_may_add_a_step_to_a_loop(app, after):
