@@ -157,9 +157,11 @@ def _check_type(client: Client, signal: Deliver, word: str) -> None:
         _receiver(client, word, signal.queue, signal.unique or None), args=False
     )
     function = finish(function_of_task(through_call(client).call, to.queue, to.name))
+    if function is None or signal.name not in function.signals:
+        note(f"The value is not checked: {to.name} has published no type for {signal.name}.")
+        return
     try:
-        if function is not None:
-            slices.finish(function.check_signal(signal.name, JSON.decode(signal.value)))
+        slices.finish(function.check_signal(signal.name, JSON.decode(signal.value)))
     except ValueError as error:
         raise click.UsageError(f"{error}.") from None
 

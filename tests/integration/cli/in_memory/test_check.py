@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from types import ModuleType
 from typing import Any
 
@@ -426,3 +427,15 @@ def test_code_that_waits_outside_a_step_is_given_up(
             assert [one["count"] for one in shop.check()["findings"]] == [3, 2]
     finally:
         never.set()
+
+
+def test_a_loop_that_would_end_earlier_is_reported(shop):
+    def code(most):
+        return lambda: step("charge", shop.do, sum(islice(go.each(), most)))
+
+    handle = shop.begin(code(4))
+    for _ in range(3):
+        go.send(handle, 10)
+    shop.work()
+    shop.deploy(code(2))
+    assert (len(shop.problems()), shop.effects) == (1, [])

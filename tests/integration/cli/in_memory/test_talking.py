@@ -32,6 +32,7 @@ def shop(broker, request, monkeypatch):
 
 @also_encrypted
 def test_a_checked_signal_must_fit_its_published_type(shop, taskq):
+    assert "is not checked" in taskq(*START, "4", "--check").stderr
     sys.modules[__name__].app.sync_schedules(force=True)
     cart = json.loads(taskq(*START, "4", "--check", "--json").stdout)["id"]
     for words in (START, ("signal", *APP, cart, "added")):
