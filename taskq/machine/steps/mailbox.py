@@ -187,14 +187,16 @@ def _knows(state: State, task_id: bytes, name: str) -> bool:
 
 def _still_counts(state: State, task_id: bytes, name: str, since_ms: int) -> bool:
     """Whether a repeat of a signal belongs to the task that has got it. An answer may take days, so
-    the repeat window begins at the task's end. A dead task may yet be redriven."""
+    the repeat window begins at the task's end. A dead task may yet be redriven. An asker is told to
+    repeat, so its key counts for as long as the signal is kept."""
     if state.window_end(since_ms) > state.elapsed:
         return True
     if (task := state.tasks.load(task_id)) is None:
         return state.tasks.knows(task_id)
     has_ended = task.state >= COMPLETED and task.state != DEAD
     if has_ended and state.window_end(task.ended_ms) <= state.elapsed:
-        return False
+        found = state.memory(Workflows).find(task_id, name_key(task_id, name, SIGNAL))
+        return found is not None and found[1].asked
     return _knows(state, task_id, name)
 
 
@@ -229,7 +231,8 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
     if asker:
         _note_receiver(state, asker, before if isinstance(reply, Refusal) else reply.task_id)
     if isinstance(reply, Refusal):
-        return reply
+        # The signal was delivered, and its outcome is no longer known. So the ask times out again.
+        return Signalled(before, known=True) if before and not command.task_id else reply
     waking.admit_receiver(state, state.leases.task_of(lease), reply.task_id)
     name = command.name + SEPARATOR + command.key
     return (_note_asker(state, reply.task_id, name, asker) if asker else None) or reply

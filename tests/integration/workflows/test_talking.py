@@ -558,6 +558,15 @@ def test_a_key_counts_from_the_end_of_its_receiver(cart, after, start):
     assert added.ask(cart.spec("ann"), 1, key="a", start=start, timeout=0) == 1
 
 
+def test_the_key_of_an_ask_counts_while_its_receiver_is_kept(cart, after):
+    ann = cart.spec("ann")
+    added.send(ann, 2, start=True, key="sent")
+    with pytest.raises(TimeoutError):
+        ask(ann, 1, "asked")
+    after(HOUR, 60, HOUR / 2)
+    assert (ask(ann, 1, "asked"), added.send(ann, 2, start=True, key="sent")) == (3, True)
+
+
 def test_a_workflow_may_ask_the_same_receiver_again(app, cart, work):
     @app.workflow
     def flow() -> list[Decimal]:
@@ -639,7 +648,7 @@ def test_a_late_redrive_does_not_ask_a_second_workflow(app, after, is_deleted):
         app.client.redrive([handle.id])
         after(60, 60)
     assert payments == [100]
-    assert str(first.id) in error_of(handle) if is_deleted else handle.result(0) == 100
+    assert "TimeoutError" in error_of(handle) if is_deleted else handle.result(0) == 100
 
 
 @pytest.mark.parametrize("is_async", [False, True])
