@@ -103,6 +103,12 @@ class Import:
 parsed = cache(ast.parse)
 
 
+@cache
+def nodes_of(tree: ast.AST) -> list[ast.AST]:
+    return list(ast.walk(tree))
+
+
+@cache
 def imports(tree: ast.AST) -> list[Import]:
     return list(_imports(tree, lazy=False, types_only=False, optional=False))
 
@@ -133,7 +139,8 @@ def _imports(node: ast.AST, *, lazy: bool, types_only: bool, optional: bool) -> 
             yield from _imports(child, lazy=lazy, types_only=types_only, optional=optional)
         return
     for child in ast.iter_child_nodes(node):
-        yield from _imports(child, lazy=lazy, types_only=types_only, optional=optional)
+        if not isinstance(child, ast.Name | ast.Constant | ast.expr_context):  # most nodes
+            yield from _imports(child, lazy=lazy, types_only=types_only, optional=optional)
 
 
 def _catches_import_error(handler: ast.ExceptHandler) -> bool:
@@ -141,7 +148,7 @@ def _catches_import_error(handler: ast.ExceptHandler) -> bool:
 
 
 def _called(node: ast.Call) -> str:
-    return ast.unparse(node.func).rpartition(".")[2]
+    return getattr(node.func, "attr", "") or getattr(node.func, "id", "")
 
 
 def violations(path: str, source: str) -> list[str]:
@@ -255,8 +262,9 @@ def _machine(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
         is_open = any(one.within(f"taskq.machine.store.{name}") for name in STORE)
         if one.within("taskq.machine.store") and not is_open:
             yield f"{one.line}: {one.module} is private to the store: use state.tasks"
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Attribute) and ast.unparse(node) in STORE_KEYS:
+    for node in nodes_of(tree):
+        is_constant = isinstance(node, ast.Attribute) and node.attr.isupper()
+        if is_constant and ast.unparse(node) in STORE_KEYS:
             yield f"{node.lineno}: only the store may use {ast.unparse(node)}: use state.tasks"
 
 
@@ -271,7 +279,7 @@ def _builders(path: str, tree: ast.AST, found: list[Import]) -> Iterator[str]:
         for one in found
         if any(one.within(f"cluster.{part}") for part in parts) and not one.within(own)
     }
-    for node in ast.walk(tree):
+    for node in nodes_of(tree):
         opens = isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)
         if opens and node.func.attr == "open" and ast.unparse(node.func.value) in foreign:
             yield f"{node.lineno}: only cluster/node.py opens {ast.unparse(node.func.value)}"
@@ -320,7 +328,7 @@ def intrusions(files: dict[str, str]) -> list[str]:
     uses = []
     for path, source in files.items():
         package = "/".join(path.split("/")[: 3 if path.startswith("taskq/contrib/") else 2])
-        for node in ast.walk(parsed(source)):
+        for node in nodes_of(parsed(source)):
             if isinstance(node, ast.ClassDef):
                 for member in node.body:
                     target = getattr(member, "target", member)
@@ -343,7 +351,8 @@ def sources() -> dict[str, str]:
     paths = [path for top in ("taskq", "cluster") for path in sorted((ROOT / top).rglob("*.py"))]
     assert len(paths) > 20, "the sources were not found"
     yield {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in paths}
-    parsed.cache_clear()
+    for cached in (parsed, nodes_of, imports):
+        cached.cache_clear()
 
 
 def test_arrows(sources) -> None:

@@ -19,13 +19,13 @@ BROAD = {"Exception", "BaseException", ""}
 
 def violations(path: str, source: str) -> list[str]:
     """Every broken rule of a source file at `path`, one sentence each."""
-    tree = ast.parse(source)
-    checks = (_sizes(tree), _names(path), _swallowing(tree), _unpickling(tree))
+    nodes = list(ast.walk(ast.parse(source)))
+    checks = (_sizes(nodes), _names(path), _swallowing(nodes), _unpickling(nodes))
     return [f"{path}:{sentence}" for check in checks for sentence in check]
 
 
-def _sizes(tree: ast.AST) -> Iterator[str]:
-    for node in ast.walk(tree):
+def _sizes(nodes: list[ast.AST]) -> Iterator[str]:
+    for node in nodes:
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
             if length > FUNCTION_LINES_MAX:
@@ -41,11 +41,11 @@ def _names(path: str) -> Iterator[str]:
             yield f" {part}: name a file by the one thing that it holds, not {vague.pop()}"
 
 
-def _swallowing(tree: ast.AST) -> Iterator[str]:
-    for node in ast.walk(tree):
+def _swallowing(nodes: list[ast.AST]) -> Iterator[str]:
+    for node in nodes:
         if isinstance(node, ast.ExceptHandler) and _is_broad(node.type) and _does_nothing(node):
             yield f"{node.lineno}: swallows every error"
-        suppresses = isinstance(node, ast.Call) and ast.unparse(node.func).endswith("suppress")
+        suppresses = isinstance(node, ast.Call) and _called(node).endswith("suppress")
         if suppresses and any(_is_broad(argument) for argument in node.args):
             yield f"{node.lineno}: suppresses every error"
 
@@ -64,8 +64,8 @@ def _does_nothing(handler: ast.ExceptHandler) -> bool:
     )
 
 
-def _unpickling(tree: ast.AST) -> Iterator[str]:
-    for node in ast.walk(tree):
+def _unpickling(nodes: list[ast.AST]) -> Iterator[str]:
+    for node in nodes:
         names: list[str] = []
         if isinstance(node, ast.Import):
             names = [name.name for name in node.names]
@@ -79,7 +79,11 @@ def _unpickling(tree: ast.AST) -> Iterator[str]:
 
 
 def _imports_by_name(node: ast.Call) -> bool:
-    return ast.unparse(node.func).endswith(("__import__", "import_module"))
+    return _called(node).endswith(("__import__", "import_module"))
+
+
+def _called(node: ast.Call) -> str:
+    return getattr(node.func, "attr", "") or getattr(node.func, "id", "")
 
 
 def sources() -> list[Path]:
