@@ -49,8 +49,8 @@ from taskq.typed.codec import JSON
 @click.option("--queue", help="The queue of --unique.", shell_complete=queue_names)
 @click.option("--key", help="Signals with the same name and key count once. Default: a new key.")
 @click.option("--text", "is_text", is_flag=True, help="VALUE is a string, not JSON.")
-@click.option("--check", "is_checked", is_flag=True, help="Refuse a VALUE that does not fit the type"
-              " that the workflow has published.")  # fmt: skip
+@click.option("--check", "is_checked", is_flag=True, help="Refuse a VALUE that does not fit the"
+              " type that the workflow has published.")  # fmt: skip
 @click.option("--app", "app_name", metavar="MODULE:APP", help="Use this app's keys and URL.")
 @click.option("--clear", "is_clear", is_flag=True, help="Send it unencrypted to an encrypted task.")
 @click.option("--start", metavar="WORKFLOW", help="Instead of ID: this workflow of --app, which is"
