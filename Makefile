@@ -61,9 +61,9 @@ run: $(RUNS) ## Start three nodes and a worker and run a demo, until Ctrl-C (ONC
 	@$(BIN)/taskq demo $(if $(ONCE),--once)
 
 .PHONY: test
-test: $(READY) ## Run every test that needs neither root nor Docker and is not marked as slow
+test: $(READY) ## Run every test that needs neither root nor Docker and is not slow or lengthy
 	@$(BIN)/python -m pytest tests -q -n $(WORKERS) --dist worksteal \
-		-m "not root and not docker and not slow" $(ARGS)
+		-m "not root and not docker and not slow and not lengthy" $(ARGS)
 
 .PHONY: test-properties
 test-properties: $(READY) ## Before a release: run the property tests with fresh seeds and FACTOR=100 times the examples
@@ -101,9 +101,9 @@ ROOT := or root
 # played by a pytest with workers of its own. They run last, and alone.
 ALONE := tests/integration/docs/test_tutorial.py tests/integration/releases/test_pages.py
 .PHONY: test-long
-test-long: $(READY) $(BIN)/uwsgi ## Run the slow tests, and those that need root (ROOT= without)
+test-long: $(READY) $(BIN)/uwsgi ## Run the slow and lengthy tests, and those that need root (ROOT= without)
 	@$(BIN)/python -m pytest tests $(SIMULATED:%=--ignore %) $(ALONE:%=--ignore %) -q -n $(WORKERS) --dist loadfile \
-		-m "(slow $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
+		-m "(slow or lengthy $(ROOT)) and not docker and not thorough $(if $(ROOT),,and not root)" $(ARGS)
 	@$(BIN)/python -m pytest $(ALONE) -q -m "not thorough" $(ARGS) || [ $$? = 5 ] # 5: ARGS has deselected it
 
 .PHONY: test-thorough

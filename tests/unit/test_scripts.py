@@ -142,6 +142,7 @@ def _intents(tasks: dict[bytes, Task], command: Any) -> list[tuple[int, int]]:
     return []
 
 
+@pytest.mark.lengthy
 @pytest.mark.pure
 def test_scripts_make_every_legal_move_and_try_every_other(monkeypatch: pytest.MonkeyPatch) -> None:
     seen = Seen()

@@ -29,6 +29,7 @@ def refunding(ai, refunds, *amounts, stream=False, **options):
     return agent
 
 
+@pytest.mark.lengthy
 @BOTH_KINDS
 @WAKES_ANYWAY
 def test_calls_are_approved_changed_denied_and_timed_out(ai, app, broker, work, kind):

@@ -109,6 +109,7 @@ def test_tasks_submit_tasks(shop: Shop) -> None:
     assert shop.module.app.handle(inner).result(timeout=30)["sum"] == 5
 
 
+@pytest.mark.lengthy
 def test_a_crashed_process_fails_its_task_with_the_reason_and_is_replaced(shop: Shop) -> None:
     shop.work("--concurrency=1")
     with pytest.raises(TaskFailed, match="exited with status 9 while running the task"):

@@ -86,6 +86,7 @@ def test_context_variables_and_decimal_settings_are_as_the_module_left_them(
         assert lab.result(task) == ["none", 10, "0.3333333333"]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", EXECUTORS)
 def test_coroutines_share_a_loop(lab: Lab, executor: str) -> None:
     work(lab, executor)

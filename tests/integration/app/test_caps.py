@@ -41,6 +41,7 @@ def elsewhere(queue):
 """
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", ["process", "thread"])
 def test_a_worker_whose_runs_all_wait_for_room_passes_its_own_caps(lab, executor):
     lab.write(jobs=JOBS)
@@ -90,6 +91,7 @@ def test_the_broker_in_memory_is_such_a_worker():
         assert (broker.run(app), handle.result()) == (4, 3)
 
 
+@pytest.mark.lengthy
 def test_a_blocking_submit_in_a_coroutine_does_not_wait():
     with Broker() as broker, taskq.App(broker.url, timeout=600) as app:
 

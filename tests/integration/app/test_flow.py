@@ -31,6 +31,7 @@ async def working(app: taskq.App) -> AsyncIterator[None]:
         await serving
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("defined", [["api"], None], ids=["defined", "by options"])
 async def test_after_a_pause_nothing_of_the_limit_starts(
     app: taskq.App, broker: Broker, defined: list[str] | None

@@ -52,6 +52,7 @@ def shop(config: str = "", guarded: str = "pass") -> dict[str, str]:
     return {"shop": SHOP.replace("CONFIG", config).replace("GUARDED", guarded)}
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", EXECUTORS)
 def test_the_log_of_a_task_and_of_its_end(lab: Lab, executor: str) -> None:
     lab.write(**shop())
@@ -100,6 +101,7 @@ def test_the_configuration_of_the_app_counts(
     assert "looking for" not in lab.log()
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", EXECUTORS)
 def test_a_script_without_a_configuration_shows_its_log(lab: Lab, executor: str) -> None:
     lab.write(**shop())

@@ -51,12 +51,14 @@ def test_a_module_of_a_package_is_worker_and_producer(lab: Lab, worker: list[str
     assert lab.log() == "shop.work.gross 20\n"
 
 
+@pytest.mark.lengthy
 def test_a_script_in_a_package_has_the_name_of_the_module(lab: Lab) -> None:
     lab.write(shop__work=SHOP.replace("from .prices import VAT", "VAT = 2"))
     lab.start("shop/work.py")
     assert lab.result("shop.work.gross", 5) == 10
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", ["process", "thread"])
 @pytest.mark.parametrize("first", ["", "import mails\n"], ids=["include", "import"])
 def test_modules_that_import_the_app_from_a_script_have_its_tasks(
@@ -100,6 +102,7 @@ def test_a_worker_of_a_module_that_starts_one_itself(lab: Lab) -> None:
     assert lab.result("bare.squares", "spawn") == [1, 4, 9]
 
 
+@pytest.mark.lengthy
 def test_a_script_that_starts_the_worker_of_another_module(lab: Lab) -> None:
     lab.write(
         shop__work=SHOP,

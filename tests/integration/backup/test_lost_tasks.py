@@ -4,6 +4,8 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 import taskq
 from taskq.testing import Broker
 from tests.integration.docs.conftest import DOCS
@@ -23,6 +25,7 @@ def keep_lost(cluster, copy, answer="y"):
     )
 
 
+@pytest.mark.lengthy
 def test_only_lost_tasks_run_and_no_workflow_undoes_its_steps():
     done = []
     with Broker() as cluster, Broker() as copy, taskq.App(copy.url, queue="shop") as app:
@@ -61,6 +64,7 @@ def test_only_lost_tasks_run_and_no_workflow_undoes_its_steps():
         assert live.status(ids["kept"]).state == taskq.TaskState.READY
 
 
+@pytest.mark.lengthy
 def test_the_child_of_a_finished_workflow_is_judged_by_itself():
     with Broker() as cluster, Broker() as copy, taskq.App(copy.url, queue="shop") as app:
 

@@ -200,6 +200,7 @@ def test_a_disk_that_is_full_is_left_as_it_was(tmp_path: Path, there: bool) -> N
     NewFolder(folder, "the restore").close()
 
 
+@pytest.mark.lengthy
 def test_a_restore_that_dies_anywhere_is_refused_or_whole(
     backup: tuple[Path, int], tmp_path: Path
 ) -> None:

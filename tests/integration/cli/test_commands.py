@@ -156,6 +156,7 @@ def test_cancel(cluster: Cluster, queue: str) -> None:
 # --- queues and dead letters ----------------------------------------------------------------------
 
 
+@pytest.mark.lengthy
 def test_queues_from_beginning_to_end(cluster: Cluster, queue: str) -> None:
     assert cluster.json("queues create", queue, "--lease", "20s")["done"] == "created"
     assert cluster.json("queues pause", queue)["done"] == "paused"
@@ -204,6 +205,7 @@ def test_the_cluster_is_told_of_while_its_leader_is_killed(cluster: Cluster) -> 
         check("up", event, {"node": 1, "leader": 3}[event["event"]])
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("command", ["tasks --json", "stats", "top"])
 def test_a_reader_that_goes_away_ends_a_command_without_a_word(
     cluster: Cluster, command: str

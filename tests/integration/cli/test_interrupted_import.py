@@ -28,6 +28,7 @@ sys.meta_path.insert(0, Finder())
 NODE = options(LOCAL | {"broker.port": 0})
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("module", "command", "code"),
     [
@@ -53,6 +54,7 @@ def test_ctrl_c_inside_an_import_ends_the_program(tmp_path, module, command, cod
     assert ended.returncode == code, ended.stderr
 
 
+@pytest.mark.lengthy
 def test_importing_the_library_leaves_no_hook_behind():
     check = "import sys, taskq; assert sys.unraisablehook is sys.__unraisablehook__"
     subprocess.run([sys.executable, "-c", check], check=True)

@@ -62,6 +62,7 @@ def test_a_round_through_the_methods(node):
         client.ping()
 
 
+@pytest.mark.lengthy
 def test_closing_what_was_never_used_starts_nothing(node):
     program = """
         import threading, taskq
@@ -153,6 +154,7 @@ def test_parent_and_child_of_a_fork_both_work(node):
     assert len({hello.client.removeprefix(c.SPARE_PREFIX) for hello in node.hellos}) == 4
 
 
+@pytest.mark.lengthy
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="forks are not everywhere")
 def test_a_fork_while_other_threads_submit(node):
     program = """

@@ -147,6 +147,7 @@ def test_a_spec_in_an_async_hook_is_refused_instead_of_stopping_all_clients(brok
             one.submit()
 
 
+@pytest.mark.lengthy
 def test_a_pickle_finds_classes_where_the_last_release_had_them():
     """The first one is loaded before anything has imported taskq."""
     places = {"operations.search": "FoundTask", "waiting": "WaitReason", "output.items": "Piece"}

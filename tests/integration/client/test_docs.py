@@ -45,6 +45,7 @@ def test_there_are_snippets():
     assert len(SNIPPETS) == 7
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("number", sorted({*range(len(SNIPPETS))} - {SEARCHING}))
 def test_a_snippet_runs(number):
     threaded = ThreadedNode()

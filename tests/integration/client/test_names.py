@@ -204,6 +204,7 @@ def test_a_program_whose_main_thread_has_returned(port: int, program: str) -> No
     assert ended.stderr == ""
 
 
+@pytest.mark.lengthy
 def test_a_call_while_python_takes_itself_apart_is_refused(port: int) -> None:
     program = """
 class Late:

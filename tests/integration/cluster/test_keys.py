@@ -141,6 +141,7 @@ async def test_acts_are_noted_where_they_were_asked_for(cluster: LiveCluster) ->
     assert paused["node"] == redriven["node"] != leader
 
 
+@pytest.mark.lengthy
 async def test_a_revoked_key_is_out_at_once_and_its_claims_with_it(
     cluster: LiveCluster, tmp_path: Path
 ) -> None:
@@ -212,6 +213,7 @@ def test_the_command_line_says_what_is_missing(cluster: LiveCluster) -> None:
     )
 
 
+@pytest.mark.lengthy
 def test_no_key_is_in_any_log(cluster: LiveCluster) -> None:
     for node in cluster.nodes.values():
         text = node.log.read_text("utf-8")

@@ -62,6 +62,7 @@ async def test_more_keys_than_one_request_holds(cluster: LiveCluster) -> None:
         assert await many.clear() == len(keys)
 
 
+@pytest.mark.lengthy
 def test_mistakes_name_the_argument(cluster: LiveCluster) -> None:
     with Client(cluster.url) as client:
         with pytest.raises(TypeError, match="value"):

@@ -112,6 +112,7 @@ async def ends(node: LiveNode) -> str:
     return str(reasons[-1])
 
 
+@pytest.mark.lengthy
 async def test_the_folder_of_another_node_is_refused(cluster: LiveCluster, tmp_path: Path) -> None:
     folder = cluster.nodes["n3"].folder
     cluster.nodes["n3"].terminate()

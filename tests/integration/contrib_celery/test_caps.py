@@ -5,6 +5,7 @@ import pytest
 from tests.integration.contrib_celery.programs import PATIENCE
 
 
+@pytest.mark.lengthy
 def test_chains_retries_and_chords_end(app, url, prefix, client, programs, monkeypatch):
     from celery import chain, chord
     from kombu.exceptions import OperationalError

@@ -10,6 +10,7 @@ import pytest
 from tests.integration.contrib_celery.programs import make_app
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("module", "name", "ours"),
     [

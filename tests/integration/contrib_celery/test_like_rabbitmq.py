@@ -324,6 +324,7 @@ def test_a_shared_queue_cannot_be_made_exclusive(connect: Connect, prefix: str) 
     assert bodies(queue) == ["kept"]
 
 
+@pytest.mark.lengthy
 def test_results_of_rpc_are_read_in_any_order(connect: Connect, prefix: str) -> None:
     from celery import Celery
     from celery.app.task import Context

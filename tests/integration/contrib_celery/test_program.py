@@ -155,6 +155,7 @@ def test_chords_end_when_a_whole_worker_is_killed(
     assert Counter(programs.runs()) == {"late": 2, "early": 1, "body": 1}
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("pool", ["prefork", pytest.param("gevent", marks=pytest.mark.slow)])
 def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
     programs: Programs, app: Any, url: str, client: Client, prefix: str, pool: str

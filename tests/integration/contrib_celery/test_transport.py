@@ -221,6 +221,7 @@ def test_a_mistake_in_the_url_is_named(url: str, tail: str, named: str) -> None:
         app.connection_for_read().connect()
 
 
+@pytest.mark.lengthy
 def test_moving_there_and_back(
     app: Any, connection: Any, url: str, client: Client, prefix: str
 ) -> None:
@@ -285,6 +286,7 @@ def test_remote_control_carries_large_commands_and_replies(
     assert replies == [{"worker": text}]
 
 
+@pytest.mark.lengthy
 def test_a_busy_listener_misses_no_broadcast() -> None:
     from kombu.common import Broadcast
 

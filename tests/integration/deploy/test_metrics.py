@@ -69,6 +69,7 @@ def told(tmp_path_factory: pytest.TempPathFactory) -> set[tuple[str, frozenset[t
         }
 
 
+@pytest.mark.lengthy
 def test_every_metric_is_told(
     asked: list[Query], told: set[tuple[str, frozenset[tuple[str, str]]]]
 ) -> None:

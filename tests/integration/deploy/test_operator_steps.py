@@ -30,6 +30,7 @@ def shown_key(pod: Pod) -> bytes:
     return files[path.name]
 
 
+@pytest.mark.lengthy
 def test_every_key_has_its_hash_in_the_settings(production: Prepared) -> None:
     owner = production.objects.one("StatefulSet", "taskq")
     pod = Pod(production.objects, owner["spec"]["template"], "taskq-1", "taskq")

@@ -58,6 +58,7 @@ def test_a_patch_is_one_document(path: Path) -> None:
         assert len(list(yaml.safe_load_all((path.parent / file).read_text()))) == 1, file
 
 
+@pytest.mark.lengthy
 def test_another_namespace_is_asked_for_in_queries_too(
     changed: Callable[[Change], Objects],
 ) -> None:
@@ -71,6 +72,7 @@ def test_another_namespace_is_asked_for_in_queries_too(
     assert 'namespace="taskq"' not in trigger.text
 
 
+@pytest.mark.lengthy
 def test_workers_keep_their_number_when_they_are_applied_again(
     changed: Callable[[Change], Objects],
 ) -> None:
@@ -88,6 +90,7 @@ def test_without_operators_of_other_makers(changed: Callable[[Change], Objects])
     assert not {one["kind"] for one in objects} & {"ScaledObject", "PrometheusRule"}
 
 
+@pytest.mark.lengthy
 def test_nodes_are_upgraded_before_their_clients(changed: Callable[[Change], Objects]) -> None:
     def newer(settings: dict[str, Any]) -> None:
         (nodes,) = [one for one in settings["images"] if one["name"] == "taskq"]
@@ -98,6 +101,7 @@ def test_nodes_are_upgraded_before_their_clients(changed: Callable[[Change], Obj
     assert tags["Deployment"] == tags["CronJob"] != "9.9.9"
 
 
+@pytest.mark.lengthy
 def test_a_label_for_the_prometheus_operator(changed: Callable[[Change], Objects]) -> None:
     """As kustomize.md has it."""
     text = (ROOT / "kustomize.md").read_text("utf-8")
@@ -108,6 +112,7 @@ def test_a_label_for_the_prometheus_operator(changed: Callable[[Change], Objects
     assert labelled == {"ServiceMonitor", "PrometheusRule"}
 
 
+@pytest.mark.lengthy
 def test_an_operator_without_rights_elsewhere_is_let_in(
     changed: Callable[[Change], Objects],
 ) -> None:
@@ -118,6 +123,7 @@ def test_an_operator_without_rights_elsewhere_is_let_in(
     assert binding["roleRef"]["name"] == objects.one("Role", "taskq-prometheus")["metadata"]["name"]
 
 
+@pytest.mark.lengthy
 def test_a_shared_certificate_and_backups_to_s3(changed: Callable[[Change], Objects]) -> None:
     def switch(settings: dict[str, Any]) -> None:
         settings["transformers"] = ["shared-certificate.yaml"]

@@ -42,6 +42,7 @@ def promtool(*words: Any) -> subprocess.CompletedProcess[str]:
     return subprocess.run([PROMTOOL, *map(str, words)], capture_output=True, text=True, timeout=20)
 
 
+@pytest.mark.lengthy
 def test_the_rules_are_well_formed(rules: Path) -> None:
     done = promtool("check", "rules", rules)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -60,6 +61,7 @@ def play(rules: Path, case: dict[str, Any]) -> subprocess.CompletedProcess[str]:
     return promtool("test", "rules", path)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("case", ALERTS["tests"], ids=lambda case: case["name"])
 def test_alerts_fire_when_they_should(rules: Path, case: dict[str, Any]) -> None:
     done = play(rules, case)

@@ -160,6 +160,7 @@ def test_arguments_that_are_too_large_lose_nothing(
     assert (handle.result(0), list(handle.stream())) == ("unread", ["read"])
 
 
+@pytest.mark.lengthy
 def test_encrypted_output_and_logs_keep_their_size(broker: Broker, make_app: MakeApp) -> None:
     app = make_app(NEW)
 

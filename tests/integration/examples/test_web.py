@@ -89,6 +89,7 @@ def test_what_takes_too_long_is_202_and_can_be_cancelled(site: Site) -> None:
     assert (answer.status_code, answer.json()["state"]) == (200, "cancelled")
 
 
+@pytest.mark.lengthy
 def test_what_makes_no_sense_is_refused(site: Site) -> None:
     assert site.http.post("/factorings", json={"number": 1}).status_code == 422
     assert site.http.get("/factorings/12").status_code == 422

@@ -54,6 +54,7 @@ def in_vain():
 WAYS = ["loop", "awaited", "many", "piped", "stepped"]
 
 
+@pytest.mark.lengthy
 def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
     (tmp_path / "jobs.py").write_text(JOBS)
     with rest_node(tmp_path) as (node, _):
@@ -76,6 +77,7 @@ def test_a_submit_in_a_task_waits_for_room(tmp_path, monkeypatch, capsys):
                 worker.terminate()
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("count", [3, 600])
 def test_a_fan_out_is_not_run_again_until_there_is_room(count):
     with Broker() as broker, App(broker.url) as app:

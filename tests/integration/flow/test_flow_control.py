@@ -19,6 +19,7 @@ def cluster(tmp_path_factory):
         yield made
 
 
+@pytest.mark.lengthy
 async def test_a_thousand_submits_make_one_task_while_the_leader_dies(cluster):
     leader = await cluster.leader()
     async with AsyncExitStack() as stack:
@@ -72,6 +73,7 @@ async def test_three_workers_keep_a_limit_while_the_leader_dies(cluster):
     await cluster.whole()
 
 
+@pytest.mark.lengthy
 async def test_a_worker_keeps_the_rates_of_lanes_while_the_leader_dies(cluster):
     leader, runs = await cluster.leader(), []
     with App(cluster.url, queue="tenants") as app:
@@ -137,6 +139,7 @@ def test_the_commands_print_what_their_page_says(cluster, capsys):
     assert run(["submit", "cli", "--debounce", "5", "--url", cluster.url]) == 2
 
 
+@pytest.mark.lengthy
 def test_the_status_names_the_task_ahead(cluster, capsys):
     def taskq(words):
         assert run([*words.split(), "--url", cluster.url]) == 0

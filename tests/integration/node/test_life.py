@@ -47,6 +47,7 @@ async def test_a_second_process_on_the_folder_is_refused(filled: Filled) -> None
         await assert_served(filled)
 
 
+@pytest.mark.lengthy
 def test_a_node_does_not_load_what_only_terminals_need() -> None:
     command = [sys.executable, "-X", "importtime", "-m", "cluster", "--help"]
     imported = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
@@ -75,6 +76,7 @@ async def test_a_taken_port_is_named_with_its_setting(filled: Filled) -> None:
     await assert_served(filled)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("name", ["log", "state"])
 async def test_records_of_a_newer_version_are_refused(filled: Filled, name: str) -> None:
     folder = filled.data / name

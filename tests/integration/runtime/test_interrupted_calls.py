@@ -43,6 +43,7 @@ def test_a_call_that_is_interrupted_while_the_thread_starts_closes_its_coroutine
     assert inspect.getcoroutinestate(coroutine) == inspect.CORO_CLOSED
 
 
+@pytest.mark.lengthy
 def test_the_loop_goes_on_wherever_the_caller_is_interrupted():
     # In a process of its own: `sys.setprofile` can hang in one in which other tests have run.
     done = subprocess.run([sys.executable, __file__], capture_output=True, text=True, timeout=30)

@@ -96,6 +96,7 @@ print("done", acknowledged, index)
 """
 
 
+@pytest.mark.lengthy
 def test_a_writer_killed_again_and_again_loses_nothing_acknowledged(tmp_path: Path) -> None:
     dice = random.Random(7)
     acknowledged = 0
@@ -122,6 +123,7 @@ def test_a_writer_killed_again_and_again_loses_nothing_acknowledged(tmp_path: Pa
     assert acknowledged > 500
 
 
+@pytest.mark.lengthy
 def test_a_disk_that_takes_no_more_loses_nothing_acknowledged(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", FULL_DISK, str(tmp_path)], capture_output=True, text=True, timeout=50

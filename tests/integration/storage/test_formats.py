@@ -151,6 +151,7 @@ def asked(client: Client, question: QueryStatus) -> list[Any]:
         return told(refuse(ErrorCode.NOT_FOUND, error.message))
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("version", VERSIONS, ids=_id)
 def test_a_node_serves_every_task_of_every_version(version: Path, tmp_path: Path) -> None:
     """Through the public door: the folder under a real node."""
@@ -165,6 +166,7 @@ def test_a_node_serves_every_task_of_every_version(version: Path, tmp_path: Path
     assert json.loads(json.dumps(tasks)) == expected(version)["one tasks"]
 
 
+@pytest.mark.lengthy
 def test_older_tasks_are_listed_after_the_level_was_raised(tmp_path: Path) -> None:
     """By queue, state and name, before the index has them and when it has them."""
     home = tmp_path / "home"

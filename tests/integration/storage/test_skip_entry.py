@@ -52,6 +52,7 @@ def skip(folder: Path, index: int, *options: str) -> Any:
     return CliRunner().invoke(cli, arguments)
 
 
+@pytest.mark.lengthy
 def test_the_node_ends_before_it_until_it_is_skipped(poisoned: tuple[LiveNode, int]) -> None:
     node, index = poisoned
     before = content(node.folder, "one", member=False)

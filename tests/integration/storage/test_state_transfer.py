@@ -109,6 +109,7 @@ def test_an_export_stays_as_it_was_while_the_state_is_written(tmp_path: Path) ->
     state.close()
 
 
+@pytest.mark.lengthy
 def test_closing_the_state_ends_its_exports_with_an_error_and_not_as_an_end(
     tmp_path: Path,
 ) -> None:

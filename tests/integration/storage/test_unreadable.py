@@ -65,6 +65,7 @@ def wrong_reads(directory: Path) -> list[str]:
     return wrong
 
 
+@pytest.mark.lengthy
 def test_one_bit_anywhere_in_a_table(tmp_path: Path) -> None:
     table = build(tmp_path / "state")
     size = table.stat().st_size

@@ -140,6 +140,7 @@ def test_code_that_makes_its_own_client(taskq_broker: Broker, taskq_url: str) ->
     assert taskq_broker.url == taskq_url == os.environ["TASKQ_URL"]
 
 
+@pytest.mark.lengthy
 def test_programs_reach_it_by_its_url(broker: Broker) -> None:
     environment = {**os.environ, "TASKQ_URL": broker.url, "PYTHONPATH": str(ROOT)}
     done = subprocess.run(

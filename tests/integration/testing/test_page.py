@@ -16,6 +16,7 @@ TEXT = "".join(page.read_text("utf-8") for page in PAGES)
 SNIPPETS = re.findall(r"```python\n(.*?)```", TEXT, re.S)
 
 
+@pytest.mark.lengthy
 def test_snippets(pytester: pytest.Pytester) -> None:
     plain = [text for text in SNIPPETS if "Broker()" in text]
     (conftest,) = [text for text in SNIPPETS if "pytest_plugins" in text]

@@ -150,6 +150,7 @@ async def test_nobody_else_gets_into_the_raft_port(
         await liar.stop()
 
 
+@pytest.mark.lengthy
 async def test_the_certificate_of_a_node_proves_that_it_is_that_node(cluster: TlsCluster) -> None:
     """Else the refusals above would prove nothing. As n3 runs already, this is a copy of it."""
     status = await asyncio.to_thread(cluster.status)

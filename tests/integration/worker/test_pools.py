@@ -143,6 +143,7 @@ async def test_a_coroutine_in_a_process_is_cancelled_as_one(
     assert path.read_text() == "cancelled"
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("executor", ["process", "thread", "coroutine"])
 async def test_many_tasks_each_have_their_own_outcome(
     cluster: Any, start: Any, executor: str

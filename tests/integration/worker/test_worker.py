@@ -28,17 +28,20 @@ def alive(pid: int) -> bool:
     return state != "Z"
 
 
+@pytest.mark.lengthy
 async def test_runs_the_function_and_hands_in_its_result(work: Any, tried: Any) -> None:
     await work("add", concurrency=1)
     status = await tried(2, kwargs={"b": 3})
     assert (status.state, status.result) == (TaskState.COMPLETED, b"5")
 
 
+@pytest.mark.lengthy
 async def test_raw_function_gets_and_gives_bytes(work: Any, tried: Any) -> None:
     await work("reverse", concurrency=1)
     assert (await tried(payload=b"\x00abc")).result == b"cba\x00"
 
 
+@pytest.mark.lengthy
 async def test_exception_fails_the_task_with_its_traceback(work: Any, tried: Any) -> None:
     await work("fail", concurrency=1)
     status = await tried("no such luck")
@@ -50,11 +53,13 @@ async def test_exception_fails_the_task_with_its_traceback(work: Any, tried: Any
     assert "taskq/worker/" not in error
 
 
+@pytest.mark.lengthy
 async def test_sys_exit_in_the_function_is_a_failure(work: Any, tried: Any) -> None:
     await work("sys_exit", concurrency=1)
     assert "SystemExit: the library wants to end the program" in (await tried()).attempts[0].error
 
 
+@pytest.mark.lengthy
 async def test_result_that_is_no_json_is_not_retried(work: Any, tried: Any) -> None:
     await work("unwritable", concurrency=1)
     status = await tried()
@@ -62,6 +67,7 @@ async def test_result_that_is_no_json_is_not_retried(work: Any, tried: Any) -> N
     assert "cannot be written as JSON" in status.attempts[0].error
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("function", "argument", "reason"),
     [
@@ -138,6 +144,7 @@ async def test_lost_token_stops_the_run_and_drops_its_outcome(cluster: Any, star
     assert lost.token not in cluster.outcomes
 
 
+@pytest.mark.lengthy
 async def test_pushed_cancellation_terminates_the_process(
     cluster: Any, start: Any, tmp_path: Path
 ) -> None:
@@ -231,6 +238,7 @@ async def test_outcomes_are_sent_again_until_answered(cluster: Any, start: Any) 
     assert (await cluster.outcome(task)).ok
 
 
+@pytest.mark.lengthy
 async def test_refused_result_becomes_a_failure(cluster: Any, start: Any) -> None:
     cluster.refusals = [as_exception(Refusal(ErrorCode.RESULT_TOO_LARGE.value, "at most 1 KiB"))]
     await start("add", concurrency=1)
@@ -247,6 +255,7 @@ async def test_outcome_is_repeated_when_refused_for_now(cluster: Any, start: Any
     assert (await cluster.outcome(cluster.submit(1))).ok
 
 
+@pytest.mark.lengthy
 async def test_drain_lets_running_tasks_end_and_claims_no_more(
     cluster: Any, start: Any, tmp_path: Path
 ) -> None:
@@ -267,6 +276,7 @@ async def test_drain_lets_running_tasks_end_and_claims_no_more(
     assert cluster.released == []
 
 
+@pytest.mark.lengthy
 async def test_drain_gives_back_what_does_not_end_in_time(cluster: Any, start: Any) -> None:
     worker, serving = await start("sleep", concurrency=1, graceful_shutdown_timeout=0.3)
     task = cluster.submit(60)
@@ -277,6 +287,7 @@ async def test_drain_gives_back_what_does_not_end_in_time(cluster: Any, start: A
     assert not cluster.outcomes
 
 
+@pytest.mark.lengthy
 async def test_prefetched_tasks_start_without_another_claim(cluster: Any, start: Any) -> None:
     for _ in range(5):
         cluster.submit(0)
@@ -298,6 +309,7 @@ async def test_drain_gives_back_at_once_what_was_not_started(cluster: Any, start
     assert list(cluster.outcomes) == [tasks[0].token]
 
 
+@pytest.mark.lengthy
 async def test_cancelled_before_its_start_is_not_run(
     cluster: Any, start: Any, tmp_path: Path
 ) -> None:
@@ -336,6 +348,7 @@ async def test_worker_without_contact_gives_up(cluster: Any, start: Any) -> None
     assert "deregister" not in cluster.log
 
 
+@pytest.mark.lengthy
 async def test_worker_that_may_not_claim_ends_with_the_reason(
     cluster: Any, start: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -367,6 +380,7 @@ def test_function_that_cannot_be_found_is_named(
     assert text in str(caught.value)
 
 
+@pytest.mark.lengthy
 async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path) -> None:
     script = tmp_path / "victim.py"
     script.write_text(
@@ -396,6 +410,7 @@ async def test_pool_processes_end_when_the_worker_is_killed(tmp_path: Path) -> N
     await until_async(lambda: not any(alive(pid) for pid in pids), within_secs=5)
 
 
+@pytest.mark.lengthy
 async def test_working_folder_does_not_hide_our_modules(tmp_path: Path) -> None:
     for name in ("cluster.py", "queue.py", "taskq.py"):
         (tmp_path / name).write_text("raise ImportError('the wrong module was imported')\n")

@@ -194,6 +194,7 @@ def test_a_run_behind_a_shared_lock_wakes_less_and_less_often(app, broker):
     assert (runs, sent) == ([0, 1, 3, 7, 15], ["ask"])
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("has_steps", [False, True])
 def test_children_share_their_wakes(app, broker, has_steps):
     echo, runs = app.task(name="echo")(lambda number: number), Counter()

@@ -200,6 +200,7 @@ def test_a_restart_keeps_the_id_and_the_unread_signals(app, work):
     assert len(keys) == len(set(keys)) == 3
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("each_run", [1, 1_000], ids=["with restarts", "in one run"])
 def test_a_backlog_costs_in_proportion_to_its_length(app, broker, each_run):
     event, seen = taskq.Signal("event", int), []

@@ -640,6 +640,7 @@ print(child.spec(outer, Loose(anything=tags), Packet([tags]), tags).payload)
 """
 
 
+@pytest.mark.lengthy
 def test_sets_are_written_in_one_order():
     def payload(seed):
         environment = os.environ | {"PYTHONHASHSEED": seed}

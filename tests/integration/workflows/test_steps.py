@@ -372,6 +372,7 @@ def test_a_value_that_is_too_large_is_stored_as_an_error(app, work):
     assert "step 'large' failed with ValueError: the result has 1,048,578 bytes" in error_of(handle)
 
 
+@pytest.mark.lengthy
 def test_a_task_at_its_limit_of_steps_is_dead(app, broker):
     @app.workflow
     def greedy():

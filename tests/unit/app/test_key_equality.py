@@ -141,6 +141,7 @@ class Call:
         return within(carried, lambda: made.spec(*args, **kwargs).unique)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("codec", ["json", "msgpack"])
 def test_equal_calls_share_a_key_and_no_others_do(codec):
     made, form, meanings = task(everything, unique=True, codec=codec), random.Random(0), {}

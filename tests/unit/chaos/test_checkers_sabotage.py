@@ -28,6 +28,7 @@ def test_the_history_of_a_real_run_is_good() -> None:
     assert found.steps < 2 * len(history.calls)  # hardly any step is taken back
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("lie", LIES, ids=lambda lie: lie.__name__)
 def test_a_lie_in_a_real_history_is_found_out(lie: Lie) -> None:
     chance = random.Random(lie.__name__)

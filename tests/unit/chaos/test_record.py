@@ -58,6 +58,7 @@ def test_a_goal_that_was_missed_is_told() -> None:
     assert "**missed**" in changed("failover", gaps=[9.0])
 
 
+@pytest.mark.lengthy
 def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

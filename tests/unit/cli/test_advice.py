@@ -79,6 +79,7 @@ def test_mistakes_are_found(line: str) -> None:
     assert mistake(line)
 
 
+@pytest.mark.lengthy
 def test_commands_in_messages() -> None:
     found = set()
     for path in (*ROOT.glob("taskq/**/*.py"), *ROOT.glob("cluster/**/*.py")):

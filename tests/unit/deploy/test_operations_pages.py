@@ -48,6 +48,7 @@ def is_printed(message: str) -> bool:
     )
 
 
+@pytest.mark.lengthy
 def test_quoted_messages_are_those_of_the_product() -> None:
     tables = re.findall(r"^\| message \|.*\n((?:\|.*\n)+)", TROUBLESHOOTING, re.MULTILINE)
     cells = [row.split("|")[1] for table in tables for row in table.splitlines()]

@@ -77,6 +77,7 @@ def frame_size(command: Any, reply: Any) -> int:
     return len(data)
 
 
+@pytest.mark.lengthy
 def test_claims_from_a_long_backlog_do_not_scan_it_again() -> None:
     view = CountingView()
     fill(Machine(view), 10_000)
@@ -147,6 +148,7 @@ def test_a_claim_of_large_tasks_fits_a_frame(fields: dict[str, Any]) -> None:
     assert claimed.max_tasks == CLAIM_COUNT_MAX
 
 
+@pytest.mark.lengthy
 def test_listings_of_large_tasks_fit_a_frame_and_miss_none() -> None:
     machine = Machine(MemoryView())
     count = 100
@@ -183,6 +185,7 @@ def test_registering_again_and_again_does_not_fill_the_memory() -> None:
     assert machine.next_due()[0] == 1_999 + 2 * 3_600_000
 
 
+@pytest.mark.lengthy
 def test_claiming_and_releasing_for_ever_does_not_fill_the_memory() -> None:
     machine = Machine(MemoryView())
     fill(machine, 3)

@@ -96,6 +96,7 @@ def draw(chance, twins, ids, held):
     return pick(2 * usual + rare)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(4))
 def test_nothing_shows_that_tasks_are_in_bundles(seed):
     chance, twins, held = random.Random(seed), Twins(), [(bytes(16), 1)]

@@ -37,6 +37,7 @@ def test_what_varies_splits_no_group(line: str, kind: str, message: str) -> None
     assert split_error(line) == (kind, message)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("level", [1, 2])
 def test_an_answer_looks_at_so_many_and_the_next_goes_on(level: int) -> None:
     count = 2 * FAILURE_SCAN_MAX + 500

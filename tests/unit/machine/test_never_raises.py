@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -102,6 +103,7 @@ def test_the_table_of_handlers_is_the_registry() -> None:
         assert set(table) == wanted, f"correct {name} in taskq/machine/machine.py"
 
 
+@pytest.mark.lengthy
 @settings(max_examples=40)
 @given(st.lists(entries, max_size=25))
 def test_any_command_in_any_state(

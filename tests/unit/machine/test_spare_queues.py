@@ -35,6 +35,7 @@ def _drawn(draw: random.Random, known: list[int]) -> object:
             return draw.choice([commands.ResumeQueue, commands.DeleteQueue])(name)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(20))
 @pytest.mark.pure
 def test_a_node_that_restarts_at_any_moment_writes_the_same(
@@ -62,6 +63,7 @@ def test_a_node_that_restarts_at_any_moment_writes_the_same(
     assert refused, "some queues are in use at some moment"
 
 
+@pytest.mark.lengthy
 @pytest.mark.pure
 def test_a_queue_for_each_user_costs_no_look_at_all_queues(
     monkeypatch: pytest.MonkeyPatch,

@@ -134,6 +134,7 @@ def _records(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(task_index, "_BUILD_COUNT", 3)
 
 
+@pytest.mark.lengthy
 @pytest.mark.usefixtures("_records")
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("level", [1, LEVEL])

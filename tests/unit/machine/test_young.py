@@ -55,6 +55,7 @@ def draw(chance, number, held):
     return pick(3 * usual + rare)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("count_max", [young.COUNT_MAX, pytest.param(3, marks=pytest.mark.pure)])
 @pytest.mark.parametrize(("seed", "level"), [(0, 2), (1, 2), (2, 3), (3, 3)])
 def test_nodes_agree_whenever_they_write(seed, level, count_max, monkeypatch):

@@ -81,6 +81,7 @@ def test_requests_are_numbered_and_answered_in_any_order() -> None:
     ]
 
 
+@pytest.mark.lengthy
 @settings(max_examples=25)
 @given(st.data())
 def test_any_pieces_give_the_same_events_at_both_ends(data: st.DataObject) -> None:

@@ -68,6 +68,7 @@ def test_random_payloads_raise_nothing_but_protocol_errors(kind: int, payload: b
             assert len(str(error)) < 1000
 
 
+@pytest.mark.lengthy
 @settings(max_examples=150)
 @given(legal_fields(SubmitTask), st.data())
 def test_mutated_requests_are_parsed_refused_or_a_protocol_error(

@@ -52,6 +52,7 @@ def test_a_candidate_knows_nothing_of_the_log_of_the_node_that_wins(group: Group
     assert group["n2"].consensus.following.match == 0
 
 
+@pytest.mark.lengthy
 def test_every_entry_is_sent_once_to_each_follower_over_changes_of_leader(group: Group) -> None:
     tags = iter(range(1, 1000))
     for leader in ("n1", "n2", "n3", "n1"):

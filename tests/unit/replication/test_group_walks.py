@@ -10,6 +10,7 @@ from tests.unit.replication.group_rig import Group
 from tests.unit.replication.group_walk import Walk
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(("seed", "count"), [*((one, 3) for one in range(6)), (6, 5)])
 def test_whatever_happens_what_was_answered_stays_and_all_come_to_agree(
     make_group: Callable[..., Group], seed: int, count: int

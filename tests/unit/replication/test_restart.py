@@ -215,6 +215,7 @@ def test_a_member_drops_a_log_that_its_state_contradicts(make_rig: MakeRig) -> N
     assert (again.raft.term, again.raft.vote) == (5, "n3")
 
 
+@pytest.mark.lengthy
 def test_a_checkpoint_keeps_two_entries_at_or_below_the_state(
     make_rig: MakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

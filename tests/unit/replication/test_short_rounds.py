@@ -127,6 +127,7 @@ def test_a_row_of_reads_asks_only_a_majority(group, row):
     assert not group.waiting("n1", row[0])
 
 
+@pytest.mark.lengthy
 def test_a_row_of_reads_leaves_nobody_without_heartbeats(group, row):
     for _ in range(100):
         assert read(group, 3) == [True] * 3

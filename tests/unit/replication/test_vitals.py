@@ -103,6 +103,7 @@ def test_a_leader_lives_while_the_majority_is_being_given_the_state(group: Group
     assert leader.raft.last_index > leader.raft.commit_index
 
 
+@pytest.mark.lengthy
 def test_a_node_that_does_not_apply_committed_entries_is_stalled(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,6 +33,7 @@ def declared(**options: Any) -> PutSchedule:
     return put
 
 
+@pytest.mark.lengthy
 def test_spellings() -> None:
     assert {declared(every=one).every_ms for one in (90, "1m30s", timedelta(seconds=90))} == {
         90_000

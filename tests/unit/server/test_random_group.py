@@ -215,11 +215,13 @@ def check_nothing_is_held(life: Life) -> None:
         )
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(12))
 def test_a_random_life(seed: int) -> None:
     run(seed)
 
 
+@pytest.mark.lengthy
 def test_a_random_life_with_small_windows(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(forward_stream, "WINDOW_SIZE", 40_000)
     monkeypatch.setattr(forward_stream, "CONFIRM_SIZE", 1_000)

@@ -48,6 +48,7 @@ class Disk:
         )
 
 
+@pytest.mark.lengthy
 @given(st.randoms(use_true_random=False))
 @settings(max_examples=60, deadline=None)
 def test_any_run_of_batches_ends_as_a_plain_list_would(dice: random.Random) -> None:

@@ -32,6 +32,7 @@ def outcome(seed, annotation, value, codec):
     return "converted"
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     "seeds",
     [range(500), pytest.param(range(500, 4_000), marks=pytest.mark.slow)],

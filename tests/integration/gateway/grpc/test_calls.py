@@ -375,6 +375,7 @@ def test_a_stopped_worker_finishes_and_its_stream_ends(pb: ModuleType, stub: Any
     stopped.leave()
 
 
+@pytest.mark.lengthy
 def test_a_claim_whose_client_hangs_up_takes_nothing(pb: ModuleType, stub: Any) -> None:
     def claim(wait_ms: int) -> Any:
         numbers = {"worker_id": str(uuid4()), "claim_number": 1, "lowest_unanswered": 1}

@@ -158,6 +158,7 @@ def requests_of_a_wake(broker, monkeypatch):
     return count
 
 
+@pytest.mark.lengthy
 def test_a_wake_after_thousands_of_steps_asks_no_more_than_after_one(
     app, broker, requests_of_a_wake
 ):

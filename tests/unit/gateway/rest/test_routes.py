@@ -68,6 +68,7 @@ def test_every_command_is_a_resource_or_left_out_for_a_reason() -> None:
     assert not served & LEFT_OUT.keys()
 
 
+@pytest.mark.lengthy
 def test_the_document_refers_to_what_is_there() -> None:
     text = json.dumps(DOCUMENT)
     for part in text.split('"$ref": "#/')[1:]:

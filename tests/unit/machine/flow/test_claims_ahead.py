@@ -57,6 +57,7 @@ def flood(twins, count):
     return claimed, [run for runs in held for run in runs]
 
 
+@pytest.mark.lengthy
 def test_lanes_take_short_turns_by_weight_while_tasks_are_claimed_ahead():
     twins = Twins(restart_every=50)
     twins.do(WeighLane("a", 3))

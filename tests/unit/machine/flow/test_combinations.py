@@ -21,6 +21,7 @@ def test_each_submit_is_honoured(seed):
     Life(seed, level=3).live(200)
 
 
+@pytest.mark.lengthy
 def test_the_lives_meet_every_case():
     life = Life(101, level=3)
     life.twins.restart_every = 1_000
@@ -32,11 +33,13 @@ def test_the_lives_meet_every_case():
     }
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", seeds(3, 8))
 def test_workflows_keep_their_promises_beside_all_that(seed):
     WorkflowLife(seed).live(200)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", seeds(1, 6))
 def test_slots_are_kept_beside_all_that(seed):
     SlotLife(seed).live(200)
@@ -48,6 +51,7 @@ def test_the_lives_with_slots_meet_every_case():
     assert seen >= {"went on in its slot", "child needs a kept slot"}
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_each_signal_reaches_one_workflow_beside_all_that(seed):
     life = MailboxLife(seed)
@@ -97,11 +101,13 @@ def test_level_2_does_not_honour_each_submit(seed):
         Life(seed, level=2).live(200)
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", seeds(4, 20))
 def test_each_tenant_gets_its_share(seed):
     found = tenants.shares(*tenants.draw(seed), level=3)
     assert found == pytest.approx(dict.fromkeys(found, 1), rel=0.1)
 
 
+@pytest.mark.lengthy
 def test_level_2_starves_a_backlog():
     assert min(tenants.shares(*tenants.draw(0), level=2).values()) < 0.1

@@ -26,6 +26,7 @@ def worked(twins, durations, until, slots=4, events=None):
     return total
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(("weight", "other"), [(1, {"lane": "b"}), (3, {"lane": "b"}), (1, {})])
 def test_long_tasks_get_their_share_of_time_and_no_more(weight, other):
     twins = Twins(restart_every=300)
@@ -47,6 +48,7 @@ def behind_a_limit(concurrency, others=1):
     return twins
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("concurrency", "a_ms", "b_ms", "others"),
     [(1, 20, 20, 1), (2, 30, 30, 1), (2, 90, 10, 1), (3, 21, 50, 1), (3, 23, 23, 20)],
@@ -64,6 +66,7 @@ def test_a_new_lane_is_not_held_up_by_the_lanes_that_share_a_limit():
     assert worked(twins, durations, 1_100, events=late)[b"d"]
 
 
+@pytest.mark.lengthy
 def test_a_lane_saves_nothing_up_at_a_limit_while_it_is_blocked():
     twins, durations = behind_a_limit(1), {b"a": 20, b"b": 20, b"c": 47}
     events = {

@@ -167,6 +167,7 @@ class Life:
             check_legal(question, self.twins.machine.ask(question))
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     ("seed", "level"),
     [

@@ -187,6 +187,7 @@ def test_every_missing_record_is_found() -> None:
         assert mistakes({key: values[key] for key in values if key != missing}), missing
 
 
+@pytest.mark.lengthy
 def test_random_changes_against_a_dictionary_and_nothing_is_left() -> None:
     rig, chance = Rig(dedup_window_ms=30), random.Random(1)
     model: dict[tuple[str, str], tuple[int, float]] = {}

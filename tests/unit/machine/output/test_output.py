@@ -320,6 +320,7 @@ def test_logs_are_hidden_where_the_arguments_are(desk):
     assert (page.lines, page.hidden, desk.read(run.task_id)) == ([], True, ["word"])
 
 
+@pytest.mark.lengthy
 def test_a_ring_keeps_a_mebibyte_of_small_pieces_in_few_records():
     desk = Writers(restart_every=10)
     run = desk.start()

@@ -134,6 +134,7 @@ class Life:
 MORE_SEEDS = [range(first, first + 12) for first in range(12, 300, 12)]
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     "seeds", [range(12), *(pytest.param(one, marks=pytest.mark.thorough) for one in MORE_SEEDS)]
 )

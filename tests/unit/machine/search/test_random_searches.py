@@ -165,6 +165,7 @@ class History(Cluster):
                     assert max(walls[at:]) <= wall + EARLY_MS + LATE_MS
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     "seed", [1, *[pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8)]]
 )

@@ -246,6 +246,7 @@ def test_purge_and_delete_end_a_workflow_and_cancel_its_children(runs, how):
     runs.settle()
 
 
+@pytest.mark.lengthy
 def test_an_entry_cancels_a_thousand_children_at_most():
     runs = Runs(restart_every=4)
     run = runs.start()

@@ -181,6 +181,7 @@ class Lives(Runs):
                     assert awaits_redrive(state, state.tasks.load(step.child_id))
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize(
     "seed", [0, 1, *[pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 60)]]
 )

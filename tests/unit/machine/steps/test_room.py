@@ -327,6 +327,7 @@ def test_signals_to_held_workflows_do_not_hold_them_for_good(runs):
     assert ids_of(runs.claim()) == held
 
 
+@pytest.mark.lengthy
 @pytest.mark.parametrize("seed", range(6))
 def test_all_work_ends_under_every_bound(seed):
     chance, runs = random.Random(seed), Runs(restart_every=7)

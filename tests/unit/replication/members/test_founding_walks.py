@@ -221,6 +221,7 @@ def silent() -> Iterator[None]:
         yield
 
 
+@pytest.mark.lengthy
 def test_three_nodes_become_one_cluster_whatever_crashes() -> None:
     deeds: set[str] = set()
     for seed in range(WALKS):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ def run(digests: Digests, entries: list[int], start: int) -> Digests:
     return digests
 
 
+@pytest.mark.lengthy
 @given(written, st.data())
 def test_one_entry_that_differs_shows_at_every_later_index(
     entries: list[int], data: st.DataObject
@@ -31,6 +33,7 @@ def test_one_entry_that_differs_shows_at_every_later_index(
     assert one.digest != two.digest
 
 
+@pytest.mark.lengthy
 @given(written, st.data())
 def test_a_state_that_is_opened_again_goes_on_where_it_was(
     entries: list[int], data: st.DataObject

@@ -508,6 +508,7 @@ def test_one_entry_that_wrote_something_else_is_found_under_load(group: Group, p
     assert not group["n2"].failures
 
 
+@pytest.mark.lengthy
 def test_a_difference_is_found_after_a_restart(group: Group) -> None:
     """It happened in an earlier life of the process, before anybody could compare."""
     group.elect("n1")

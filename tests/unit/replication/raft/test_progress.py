@@ -257,6 +257,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.lengthy
 @settings(max_examples=200)
 @given(st.integers(1, 8), st.integers(0, 5), st.integers(2, 12), st.lists(STEPS, max_size=60))
 def test_the_follower_catches_up_whatever_happens(

@@ -193,6 +193,7 @@ def test_hostile_bytes_end_the_stream(world: World, data: bytes) -> None:
     assert follower.pairs == leader.pairs
 
 
+@pytest.mark.lengthy
 def test_noise_between_honest_messages_breaks_nothing_else(
     make_world: Callable[..., World],
 ) -> None:

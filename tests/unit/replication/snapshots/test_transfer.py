@@ -241,6 +241,7 @@ def count_messages(world: World) -> int:
     return len(world.log)
 
 
+@pytest.mark.lengthy
 def test_a_connection_lost_at_any_message(make_world: MakeWorld) -> None:
     total = count_messages(make_world())
     assert total == 17
@@ -261,6 +262,7 @@ def test_a_connection_lost_at_any_message(make_world: MakeWorld) -> None:
         at_rest(world)
 
 
+@pytest.mark.lengthy
 def test_a_follower_that_crashes_at_any_message(make_world: MakeWorld) -> None:
     total = count_messages(make_world())
     for lost in range(1, total + 1):

@@ -42,6 +42,7 @@ def test_a_follower_leaves_entries_in_its_log_until_the_write_has_ended(group, h
     assert not follower.raft.behind
 
 
+@pytest.mark.lengthy
 def test_it_does_not_wait_for_a_disk_that_hangs(group, hang):
     hang("n2")
     load(group, 20)
@@ -50,6 +51,7 @@ def test_it_does_not_wait_for_a_disk_that_hangs(group, hang):
     assert group["n2"].raft.applied_index == group["n1"].raft.applied_index
 
 
+@pytest.mark.lengthy
 def test_one_that_is_far_behind_waits_before_its_memory_is_full(group, hang, monkeypatch):
     monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
     finish, follower = hang("n2"), group["n2"]
@@ -61,6 +63,7 @@ def test_one_that_is_far_behind_waits_before_its_memory_is_full(group, hang, mon
     assert not follower.raft.behind
 
 
+@pytest.mark.lengthy
 def test_it_takes_over_as_fast_as_ever(group, hang):
     hang("n2")
     hang("n3")
@@ -74,6 +77,7 @@ def test_it_takes_over_as_fast_as_ever(group, hang):
     assert group[leader].accepted() == {1000}
 
 
+@pytest.mark.lengthy
 def test_a_leader_does_not_wait(group, hang):
     hang("n1")
     load(group, 20)

@@ -129,6 +129,7 @@ async def test_node_metrics_equal_what_happened() -> None:
     assert any(key[0] == "process_resident_memory_bytes" for key in found)
 
 
+@pytest.mark.lengthy
 async def test_thousands_of_queues_do_not_stop_the_loop() -> None:
     rig = Rig()
     peer = rig.peer()
