@@ -67,7 +67,7 @@ class _Publisher:
         return pack(self.tenant, programs, revision, digests) if programs else None
 
     def choose(self, names: list[str], *, force: bool) -> Program:
-        """The program with about these functions, or else that with about these queues. With
+        """The program with about these functions, or else that with exactly these queues. With
         `force`, every program that has one of the queues."""
         marks, queues = list(map(mark, names)), set(map(_queue_of, names))
         alike = [one.resembles(marks) for one in self.programs]
@@ -75,9 +75,9 @@ class _Publisher:
         others: list[Program] = []
         for one, is_alike in zip(self.programs, alike, strict=True):
             theirs = set(map(_queue_of, one.owners))
-            common = queues & theirs
-            is_continued = not any(alike) and common in (queues, theirs) and common - _UNCHOSEN
-            (own if is_alike or (common if force else is_continued) else others).append(one)
+            is_continued = not any(alike) and queues == theirs and queues - _UNCHOSEN
+            is_own = is_alike or (queues & theirs if force else is_continued)
+            (own if is_own else others).append(one)
         self.programs = [*others, merged(own)]
         return self.programs[-1]
 

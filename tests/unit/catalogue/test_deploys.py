@@ -110,9 +110,11 @@ def test_apps_of_one_name_and_one_code_in_two_queues(cluster):
     assert (cluster.has("default"), cluster.has("test")) == ("a1 b1 x7 y7", "a2")
 
 
-def test_a_task_in_the_queue_of_a_namesake_does_not_replace_that_app(cluster):
+@pytest.mark.parametrize("is_first", [False, True])
+def test_a_task_in_the_queue_of_a_namesake_does_not_replace_that_app(cluster, is_first):
     cluster.start(release("1", "ab", queue="mail"))
-    cluster.start(release("7", "xy", queue="sms"), worker=2)
+    if not is_first:
+        cluster.start(release("7", "xy", queue="sms"), worker=2)
     new = release("8", "xy", queue="sms")
     cluster.start(new._replace(functions=[*new.functions, Function("mail", "z", "shop")]), worker=2)
     assert cluster.has() == "a1 b1 z x8 y8"
