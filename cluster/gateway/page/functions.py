@@ -108,8 +108,8 @@ def _option_text(value: Any) -> str:
 
 
 async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[str, str] | None:
-    """The fields with which a task can be run again: `kwargs`, and the options that the call must
-    bring. None if it has not ended, or its arguments are not all there."""
+    """The fields with which a task can be run again: `kwargs`, and the options that the node
+    cannot make of them. None if it has not ended, or its arguments are not all there."""
     view, payload = details.tasks[0], details.payload or b""
     is_whole = len(payload) == view.size <= EDITED_LENGTH_MAX
     is_callable = function.queue == view.queue and not function.is_encrypted
@@ -122,6 +122,8 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
         form["kwargs"].encode()  # it may have a lone surrogate
     except (PayloadError, TypeError, ValueError, RecursionError):
         return None
+    if "unique" in details.terms and "unique" not in function.options:  # its caller has given it
+        form["unique"] = details.terms["unique"]
     with suppress(ValueError):  # the person may want to correct just that
         for _ in MADE_OF_ARGUMENTS:
             try:
@@ -148,7 +150,8 @@ def new_task(
         options["tags"] = read_tags(form["tags"])
     kept: dict[str, Any] = {"priority": old.priority, "max_retries": old.max_retries}
     kept |= {name: read(terms[name]) for name, read in _KEPT_TERMS.items() if name in terms}
-    options = {name: one for name, one in kept.items() if name not in function.options} | options
+    own = {*function.options, *function.computed}
+    options = {name: one for name, one in kept.items() if name not in own} | options
     options["headers"] = {
         name: value
         for name, value in old.headers.items()

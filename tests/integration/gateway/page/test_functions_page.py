@@ -28,6 +28,10 @@ def site(browser, tmp_path_factory):
                 return f"{number} {value}"
             return ""
 
+        @app.task(name="route", lane=lambda to: to[0], tags=lambda to: f"to:{to}", keep_args=True)
+        def route(to: str) -> None:
+            pass
+
         with working(app):
             until(lambda: rest.get("/v1/functions").json()["functions"])
             yield SimpleNamespace(app=app, url=f"{rest.base_url}/", rest=rest)
@@ -67,6 +71,14 @@ def test_a_task_runs_again_with_edited_arguments(browser, site):
     assert (new.status().priority, terms["lane_concurrency"], terms["until_end"]) == (7, 1, True)
 
 
+def test_all_that_may_depend_on_the_arguments_gets_a_field(site):
+    old = site.app.by_name("route").options(unique="parcel-1").submit("Ulm")
+    old.result(timeout=20)
+    view = site.rest.get(f"/page/view/task?id={old.id}", headers={"Taskq-Page": "1"}).json()
+    del view["again"]["kwargs"]
+    assert view["again"] == {"unique": "parcel-1", "lane": "U", "tags": "to:Ulm"}
+
+
 def test_signals_are_offered_and_checked_and_a_computed_key_can_be_edited(browser, site):
     handle = site.app.submit("review", 2**60 + 1)
     with looking(browser, f"{site.url}#/tasks/{at_rest(handle, 'signal')}") as page:
@@ -86,7 +98,7 @@ def test_signals_are_offered_and_checked_and_a_computed_key_can_be_edited(browse
         field = page.get_by_label("Arguments, as JSON")
         field.fill((text := field.input_value()).replace(str(2**60 + 1), "2"))
         page.get_by_role("button", name="Run again", exact=True).click()
-        page.get_by_text("computed from the old arguments: unique").wait_for()
+        page.get_by_text("belong to the old arguments: unique").wait_for()
         field.fill(text)
         page.get_by_label("Unique").fill("another")
         confirm(page, "Run again")

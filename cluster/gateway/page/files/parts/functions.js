@@ -18,7 +18,7 @@ export function runAgainButton(page) {
     let key = newKey(), warnedOf = kwargs;
     const fields = [
       { label: "Arguments, as JSON", name: "kwargs", value: kwargs, rows: Math.min(kwargs.split("\n").length + 1, 12), required: true, spellcheck: "false", hint: () => lines(published.arguments) },
-      ...Object.entries(options).map(([name, value]) => ({ label: upper(name), name, value, autocomplete: "off", hint: () => "The app computes this. Adjust it if you change the arguments." })),
+      ...Object.entries(options).map(([name, value]) => ({ label: upper(name), name, value, autocomplete: "off", hint: () => "Adjust this if you change the arguments." })),
     ];
     const text = "A new task does all the work again, including finished steps. It has the options that its function has now. Where that sets none, this task's priority, retries, lane, limits and tags are kept.";
     const emptied = Object.fromEntries(Object.keys(options).map((name) => [name, ""]));
@@ -26,7 +26,7 @@ export function runAgainButton(page) {
       const stale = Object.keys(options).filter((name) => options[name] && typed[name] === options[name]);
       if (stale.length && ![kwargs, warnedOf].includes(typed.kwargs)) {
         warnedOf = typed.kwargs;
-        throw new Error(`These were computed from the old arguments: ${stale.join(", ")}. Change them, or confirm once more to keep them.`);
+        throw new Error(`These belong to the old arguments: ${stale.join(", ")}. Change them, or confirm once more to keep them.`);
       }
       const { id, joined } = await act("run_again", { task: task.id, key, ...emptied, ...typed });
       key = newKey(); // the old one would give the same task, whatever is edited
