@@ -23,6 +23,10 @@ MET_REDIS = (
     "this is a Redis server, not a taskq node. Both use port 6379 by default: use the URL that"
     " your node printed when it started"
 )
+MET_HTTP = (
+    "this port speaks HTTP, like that of the web page and REST: use the taskq:// URL that your node"
+    " printed when it started"
+)
 
 
 class Foreign(Enum):

@@ -32,7 +32,7 @@ from taskq.errors import (
 from taskq.limits import DURATION_MS_MAX, KIB
 from taskq.protocol.codec import NO_REQUEST, Push, Reply
 from taskq.protocol.connection import ClientConnection
-from taskq.protocol.foreign import MET_REDIS, REDIS_REFUSALS
+from taskq.protocol.foreign import MET_HTTP, MET_REDIS, REDIS_REFUSALS
 from taskq.results import HelloReply, PingReply
 
 # Frames are joined into writes of this size. Above the high-water mark no call is encoded: calls
@@ -215,8 +215,8 @@ class Connection(asyncio.Protocol):
         if self.hello is None and data.startswith(TLS_ALERT):
             self.abort(TlsRefused(WANTS_TLS))
             return
-        if self.hello is None and data.startswith(REDIS_REFUSALS):
-            self.abort(ConnectionFailed(MET_REDIS))
+        if self.hello is None and data.startswith((b"HTTP/", *REDIS_REFUSALS)):
+            self.abort(ConnectionFailed(MET_HTTP if data.startswith(b"HTTP/") else MET_REDIS))
             return
         try:
             for event in self._wire.receive(data):

@@ -1,4 +1,4 @@
-"""A client that meets a Redis, which has the same default port."""
+"""A client that meets a Redis, which has the same default port, or the port of the page."""
 
 from __future__ import annotations
 
@@ -13,20 +13,25 @@ from taskq.protocol.foreign import REDIS_PROBE
 
 
 @pytest.mark.parametrize(
-    "refusal", [b"-ERR unknown command '?'\r\n", b"-DENIED protected mode\r\n"]
+    ("refusal", "text"),
+    [
+        (b"-ERR unknown command '?'\r\n", "is a Redis server"),
+        (b"-DENIED protected mode\r\n", "is a Redis server"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "speaks HTTP"),
+    ],
 )
 @pytest.mark.usefixtures("steady_clock")
-async def test_the_error_names_it(refusal: bytes) -> None:
+async def test_the_error_names_it(refusal: bytes, text: str) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
-            if refusal.startswith(b"-DENIED") or (await reader.readline()).endswith(b"\r\n"):
+            if not refusal.startswith(b"-ERR") or (await reader.readline()).endswith(b"\r\n"):
                 writer.write(refusal)
             await reader.read()
 
     with closing(await asyncio.start_server(serve, "127.0.0.1", 0)) as server:
         url = f"taskq://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with taskq.AsyncClient(url, timeout=0.9) as client:
-            with pytest.raises(taskq.ConnectionFailed, match="is a Redis server"):
+            with pytest.raises(taskq.ConnectionFailed, match=text):
                 await client.ping()
 
 
