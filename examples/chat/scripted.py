@@ -24,6 +24,8 @@ async def respond(
     match messages[-1].parts[-1]:
         case ToolReturnPart(content="refunded"):
             text = "Done. Your money is on its way."
+        case ToolReturnPart(content=str(result)) if "has failed" in result:
+            text = "The refund has failed. Please write to the shop."
         case ToolReturnPart():
             text = "All right, I have left the order as it is."
         case UserPromptPart(content=str(prompt)) if order := re.search(r"\d{1,9}", prompt):

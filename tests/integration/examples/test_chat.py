@@ -106,3 +106,32 @@ def test_a_message_right_after_an_approval_does_not_stop_the_tool(example: Examp
     done = subprocess.run(command, cwd=example.folder, capture_output=True, text=True, check=False)
     assert "Traceback" not in done.stderr
     assert (done.returncode, re.findall(r"Refunding order (\d+)", done.stderr)) == (0, ["17"])
+
+
+FAILING = """
+import os, uuid, scripted
+from taskq.testing import Broker
+
+scripted.WORD_SECONDS = 0
+with Broker() as broker:
+    os.environ["TASKQ_URL"] = broker.url
+    from chat import app, conversation, decided, log, pending, said
+
+    log.info = lambda *_: 1 / 0
+    said.send(chat := conversation.spec(uuid.uuid4()), "Refund order 17.", start=True)
+    broker.run(app)
+    decided(pending.get(chat).id).send(chat, True)
+    for _ in range(10):
+        broker.run(app)
+        broker.advance(60)
+    handle = app.handle(app.client.steps.holder(chat.queue, chat.unique))
+    handle.cancel(force=True)
+    print(*handle.stream(timeout=0), sep="")
+"""
+
+
+@pytest.mark.slow
+def test_the_model_hears_of_a_tool_that_has_failed(example: Example) -> None:
+    command = [sys.executable, "-c", FAILING]
+    done = subprocess.run(command, cwd=example.folder, capture_output=True, text=True, check=False)
+    assert "The refund has failed" in done.stdout, done.stdout + done.stderr
