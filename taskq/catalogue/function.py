@@ -290,20 +290,6 @@ async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | 
     return None
 
 
-async def function_of_task(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
-    """The function that tells the types of a task. It may have been submitted to another queue than
-    its function's, so this also takes the only function of that name that the key can see."""
-    if (found := await find_function(ask, queue, name)) or not name:
-        return found
-    try:
-        queues = [one.queue for one in (await ask(ALL_NAMES)).functions if one.name == name]
-    except RequestRefused as error:
-        if error.code not in _NOT_KNOWN:
-            raise
-        return None
-    return await find_function(ask, queues[0], name) if len(queues) == 1 else None
-
-
 def with_similar(error: NotFound, name: str, known: Iterable[Function]) -> Steps[NotFound]:
     """The error for a function that nobody has published, with the most similar ones."""
     matcher, ranked = SequenceMatcher(b=name.rpartition(".")[2][:60].lower()), []

@@ -112,8 +112,7 @@ async def again_form(function: PublishedFunction, details: TaskDetails) -> dict[
     cannot make of them. None if it has not ended, or its arguments are not all there."""
     view, payload = details.tasks[0], details.payload or b""
     is_whole = len(payload) == view.size <= EDITED_LENGTH_MAX
-    is_callable = function.queue == view.queue and not function.is_encrypted
-    if not (view.state in FINAL_STATES and is_callable and is_whole):
+    if view.state not in FINAL_STATES or function.is_encrypted or not is_whole:
         return None
     try:
         args, named = arguments(dict, payload, view.headers)  # as for any function that is not raw

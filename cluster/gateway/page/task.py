@@ -16,7 +16,7 @@ from cluster.gateway.page.rows import brief, error_line, wall_ms_of, why_text
 from cluster.gateway.page.survey import Survey, level_of
 from cluster.gateway.rest.fields import shown_terms
 from taskq import sealed
-from taskq.catalogue.function import function_of_task
+from taskq.catalogue.function import find_function
 from taskq.client.calls.moment import datetime_of
 from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.client.notation import PAGE, converted
@@ -101,7 +101,7 @@ async def task(asker: Asker, _survey: Survey, asked: Asked) -> dict[str, Any]:
     is_retried = view.retries and any(failed_step(one.error) for one in view.attempts)
     has_rows = details.has_steps or (is_retried and view.state not in FINAL_STATES)
     steps = await _workflow(asker, details, asked) if has_rows else None
-    function = await function_of_task(asker.ask, view.queue, view.name)
+    function = await find_function(asker.ask, view.queue, view.name)
     return {
         "task": found,
         "workflow": steps,

@@ -32,7 +32,7 @@ from taskq.catalogue.function import (
     ALL_NAMES,
     Ask,
     PublishedFunction,
-    function_of_task,
+    find_function,
     read_function,
     with_similar,
 )
@@ -182,7 +182,7 @@ async def signal_check(ask: Ask, signal: Signal | Deliver) -> Steps[None]:
     receiver = signal.start if isinstance(signal, Deliver) else None
     if receiver is None and signal.task_id is not None:
         receiver = await ask(QueryStatus(signal.task_id, 0, False))
-    function = receiver and await function_of_task(ask, receiver.queue, receiver.name)
+    function = receiver and await find_function(ask, receiver.queue, receiver.name)
 
     def check() -> Steps[None]:
         if not function or sealed.key_id_of(signal.value):

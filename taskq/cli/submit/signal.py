@@ -13,7 +13,7 @@ from uuid import UUID, uuid4
 import click
 
 from taskq import sealed
-from taskq.catalogue.function import function_of_task
+from taskq.catalogue.function import find_function
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
 from taskq.cli.command import (
@@ -156,7 +156,7 @@ def _check_type(client: Client, signal: Deliver, word: str) -> None:
     to = signal.start or client.status(
         _receiver(client, word, signal.queue, signal.unique or None), args=False
     )
-    function = finish(function_of_task(through_call(client).call, to.queue, to.name))
+    function = finish(find_function(through_call(client).call, to.queue, to.name))
     if function is None or signal.name not in function.signals:
         note(f"The value is not checked: {to.name} has published no type for {signal.name}.")
         return

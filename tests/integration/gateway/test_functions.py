@@ -119,11 +119,10 @@ def test_a_signal_is_checked_on_request(rest):
     assert rest.post(f"/v1/tasks/{start()}/signals/approved", json={"value": 1}).is_success
 
 
-def test_a_signal_to_another_queue_is_checked_too(rest):
+def test_a_signal_is_not_checked_by_the_function_of_another_queue(rest):
     call = {"kwargs": {"number": 2}, "unique": None, "queue": "shop.eu", "delay": 600}
     path = f"{rest.post(CALL + 'order', json=call).headers['Location']}/signals/approved"
-    refused = rest.post(path, json={"value": {"item": 1}, "check": True})
-    assert refused.json()["detail"] == "value.item: must be a string"
+    assert rest.post(path, json={"value": {"item": 1}, "check": True}).is_success
 
 
 def test_a_worker_warns_once_of_a_plain_submit(rest, caplog):
