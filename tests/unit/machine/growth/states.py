@@ -15,6 +15,7 @@ from taskq.machine.maps.memory import Maps
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.schedules.planner import Planner
 from taskq.messages import flow, maps, schedules
+from tests.tracing import start_tracing
 from tests.unit.storage.counting import CountingDisk
 
 WALL, DAY = 1_800_000_000_000, 86_400_000
@@ -99,7 +100,7 @@ class World:
             lines += event == "line"
             return count
 
-        sys.settrace(
+        start_tracing(
             lambda frame, *_: count if frame.f_code.co_filename.startswith(SOURCES) else None
         )
         try:
