@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import pty
@@ -10,7 +11,7 @@ import select
 import struct
 import subprocess
 import termios
-import time
+import threading
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -28,7 +29,11 @@ SHELL = [
 
 class Terminal:
     """One terminal. `text` is what the last command has written so far, without escape codes;
-    `code` its exit code, None while it runs."""
+    `code` its exit code, None while it runs.
+
+    It reads all the time, as a real one does. A Ctrl-C that discards a full buffer does not wake
+    those who wait to write to it, and they would wait for ever.
+    """
 
     def __init__(self, folder: Path, environment: Mapping[str, str]) -> None:
         self._master, slave = pty.openpty()
@@ -52,6 +57,9 @@ class Terminal:
         self._raw = ""
         self.text = ""
         self.code: int | None = None
+        self._changed, self._closed = threading.Condition(), False
+        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader.start()
         self.ended()
 
     @staticmethod
@@ -64,7 +72,8 @@ class Terminal:
     def type(self, line: str) -> None:
         """Types a line at the prompt; waits for nothing."""
         assert self.code is not None, f"there is a program in front that wrote:\n{self.text}"
-        self._raw, self.text, self.code = "", "", None
+        with self._changed:
+            self._raw, self.text, self.code = "", "", None
         os.write(self._master, f"{line}\n".encode())
 
     def interrupt(self) -> None:
@@ -73,23 +82,28 @@ class Terminal:
 
     def ended(self) -> None:
         """Waits for the prompt; fails the test where it does not come in time."""
-        self._read_until(lambda: self.code is not None, "the prompt")
+        self._wait_until(lambda: self.code is not None, "the prompt")
 
     def shows(self, wanted: re.Pattern[str]) -> re.Match[str]:
         """Waits until the last command has written something. If it ends, it has said it all."""
         done = lambda: self.code is not None or wanted.search(self.text) is not None  # noqa: E731
-        self._read_until(done, wanted.pattern)
+        self._wait_until(done, wanted.pattern)
         found = wanted.search(self.text)
         assert found is not None, f"not seen: {wanted.pattern}\nbut this:\n{self.text}"
         return found
 
-    def _read_until(self, condition: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + WITHIN_SECS
-        while not condition():
-            left = deadline - time.monotonic()
-            readable, _, _ = select.select([self._master], [], [], max(left, 0))
-            assert readable, f"not seen in {WITHIN_SECS:g} s: {what}\nbut this:\n{self.text}"
-            self._take(os.read(self._master, 65_536))
+    def _wait_until(self, condition: Callable[[], bool], what: str) -> None:
+        with self._changed:
+            seen = self._changed.wait_for(condition, WITHIN_SECS)
+        assert seen, f"not seen in {WITHIN_SECS:g} s: {what}\nbut this:\n{self.text}"
+
+    def _read(self) -> None:
+        with contextlib.suppress(OSError):  # the shell has ended
+            while not self._closed:
+                if select.select([self._master], [], [], 0.05)[0]:
+                    with self._changed:
+                        self._take(os.read(self._master, 65_536))
+                        self._changed.notify_all()
 
     def _take(self, data: bytes) -> None:
         self._raw += data.decode("utf-8", "replace")
@@ -101,5 +115,7 @@ class Terminal:
 
     def close(self) -> None:
         """Hangs up, as closing the window does, and waits for the shell."""
+        self._closed = True
+        self._reader.join()
         os.close(self._master)
         self._shell.wait(20)
