@@ -23,10 +23,6 @@ _NUMBERS = [
 _HANG_UP = getattr(signal, "SIGHUP", None)
 
 
-def _is_ignored(number: int) -> bool:
-    return signal.getsignal(number) is signal.SIG_IGN
-
-
 class Interrupted(KeyboardInterrupt):
     """A signal asked the command to stop. `code` is its exit code, as in shells: 130 for Ctrl-C."""
 
@@ -52,9 +48,9 @@ class StopSignals:
         self._instead: Callable[[], object] | None = None
 
     def __enter__(self) -> Self:
-        # Under `nohup` the command goes on when its terminal is closed.
-        wanted = [one for one in _NUMBERS if one != _HANG_UP or not _is_ignored(one)]
-        self._before = {number: signal.signal(number, self._received) for number in wanted}
+        if _HANG_UP and signal.getsignal(_HANG_UP) is signal.SIG_IGN:
+            self._heeds_hang_up = lambda: False  # under `nohup` it outlives its terminal
+        self._before = {number: signal.signal(number, self._received) for number in _NUMBERS}
         return self
 
     def __exit__(

@@ -17,6 +17,7 @@ from taskq.cli import exits
 from taskq.cli.command import Failure
 from taskq.cli.local.process import ChildProcess
 from taskq.cli.local.supervised import LIVED_SECS, Supervised
+from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
 
@@ -51,7 +52,7 @@ def checked_target(ctx: click.Context, arguments: Sequence[str]) -> str:
 
 
 def start_worker(
-    arguments: Sequence[str], url: str | None = None, folder: str | None = None
+    arguments: Sequence[str], url: str | None = None, folder: WorkingFolder | None = None
 ) -> ChildProcess:
     """Starts `taskq worker ARGUMENTS`. With `url` it takes its tasks from there, and tasks submit
     there, too, even if the app names another cluster."""
@@ -63,13 +64,6 @@ def start_worker(
     return ChildProcess(
         "worker", words, None, environment=environment, output=sys.__stdout__, folder=folder
     )
-
-
-def working_folder() -> str:
-    """The working folder by the name that the shell has for it. That may be a link, which a deploy
-    points at the next release."""
-    named = os.environ.get("PWD", "")
-    return named if os.path.isdir(named) and os.path.samefile(named, ".") else os.getcwd()
 
 
 def stop_worker(worker: ChildProcess, may_wait: Callable[[], bool]) -> None:
@@ -99,7 +93,7 @@ class AppWorker:
         self._look_at_nodes, self._events, self._stops = look_at_nodes, events, stops
         self._draining: list[ChildProcess] = []
         with stops.held():
-            start = partial(start_worker, arguments, url, working_folder())
+            start = partial(start_worker, arguments, url, WorkingFolder())
             self._worker = Supervised("worker", start)
             ends.callback(self._stop)
         self._first, self._began = self._worker.process, time.monotonic()

@@ -20,6 +20,7 @@ from typing import IO, Any, NamedTuple
 
 from taskq.cli.command import Failure
 from taskq.cli.install import install_command
+from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.terminal.quantity import list_text
 
 # A node checks its folder before it serves. That takes a while for a large one.
@@ -62,7 +63,7 @@ def require_broker(what: str) -> None:
 class ChildProcess:
     """A child process. `log`: the file for its output; None: this process's standard error.
     `environment`: added to that of this process. `output`: without a log, another place for its
-    standard output. `folder`: its working folder."""
+    standard output. `folder`: its working folder, whose latest release it runs."""
 
     def __init__(
         self,
@@ -72,21 +73,22 @@ class ChildProcess:
         scratch: Path | None = None,
         environment: Mapping[str, str] | None = None,
         output: IO[str] | None = None,
-        folder: str | None = None,
+        folder: WorkingFolder | None = None,
     ) -> None:
         self.log = log
-        boot = [sys.path, entry, os.getpid(), list(arguments), str(scratch or "")]
+        python, *path = map(folder.follow if folder else str, [sys.executable, *sys.path])
+        boot = [path, entry, os.getpid(), list(arguments), str(scratch or "")]
         with contextlib.ExitStack() as open_files:
             stream: IO[bytes] | None = None
             if log is not None:
                 stream = open_files.enter_context(log.open("ab"))
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-c", _BOOT, json.dumps(boot)],
+                [python, "-P", "-c", _BOOT, json.dumps(boot)],
                 stdin=subprocess.DEVNULL,
                 stdout=stream or output or sys.stderr,
                 stderr=stream,
                 env={**os.environ, **(environment or {})},
-                cwd=folder,
+                cwd=folder.path if folder else None,
                 start_new_session=True,
             )
 
@@ -169,6 +171,7 @@ class NodeProcess(ChildProcess):
         log: Path | None = None,
         environment: Mapping[str, str] | None = None,
         remove_scratch: bool = False,
+        folder: WorkingFolder | None = None,
     ) -> None:
         self.name = name
         self.address = ""
@@ -179,7 +182,8 @@ class NodeProcess(ChildProcess):
         self._ready.unlink(missing_ok=True)
         arguments = [f"--set={path}={value}" for path, value in settings.items()]
         arguments += ["--ready-file", str(self._ready), *([f"--config={config}"] if config else [])]
-        super().__init__("broker", arguments, log, scratch if remove_scratch else None, environment)
+        removed = scratch if remove_scratch else None
+        super().__init__("broker", arguments, log, removed, environment, folder=folder)
 
     def wait_ready(self) -> dict[str, Any]:
         """Waits until it listens. Returns {"broker": "host:port", "monitoring": ..., "rest": ...,

@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.cli.command import Failure
-from taskq.cli.local.app_worker import working_folder
+from taskq.cli.local.local_cluster import nodes_in
 from taskq.cli.local.ports import choose_port, free_ports, take
 from taskq.cli.local.process import LOCAL_HOST, NodeProcess
+from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.terminal.output import note
 from taskq.client import Client
 from taskq.client.network.address import URL_DEFAULT, URL_VARIABLE, parse_url
@@ -35,10 +36,12 @@ class Service(NamedTuple):
 
     config: Config
     settings: dict[str, Any]
+    folder: WorkingFolder
 
     def start(self, scratch: Path) -> NodeProcess:
         """Starts the node."""
-        return NodeProcess("broker", scratch, self.settings, config=self.config.file)
+        file = self.config.file
+        return NodeProcess("broker", scratch, self.settings, config=file, folder=self.folder)
 
     def url(self, address: str) -> str:
         """The URL of the node that serves at `address`. A certificate has the advertised name."""
@@ -70,17 +73,15 @@ def plan_service(
     """
     from cluster.config import ConfigError, load_config
 
+    folder = WorkingFolder()
     try:
-        config = load_config(file and Path(working_folder(), file), os.environ, options)
+        config = load_config(file and folder.path / file, os.environ, options)
     except ConfigError as error:
         raise Failure(str(error)) from None
-    if os.path.islink(here := working_folder()) and not _is_set(config, "persistence.data_dir"):
-        raise Failure(
-            f"{here} is a link, so a deploy that changes it would leave the tasks behind. Choose"
-            " a folder for them with --data."
-        )
+    data = folder.lasting(config.persistence.data_dir)
+    _refuse_other_files(config)
     settings = {**options, **_hosts(config), **_ports(config, options, ends)}
-    settings["persistence.data_dir"] = config.persistence.data_dir.absolute()
+    settings["persistence.data_dir"] = data
     # If the keys are removed from the file, a restart must not open the ports to everybody.
     settings["auth.enabled"] = config.auth.enabled
     if not _is_set(config, "monitoring.json_logging"):
@@ -90,7 +91,18 @@ def plan_service(
     for name, value in config.worker:  # `taskq worker` reads no file
         if _is_set(config, f"worker.{name}"):
             os.environ[f"TASKQ_WORKER__{name.upper()}"] = str(value)
-    return Service(config, settings)
+    return Service(config, settings, folder)
+
+
+def _refuse_other_files(config: Config) -> None:
+    from cluster.storage.folder.identity import IDENTITY_NAME
+
+    data = config.persistence.data_dir
+    # A node locks its folder before it writes anything else.
+    names = {one.name for one in data.glob("[!.]*")} - {"lost+found"}
+    is_foreign = names and names.isdisjoint({"lock", IDENTITY_NAME}) and nodes_in(data) is None
+    if is_foreign and not _is_set(config, "persistence.data_dir"):
+        raise Failure(f"The folder {data} has other files. Choose one for the tasks with --data.")
 
 
 def _is_set(config: Config, path: str) -> bool:
@@ -148,7 +160,7 @@ def _pass_on_key(config: Config) -> None:
         raise Failure(str(error)) from None
     where = URL_VARIABLE if url_key else KEY_VARIABLE
     if key is None:
-        raise Failure(f"The worker needs an API key: set {KEY_VARIABLE}.")
+        raise Failure(f"The worker needs an API key: set {KEY_VARIABLE} for this command.")
     role = {one.hash: one.role for one in config.auth.api_keys}.get(hash_of(key))
     if role is None:
         raise Failure(f"The key in {where} is not one of auth.api_keys.")

@@ -29,6 +29,7 @@ from taskq.cli.local.ports import (
 from taskq.cli.local.process import NodeProcess, local_node, require_broker
 from taskq.cli.local.service import Service, plan_service
 from taskq.cli.local.supervised import Supervised
+from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import Events
 from taskq.client import Client
@@ -136,6 +137,7 @@ def up_command(
         what = ("worker and the " if worker else "") + ("broker" if count == 1 else "cluster")
         try:
             if count > 1:
+                data = WorkingFolder().lasting(data) if worker else data
                 ports = choose_ports(port, count, ends)
                 _run_cluster(events, stops, ends, data, ports, log_level, worker)
             elif worker:

@@ -5,10 +5,12 @@ import os
 import shutil
 import signal
 import socket
+from pathlib import Path
 
 import pytest
 
 import taskq
+from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
 from tests.integration.examples.conftest import EXAMPLES, PROGRAMS, Started
@@ -160,8 +162,48 @@ def test_mistakes_start_nothing(words, variables, code, text, tmp_path, monkeypa
     assert list(tmp_path.iterdir()) == []
 
 
-def test_tasks_are_not_put_into_a_release(up, tmp_path, monkeypatch, capfd):
-    monkeypatch.chdir(tmp_path / "app")
-    monkeypatch.setenv("PWD", str(tmp_path / "app"))
+@pytest.fixture
+def releases(tmp_path, monkeypatch):
+    for folder in ("releases/1/site", "releases/2/site", "shared"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "releases/1/site/kept").symlink_to(tmp_path / "shared")
+
+    def enter(link, folder, *, has_pwd):
+        (tmp_path / link).symlink_to("releases/1")
+        monkeypatch.chdir(tmp_path / link / folder)
+        monkeypatch.setenv("PWD", str(tmp_path / link / folder) if has_pwd else "/")
+
+    return enter
+
+
+@pytest.mark.parametrize("words", [[], ["--data", "var/tasks"], ["--nodes", "3"]])
+@pytest.mark.parametrize(
+    ("link", "folder", "has_pwd"),
+    [("live", "", True), ("current", "", False), ("current", "site", True)],
+)
+def test_tasks_are_not_put_into_a_release(releases, link, folder, has_pwd, words, capfd):
+    releases(link, folder, has_pwd=has_pwd)
+    assert run(["up", "shop:app", "--port=0", *words]) == 1
+    assert f"{link} is a link" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("link", "has_pwd"), [("home", True), ("current", False)])
+def test_paths_follow_a_deploy(releases, link, has_pwd, tmp_path):
+    releases(link, "site", has_pwd=has_pwd)
+    folder = WorkingFolder()
+    assert folder.lasting(Path("kept/data")) == tmp_path / "shared/data"
+    if link == "home":
+        assert folder.lasting(Path("data")) == tmp_path / "releases/1/site/data"
+    (tmp_path / link).unlink()
+    (tmp_path / link).symlink_to("releases/2")
+    assert folder.path.resolve() == tmp_path / "releases/2/site"
+    assert folder.follow(f"{tmp_path}/releases/1/src") == f"{tmp_path}/releases/2/src"
+    assert folder.follow(f"{tmp_path}/releases/10") == f"{tmp_path}/releases/10"
+
+
+def test_the_project_keeps_its_own_folder_data(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/prices.csv").touch()
     assert run(["up", "shop:app", "--port=0"]) == 1
-    assert "with --data" in capfd.readouterr().err
+    assert "has other files" in capfd.readouterr().err

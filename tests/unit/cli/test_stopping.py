@@ -55,7 +55,8 @@ def test_a_hang_up_stops_only_what_heeds_it(monkeypatch: pytest.MonkeyPatch) -> 
         with pytest.raises(Interrupted), StopSignals():
             signal.raise_signal(signal.SIGHUP)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as under nohup
-        with StopSignals():
+        with StopSignals() as stops:
             signal.raise_signal(signal.SIGHUP)
+        assert stops.is_reload_asked
     finally:
         signal.signal(signal.SIGHUP, before)
