@@ -49,7 +49,9 @@ def advises(habits: Mapping[str, str]) -> Callable[[Class], Class]:
 
     def missing(self: object, name: str) -> NoReturn:
         advice = f"; {habits[name]}" if name in habits else ""
-        raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
+        text = f"{type(self).__name__!r} object has no attribute {name!r}{advice}"
+        # With an object of our choice, Python does not add a similar name to the advice.
+        raise AttributeError(text, name=name, obj=... if advice else self)
 
     def decorate(kind: Any) -> Any:
         kind.__getattr__ = missing  # in the class's body, type checkers would allow every name

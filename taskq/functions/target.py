@@ -23,6 +23,10 @@ NOTEBOOK_ADVICE = """In a notebook, run the worker in a thread:
     import threading
     worker = app.worker(executor="thread")
     threading.Thread(target=worker.run, daemon=True).start()"""
+_DJANGO_ADVICE = (
+    "\nFor Django's own tasks, run: python manage.py taskq_worker"
+    "\nOr, with a broker: taskq up manage.py"
+)
 
 
 class WorkerError(TaskqError):
@@ -51,6 +55,8 @@ def parse_target(text: str) -> Target:
     is_path = "/" in module or "\\" in module or (module.endswith(".py") and os.path.isfile(module))
     if module and name and not (is_path or module.startswith(".") or {*name} & {":", "("}):
         return Target(module, name)
+    if module == "manage.py":
+        raise WorkerError(f"{text!r} does not name an app.{_DJANGO_ADVICE}")
     raise WorkerError(
         f"{text!r} does not name an app; write MODULE:APP, the module as you would import it and "
         f"the variable with your taskq.App, for example {_example(module, name)}.{_django_advice()}"
@@ -63,6 +69,8 @@ def _example(module: str, name: str) -> str:
     if path.startswith(("/", "../")):
         folder, _, file = path.rstrip("/").rpartition("/")
         return f"{_example(file, name)} in the folder {folder or '/'}"
+    if path.startswith("src/") and not os.path.isfile("src/__init__.py"):
+        return f"{_example(path.removeprefix('src/'), name)} with PYTHONPATH=src"
     parts = re.findall(r"[^./]+", path.removesuffix(".py").removesuffix("__init__")) or ["shop"]
     if not name and parts[1:] and not _is_here(parts) and _is_here(parts[:-1]):
         name = parts.pop()  # shop.app
@@ -77,7 +85,7 @@ def _is_here(parts: list[str]) -> bool:
 
 def _django_advice() -> str:
     has_project = os.path.isfile("manage.py")
-    return "\nFor Django's own tasks, run: python manage.py taskq_worker" if has_project else ""
+    return _DJANGO_ADVICE if has_project else ""
 
 
 def app_advice(target: Target) -> str:

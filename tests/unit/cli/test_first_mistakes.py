@@ -54,6 +54,8 @@ def error_of(line: str, capsys: pytest.CaptureFixture[str]) -> str:
         ("./stall/tasks.py:jobs", "for example stall.tasks:jobs."),
         ("stall\\tasks.py:jobs", "for example stall.tasks:jobs."),
         ("../other/kiosk.py:jobs", "for example kiosk:jobs in the folder ../other."),
+        ("src/stall/tasks.py", "for example stall.tasks:app with PYTHONPATH=src."),
+        ("manage.py", "taskq up manage.py"),
         ("kiosk:app", "Did you mean kiosk:jobs?"),
         ("kiosk:add", "Did you mean kiosk:jobs?"),
         ("stall:jobs", "write stall.MODULE:APP"),
