@@ -100,11 +100,14 @@ class Health:
     def ready_or_founding(self) -> str:
         """As `ready_but_for_disk`, but also if the node waits in vain to found the cluster. The
         others may have a wrong image, and a StatefulSet replaces a pod only when those after it
-        are ready. The first node is never ready like this, so neither is the StatefulSet."""
+        are ready. The first node is never ready like this, so neither is the StatefulSet. Nor
+        is a node that others refuse, because they may be a cluster that it cannot join."""
         why = self.ready_but_for_disk()
         if not why or self.stopping or self._loop.time() < self._made_at + FOUNDING_SECS:
             return why
         status = self._replica.cluster_status()
+        if any(one.condition for one in status.members):
+            return why
         later = [(one.node_id, one.role) for one in status.members[1:]]
         return "" if (status.node_id, MemberRole.FOUNDING) in later else why
 

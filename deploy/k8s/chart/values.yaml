@@ -115,7 +115,8 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 # Merged into the template of the pods, for all that has no value of its own. Containers, variables and volumes are
-# merged by name, mounts by path, and ports by number; other lists are replaced. The node's container is `taskq`.
+# merged by name, mounts by path, and ports by number; other lists are replaced, and null removes a field.
+# The node's container is `taskq`.
 #
 #   podTemplate:
 #     spec:

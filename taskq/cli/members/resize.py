@@ -33,7 +33,7 @@ from taskq.client import Client
 from taskq.client.network.tls import NO_TLS
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
 from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, Unavailable
-from taskq.quorum import missing, relied_on, voters
+from taskq.quorum import majority, missing, relied_on, voters
 from taskq.results import ClusterStatus, MemberChange, MemberRole, MemberView
 from taskq.text.duration import duration_text
 
@@ -225,12 +225,18 @@ class _Resizing:
                 return None
             is_late = self.only_remove and time.monotonic() >= deadline
             if is_late or isinstance(error, PermissionDenied):
+                if self.only_remove:
+                    note("Keep the number of pods until the cluster has a leader.")
                 raise error or Failure(f"Members cannot be removed: {reason}. {self.so_far()}")
             self._wait(reason)
 
     def _nothing_to_lose(self, known: ClusterStatus | None) -> bool:
-        if known is not None and known.cluster_id and not self._plan(known).remove:
-            return True
+        if known is not None and known.cluster_id:
+            members, going = voters(known.members), self._plan(known).remove
+            if not going:
+                return True
+            if len(members) - len(going) < majority(members):
+                return False  # a pod that waits for a machine has no address, but may still start
         beyond = (f"{self.name}-{self.count + more}" for more in range(BEYOND_COUNT))
         return self.name is not None and not any(map(_resolves, map(self._address_of, beyond)))
 

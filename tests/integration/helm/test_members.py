@@ -3,6 +3,7 @@
 import time
 from contextlib import suppress
 from functools import partial
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -54,6 +55,22 @@ def test_the_guard_adds_what_runs_but_never_undoes_a_shrink(tmp_path, monkeypatc
         until(lambda: step() == WHOLE)
 
 
+def test_the_guard_removes_members_beyond_replicas_that_never_ran(monkeypatch):
+    running = {"q-3"}
+    monkeypatch.setattr(members, "is_running", lambda node, _: node in running)
+    growth, called = members.Growth("q", 3), []
+    nodes = [Mock(node_id=name, role="follower") for name in ("old", *map("q-{}".format, range(5)))]
+    answer = Mock(members=nodes, level=1)
+    client = Mock(call=lambda command: called.append(command) or answer)
+    assert growth.step(client) == WHOLE, "pods may still be starting"
+    monkeypatch.setattr(members, "SETTLE_SECS", 0)
+    assert growth.step(client).startswith("removing q-4")
+    assert called[-1] == RemoveMember("q-4")
+    nodes.pop()
+    running.clear()
+    assert growth.step(client) == WHOLE, "q-3 has run, and old is not of this StatefulSet"
+
+
 def test_a_node_that_waits_for_the_other_founders_lets_a_rollout_pass(tmp_path):
     ports = dict(zip(("n1", "n3"), free_ports(2), strict=True))
 
@@ -70,3 +87,7 @@ def test_a_node_that_waits_for_the_other_founders_lets_a_rollout_pass(tmp_path):
             until(partial(status, name), within_secs=30)
         until(lambda: time.sleep(0.5) or status("n3", **founding) == 200, within_secs=30)
         assert status("n3") == status("n1", **founding) == 503
+        cluster.nodes["n2"].settings["raft.secret"] = "that of a running cluster " * 2
+        cluster.start(["n2"])
+        until(lambda: status("n3", **founding) == 503, within_secs=30)
+        assert {time.sleep(0.3) or status("n3", **founding) for _ in range(10)} == {503}

@@ -176,6 +176,13 @@ def test_the_hook_runs_before_secrets_and_nodes_exist(tmp_path: Path) -> None:
     ]
 
 
+def test_a_refused_shrink_holds_back_no_later_growth(tmp_path: Path) -> None:
+    (job,) = pods(chart(PRODUCTION))["Job/taskq-remove-members"]["spec"]["containers"]
+    done = run(job["args"], tmp_path, {"taskq": f'echo "$*" >{tmp_path}/last; [ "$1" = maps ]'})
+    assert done.returncode == 1
+    assert (tmp_path / "last").read_text() == f"maps delete {members.MAP} {members.KEY}\n"
+
+
 @pytest.mark.parametrize("restored", ["", "s3://backups/old/"])
 def test_a_release_is_restored_only_once(tmp_path: Path, restored: str) -> None:
     (first,) = pods(chart(PRODUCTION))["StatefulSet/taskq"]["spec"]["initContainers"]

@@ -8,9 +8,13 @@ A shrink removes members before this program learns of the new REPLICAS, and mus
 - The chart's hook announces the replicas of each upgrade in a map. A lower number also holds back a
   process that starts meanwhile. The same number means that the shrink is over, or was rolled back.
 
+An install of fewer nodes on kept volumes runs no hook. This program then removes the members beyond
+REPLICAS, unless it sees them run.
+
 It must run in the image of any version from 0.2.0 on.
 """
 
+import re
 import runpy
 import socket
 import sys
@@ -19,10 +23,12 @@ import time
 from pathlib import Path
 
 from taskq import Client
-from taskq.commands import AddMember, GetCluster
+from taskq.commands import AddMember, GetCluster, RemoveMember
 
 LOOK_SECS = 1.0
 RETRY_SECS = 5.0
+# After the cluster's first answer, pods have so long to start or to stop.
+SETTLE_SECS = 30.0
 MAP, KEY = "taskq.chart", "replicas"
 
 
@@ -42,9 +48,11 @@ class Growth:
         self.name = name
         self.addresses = {f"{name}-{n}": f"{name}-{n}.{name}-peers:6380" for n in range(replicas)}
         self._seen: dict[str, set[str]] = {}  # by the cluster's id, which a restore changes
+        self._answered_at: float | None = None
+        self._beyond_but_running: set[str] = set()
 
     def step(self, client: Client) -> str:
-        """Advances one addition. Returns a line for the log."""
+        """Advances one addition or removal. Returns a line for the log."""
         status, replicas = client.call(GetCluster()), len(self.addresses)
         roles = {one.node_id: one.role for one in status.members if one.role != "removed"}
         missing = [one for one in self.addresses if roles.get(one, "learner") == "learner"]
@@ -62,8 +70,20 @@ class Growth:
         if ready := [one for one in running if one not in seen]:
             node = min(ready, key=lambda one: one not in roles)  # a learner holds up all others
             return f"adding {node}: {client.call(AddMember(node, self.addresses[node])).stage}"
+        if gone := self._without_pod(roles.keys() - self.addresses.keys()):
+            return f"removing {gone}, which has no pod: {client.call(RemoveMember(gone)).stage}"
         reasons = [f"{one} {'was removed' if one in seen else 'does not run'}" for one in missing]
         return f"members are missing: {', '.join(reasons)}" if missing else "all nodes are members"
+
+    def _without_pod(self, beyond: set[str]) -> str:
+        """One of these members that has not run since the pods have settled, or nothing."""
+        self._answered_at = self._answered_at or time.monotonic()
+        if time.monotonic() < self._answered_at + SETTLE_SECS:
+            return ""
+        ours = {one for one in beyond if re.fullmatch(rf"{self.name}-\d+", one)}
+        unseen = ours - self._beyond_but_running
+        self._beyond_but_running.update(one for one in unseen if is_running(one, self.name))
+        return max(ours - self._beyond_but_running, default="")
 
     def run(self) -> None:
         """Takes steps for ever, and logs what changes."""
@@ -75,7 +95,7 @@ class Growth:
                         logged = log(self.step(client), logged)
                         time.sleep(LOOK_SECS)
             except Exception as error:  # noqa: BLE001 - the probe must go on, whatever it is
-                logged = log(f"cannot add members now: {error}", logged)
+                logged = log(f"cannot change members now: {error}", logged)
                 time.sleep(RETRY_SECS)
 
 

@@ -1,6 +1,6 @@
 {{/*
 (map, patch). Merges the patch into the map. Items of lists that have a name, such as containers and volumes,
-are merged with the item of that name, or added; new init containers run first. Other lists are replaced.
+are merged with the item of that name, or added; new init containers run first. Other lists are replaced. Null removes.
 */}}
 {{- define "taskq.patch" -}}
 {{- $target := first . -}}
@@ -20,6 +20,8 @@ are merged with the item of that name, or added; new init containers run first. 
 {{- include "taskq.patch" (list $same $item) -}}
 {{- end -}}
 {{- $_ := set $target $key (ternary (concat $added $old) (concat $old $added) (eq $key "initContainers")) -}}
+{{- else if kindIs "invalid" $new -}}
+{{- $_ := unset $target $key -}}
 {{- else -}}
 {{- $_ := set $target $key $new -}}
 {{- end -}}

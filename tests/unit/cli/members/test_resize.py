@@ -212,6 +212,7 @@ def test_a_cluster_that_is_still_starting_is_waited_for(
         (None, 3, 5, 0),
         (None, 5, 3, 0),
         (None, 5, 5, 1),
+        (None, 7, 3, 1),
         (ConnectionFailed("refused"), 3, 3, 0),
         (ConnectionFailed("refused"), 3, 5, 3),
         (PermissionDenied(ErrorCode.UNAUTHENTICATED, "unknown key"), 3, 3, 0),
