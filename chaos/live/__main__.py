@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import logging
 import math
 import shlex
 import shutil
@@ -124,6 +125,7 @@ def main(
     with the next seed. Ctrl-C ends after the present strike and still judges the round. Exit code
     1: a promise was broken, or may have been; folders and history are kept.
     """
+    logging.getLogger("taskq.worker").setLevel(logging.ERROR)  # steps fail on purpose
     console = Console(stderr=True, soft_wrap=True)
     deck = aims(ground_of(form).abilities, nemesis, target)
     if as_list:

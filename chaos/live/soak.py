@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import json
+import logging
 import os
 import random
 import shutil
@@ -277,6 +278,7 @@ def main(
 
     Ctrl-C ends after the present strike and still judges the run. Exit code 1: something did.
     """
+    logging.getLogger("taskq.worker").setLevel(logging.ERROR)  # steps fail on purpose
     console = Console(stderr=True, soft_wrap=True)
     seed = random.SystemRandom().randrange(2**32) if seed is None else seed
     deck = aims(ground_of(form).abilities, nemesis or FAULTS)

@@ -9,7 +9,7 @@ import itertools
 from collections import Counter
 from collections.abc import Sequence
 
-from chaos import output_load
+from chaos import cart_load, output_load
 from chaos.live import feature_load
 from chaos.live.workflow_load import WorkflowLoad
 from chaos.workflows.programs import QUEUE
@@ -56,7 +56,7 @@ class SoakWorkflows:
         tasks these loads and `FeatureLoad` were, and how many of these have completed. No other is
         cancelled."""
         dead, completed = [], 0
-        for queue in (QUEUE, output_load.QUEUE, feature_load.QUEUE):
+        for queue in (QUEUE, output_load.QUEUE, cart_load.QUEUE, feature_load.QUEUE):
             dead += [task.id async for task in client.tasks(queue=queue, state="dead")]
             names = (await client.task_names(queue=queue)).names
             completed += sum(one.completed_runs for one in names)

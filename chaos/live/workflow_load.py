@@ -1,23 +1,23 @@
-"""The random workflows of `chaos.workflows`, and the writers and readers of `chaos.output_load`,
-on a live cluster, through the client library."""
+"""The loads of `chaos.workflows`, `chaos.output_load` and `chaos.cart_load` on a live cluster,
+through the client library."""
 
 from __future__ import annotations
 
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from chaos import output_load
+from chaos import cart_load, output_load
 from chaos.history import Final
 from chaos.live.actors import until_answered
 from chaos.live.readout import leave_out
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
 from chaos.workflows.programs import QUEUE
-from chaos.workflows.worker import Ask
+from chaos.workflows.worker import Life
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 
@@ -42,23 +42,28 @@ class WorkflowLoad:
         self._output = output_load.OutputLoad(
             violations.append, lambda it: self.seen.update([it]), are_kept=are_kept
         )
+        self._carts = cart_load.CartLoad(
+            violations.append, lambda it: self.seen.update([it]), are_kept=are_kept
+        )
         self._actors: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Begins to submit, to work and to disturb."""
         load = self._load
-        lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        lives: list[Life] = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
         lives += [self._output.read, self._output.work] * STREAM_COUNT
+        lives += self._carts.lives
         self._actors = [asyncio.create_task(self._live(*one)) for one in enumerate(lives)]
 
     async def finish(self) -> None:
         """Lets all workflows end, and judges them. Raises what has ended a client."""
         self._load.stop()
         self._output.stop()
+        self._carts.stop()
         try:
             await asyncio.wait_for(asyncio.gather(*self._actors), DRAIN_SECS)
         except TimeoutError:
-            left = [*self._load.unfinished, *self._output.unfinished]
+            left = [*self._load.unfinished, *self._output.unfinished, *self._carts.unfinished]
             self._account.violate(f"stuck: {left[:3]}")
         finally:
             for actor in self._actors:
@@ -68,10 +73,9 @@ class WorkflowLoad:
         """Takes this load out of a read-out, because the checkers do not know its calls."""
         leave_out(final, QUEUE, self._account.runs)
         leave_out(final, output_load.QUEUE, self._output.tokens)
+        leave_out(final, cart_load.QUEUE, self._carts.tokens)
 
-    async def _live(
-        self, number: int, life: Callable[[Ask, random.Random], Awaitable[None]]
-    ) -> None:
+    async def _live(self, number: int, life: Life) -> None:
         async with AsyncClient(self._urls[number % len(self._urls)]) as client:
 
             async def ask(request: Any) -> Any:

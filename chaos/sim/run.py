@@ -8,6 +8,7 @@ python -m chaos.sim --replay 17 --faults '[...]' with a shortened list of faults
 from __future__ import annotations
 
 import json
+import logging
 import multiprocessing
 import sys
 import time
@@ -40,6 +41,9 @@ MUST_HAPPEN = (
 # So many seeds are enough for all of it.
 ENOUGH_SEEDS = 30
 TRACE_LINES = 60
+
+# For the warnings about steps that fail on purpose.
+_NOWHERE = logging.NullHandler()
 
 
 class Seeds(click.ParamType[range]):
@@ -119,6 +123,7 @@ def _outcomes(seeds: range, jobs: int) -> Iterator[Outcome]:
 
 def _quiet(seed: int) -> Outcome:
     """A run, without its trace where it went well: it is long."""
+    logging.getLogger("taskq.worker").addHandler(_NOWHERE)
     outcome = run_seed(seed)
     if not outcome.broken:
         outcome.trace = []

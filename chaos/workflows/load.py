@@ -13,7 +13,7 @@ from chaos.workflows.account import Account, RunLog
 from chaos.workflows.app import GO, make_app
 from chaos.workflows.interpreter import Contradiction, interpret
 from chaos.workflows.programs import LEAF, QUEUE, RETRIES
-from chaos.workflows.worker import Ask, Worker
+from chaos.workflows.worker import AccountedWorker, Ask
 from taskq.commands import CancelTask, ListTasks, QueryStatus, RedriveDead, SubmitTask
 from taskq.errors import ErrorCode
 from taskq.messages.steps import ReadSteps, RedriveFrom, Signal, Signalled, Step, StepPage, Wait
@@ -49,7 +49,8 @@ class Load:
 
     async def work(self, ask: Ask, chance: random.Random) -> None:
         """A worker."""
-        await Worker(self._app, self._account, ask, chance).work(lambda: not self._is_drained)
+        worker = AccountedWorker(self._app, self._account, ask, chance)
+        await worker.work(lambda: not self._is_drained)
 
     async def produce(self, ask: Ask, chance: random.Random) -> None:
         """Submits workflows."""

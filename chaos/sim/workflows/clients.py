@@ -1,15 +1,16 @@
-"""Runs workflows and output on the simulation's clients, and watches each committed entry."""
+"""Runs workflows, carts and output on the simulation's clients, and watches each entry."""
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
 from unittest.mock import patch
 
+from chaos.cart_load import CartLoad
 from chaos.output_load import OutputLoad
 from chaos.sim.caller import TIMEOUT_SECS, Caller
 from chaos.sim.clients import Actor, Crowd
@@ -18,7 +19,7 @@ from chaos.sim.world import World
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
 from chaos.workflows.programs import QUEUE
-from chaos.workflows.worker import Ask
+from chaos.workflows.worker import Ask, Life
 from taskq.commands import PutQueue, QueryStatus, SubmitTask
 from taskq.errors import ErrorCode, Refusal, as_exception
 from taskq.machine.flow.lines.memory import Flow
@@ -75,7 +76,7 @@ class Sleepers:
 
 
 class WorkflowActors(Crowd):
-    """The clients of the load that exercises workflows and output.
+    """The clients of the load that exercises workflows, carts and output.
 
     `machine` is that of the oracle.
     """
@@ -88,22 +89,24 @@ class WorkflowActors(Crowd):
         self._sleepers = Sleepers(world)
         self._load = Load(Account(world.violate, world.note), world.generator("workflows"))
         self._output = OutputLoad(world.violate, world.note)
+        self._carts = CartLoad(world.violate, world.note)
 
     def _actors(self) -> list[Actor]:
         load = self._load
-        lives = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
-        lives += [self._output.read, self._output.work, _cap]
+        lives: list[Life] = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        lives += [self._output.read, self._output.work, _cap, *self._carts.lives]
         return [partial(_live, life) for life in lives]
 
     @property
     def unfinished(self) -> list[Any]:
         """See `Crowd`."""
-        return [*self._load.unfinished, *self._output.unfinished]
+        return [*self._load.unfinished, *self._output.unfinished, *self._carts.unfinished]
 
     def stop(self) -> None:
         """See `Crowd`."""
         self._load.stop()
         self._output.stop()
+        self._carts.stop()
 
     def applied(self, elapsed: int, wall: int, commands: list[Any], results: list[Any]) -> None:
         """An entry was applied."""
@@ -128,11 +131,7 @@ def _waits_for_room(request: Any, refusal: Refusal) -> bool:
     return is_full or refusal.code == ErrorCode.DISK_FULL
 
 
-async def _live(
-    life: Callable[[Ask, random.Random], Coroutine[Any, Any, None]],
-    caller: Caller,
-    chance: random.Random,
-) -> None:
+async def _live(life: Life, caller: Caller, chance: random.Random) -> None:
     async def ask(request: Any) -> Any:
         kind, args = type(request).__name__, request._asdict()
         while True:

@@ -28,6 +28,7 @@ def test_they_do_so_on_a_cluster_with_faults(seed: int) -> None:
     assert not one.broken, f"python -m chaos.sim --replay {seed} --trace"
     assert one.counts["workflow runs"] > 50
     assert one.counts["output compared"] > 10
+    assert one.counts["carts compared"] > 5
 
 
 @pytest.mark.pure
