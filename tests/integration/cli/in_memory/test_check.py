@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import sys
 import threading
@@ -426,7 +427,11 @@ def test_code_that_waits_outside_a_step_is_given_up(
             shop.deploy(function)
             assert [one["count"] for one in shop.check()["findings"]] == [3, 2]
     finally:
+        gc.collect()  # or a finalizer in one of the threads may get the exception that stops it
         never.set()
+        for thread in threading.enumerate():
+            if thread.name == "taskq-check":
+                thread.join(10)
 
 
 def test_a_loop_that_would_end_earlier_is_reported(shop):
