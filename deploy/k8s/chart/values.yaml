@@ -115,7 +115,7 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 # Merged into the template of the pods, for all that has no value of its own. Containers, variables and volumes are
-# merged by name, mounts by path, and ports by number; other lists are replaced, and null removes a field.
+# merged by name, mounts by path, and ports by number; other lists are replaced, and null changes nothing.
 # The node's container is `taskq`.
 #
 #   podTemplate:

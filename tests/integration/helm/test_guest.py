@@ -87,7 +87,7 @@ def test_a_patch_changes_only_what_it_names():
     variable = {"name": "POD_NAMESPACE", "value": "fixed"}
     own = {"name": "taskq", "env": [variable], "securityContext": {"readOnlyRootFilesystem": False}}
     own["volumeMounts"] = [{"name": "data", "mountPath": "/again"}]
-    own["resources"] = {"limits": None}
+    own["resources"] = {"limits": {"memory": None}}
     wanted, patched = (
         pods(chart(values))["StatefulSet/taskq"]
         for values in ({}, {"podTemplate": {"spec": {"containers": [own]}}})
@@ -96,7 +96,6 @@ def test_a_patch_changes_only_what_it_names():
     node["env"][0] = variable
     node["securityContext"] |= own["securityContext"]
     node["volumeMounts"] += own["volumeMounts"]
-    del node["resources"]["limits"]
     assert patched == wanted
 
 

@@ -47,6 +47,12 @@ def test_the_guard_adds_what_runs_but_never_undoes_a_shrink(tmp_path, monkeypatc
 
         announce(2)
         insist(client, RemoveMember("n3"), 30)
+        assert step().startswith("adding no members")
+        announce(0)  # the hook fails half-way
+        until(lambda: step() == WHOLE)
+
+        announce(2)
+        insist(client, RemoveMember("n3"), 30)
         assert guard(2)() == WHOLE
         running.clear()
         step = guard(3)
@@ -55,7 +61,7 @@ def test_the_guard_adds_what_runs_but_never_undoes_a_shrink(tmp_path, monkeypatc
         until(lambda: step() == WHOLE)
 
 
-def test_the_guard_removes_members_beyond_replicas_that_never_ran(monkeypatch):
+def test_the_guard_removes_members_beyond_replicas_that_have_no_pod(monkeypatch):
     running = {"q-3"}
     monkeypatch.setattr(members, "is_running", lambda node, _: node in running)
     growth, called = members.Growth("q", 3), []
@@ -63,12 +69,13 @@ def test_the_guard_removes_members_beyond_replicas_that_never_ran(monkeypatch):
     answer = Mock(members=nodes, level=1)
     client = Mock(call=lambda command: called.append(command) or answer)
     assert growth.step(client) == WHOLE, "pods may still be starting"
-    monkeypatch.setattr(members, "SETTLE_SECS", 0)
+    monkeypatch.setattr(members, "GONE_SECS", 0)
     assert growth.step(client).startswith("removing q-4")
     assert called[-1] == RemoveMember("q-4")
     nodes.pop()
+    assert growth.step(client) == WHOLE, "q-3 runs, and old is not of this StatefulSet"
     running.clear()
-    assert growth.step(client) == WHOLE, "q-3 has run, and old is not of this StatefulSet"
+    assert growth.step(client).startswith("removing q-3")
 
 
 def test_a_node_that_waits_for_the_other_founders_lets_a_rollout_pass(tmp_path):

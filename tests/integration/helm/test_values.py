@@ -180,7 +180,7 @@ def test_a_refused_shrink_holds_back_no_later_growth(tmp_path: Path) -> None:
     (job,) = pods(chart(PRODUCTION))["Job/taskq-remove-members"]["spec"]["containers"]
     done = run(job["args"], tmp_path, {"taskq": f'echo "$*" >{tmp_path}/last; [ "$1" = maps ]'})
     assert done.returncode == 1
-    assert (tmp_path / "last").read_text() == f"maps delete {members.MAP} {members.KEY}\n"
+    assert (tmp_path / "last").read_text() == f"maps set {members.MAP} {members.KEY} 0 --ttl 24h\n"
 
 
 @pytest.mark.parametrize("restored", ["", "s3://backups/old/"])

@@ -7,9 +7,10 @@ A shrink removes members before this program learns of the new REPLICAS, and mus
 - A node that this process has seen as a member is not added again.
 - The chart's hook announces the replicas of each upgrade in a map. A lower number also holds back a
   process that starts meanwhile. The same number means that the shrink is over, or was rolled back.
+  So does 0, which the hook announces if it fails.
 
 An install of fewer nodes on kept volumes runs no hook. This program then removes the members beyond
-REPLICAS, unless it sees them run.
+REPLICAS whose pods do not run.
 
 It must run in the image of any version from 0.2.0 on.
 """
@@ -27,8 +28,8 @@ from taskq.commands import AddMember, GetCluster, RemoveMember
 
 LOOK_SECS = 1.0
 RETRY_SECS = 5.0
-# After the cluster's first answer, pods have so long to start or to stop.
-SETTLE_SECS = 30.0
+# A pod that restarts is back within this time.
+GONE_SECS = 60.0
 MAP, KEY = "taskq.chart", "replicas"
 
 
@@ -48,8 +49,7 @@ class Growth:
         self.name = name
         self.addresses = {f"{name}-{n}": f"{name}-{n}.{name}-peers:6380" for n in range(replicas)}
         self._seen: dict[str, set[str]] = {}  # by the cluster's id, which a restore changes
-        self._answered_at: float | None = None
-        self._beyond_but_running: set[str] = set()
+        self._gone_since: dict[str, float] = {}  # of members beyond `replicas`
 
     def step(self, client: Client) -> str:
         """Advances one addition or removal. Returns a line for the log."""
@@ -60,10 +60,10 @@ class Growth:
         seen = self._seen.setdefault(status.cluster_id, set())
         # Last of all, because the hook announces before it removes.
         announced = client.maps[MAP].pair(KEY) if status.level > 1 else None
-        if announced and int(announced.value) < replicas:
+        if announced and 0 < int(announced.value) < replicas:
             seen.update(self.addresses)
             return f"adding no members: an upgrade lowers replicas to {int(announced.value)}"
-        if announced and int(announced.value) == replicas:
+        if announced and int(announced.value) in (0, replicas):
             client.maps[MAP].delete(KEY, if_version=announced.version)
             seen.clear()
         seen.update(self.addresses.keys() - missing)
@@ -76,14 +76,13 @@ class Growth:
         return f"members are missing: {', '.join(reasons)}" if missing else "all nodes are members"
 
     def _without_pod(self, beyond: set[str]) -> str:
-        """One of these members that has not run since the pods have settled, or nothing."""
-        self._answered_at = self._answered_at or time.monotonic()
-        if time.monotonic() < self._answered_at + SETTLE_SECS:
-            return ""
-        ours = {one for one in beyond if re.fullmatch(rf"{self.name}-\d+", one)}
-        unseen = ours - self._beyond_but_running
-        self._beyond_but_running.update(one for one in unseen if is_running(one, self.name))
-        return max(ours - self._beyond_but_running, default="")
+        """One of these members whose pod has been gone for a while, or nothing."""
+        now, before = time.monotonic(), self._gone_since
+        ours = [one for one in beyond if re.fullmatch(rf"{self.name}-\d+", one)]
+        self._gone_since = gone = {
+            one: before.get(one, now) for one in ours if not is_running(one, self.name)
+        }
+        return max((one for one in gone if now >= gone[one] + GONE_SECS), default="")
 
     def run(self) -> None:
         """Takes steps for ever, and logs what changes."""

@@ -1,13 +1,13 @@
 {{/*
 (map, patch). Merges the patch into the map. Items of lists that have a name, such as containers and volumes,
-are merged with the item of that name, or added; new init containers run first. Other lists are replaced. Null removes.
+are merged with the item of that name, or added; new init containers run first. Other lists are replaced. Null changes nothing.
 */}}
 {{- define "taskq.patch" -}}
 {{- $target := first . -}}
 {{- range $key, $new := last . -}}
 {{- $old := get $target $key -}}
-{{- if and (kindIs "map" $new) (kindIs "map" $old) -}}
-{{- include "taskq.patch" (list $old $new) -}}
+{{- if kindIs "map" $new -}}
+{{- include "taskq.patch" (list (get (set $target $key ($old | default dict)) $key) $new) -}}
 {{- else if and $old (has $key (list "containers" "initContainers" "env" "ports" "volumes" "volumeMounts" "imagePullSecrets")) -}}
 {{- $id := get (dict "volumeMounts" "mountPath" "ports" "containerPort") $key | default "name" -}}
 {{- $added := list -}}
@@ -20,9 +20,7 @@ are merged with the item of that name, or added; new init containers run first. 
 {{- include "taskq.patch" (list $same $item) -}}
 {{- end -}}
 {{- $_ := set $target $key (ternary (concat $added $old) (concat $old $added) (eq $key "initContainers")) -}}
-{{- else if kindIs "invalid" $new -}}
-{{- $_ := unset $target $key -}}
-{{- else -}}
+{{- else if not (kindIs "invalid" $new) -}}
 {{- $_ := set $target $key $new -}}
 {{- end -}}
 {{- end -}}

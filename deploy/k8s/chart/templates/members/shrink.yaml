@@ -10,7 +10,7 @@ It runs before the release's Secrets are made: at the first sync of Argo CD, and
 [ -e "$TASKQ_CA_FILE" ] || unset TASKQ_CA_FILE
 taskq maps set taskq.chart replicas {{ .Values.replicas }} --ttl 24h
 taskq cluster resize {{ .Values.replicas }} --name {{ include "taskq.name" . }} --only-remove --timeout {{ int .Values.jobs.timeoutSeconds }}s && exit
-taskq maps delete taskq.chart replicas >/dev/null 2>&1
+taskq maps set taskq.chart replicas 0 --ttl 24h >/dev/null 2>&1
 exit 1
 {{- end }}
 {{ include "taskq.hook" (dict "root" . "name" "-remove-members" "events" "pre-upgrade,pre-rollback" "script" (include "taskq.shrink" .) "early" true) }}
