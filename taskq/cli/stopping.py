@@ -33,24 +33,24 @@ class Interrupted(KeyboardInterrupt):
 
 class StopSignals:
     """Turns the first SIGINT, SIGTERM or SIGHUP within its block into `Interrupted`.
-    `heeds_hang_up()`: whether a SIGHUP that has just come should stop the command."""
+    `is_hang_up()`: whether a SIGHUP now would mean that the terminal was closed."""
 
-    def __init__(self, heeds_hang_up: Callable[[], bool] = lambda: True) -> None:
-        self._heeds_hang_up = heeds_hang_up
+    def __init__(self, is_hang_up: Callable[[], bool] = lambda: True) -> None:
+        self.is_hang_up = is_hang_up
         self._number = 0
         self._ignored = False
         # Whether a later signal has come. A clean-up that waits may look at it, and hurry.
         self.repeated = False
-        # Set by a SIGHUP that does not stop the command.
+        # Set by a SIGHUP that is not a hang-up.
         self.is_reload_asked = False
         self._before: dict[int, Any] = {}
         # Called instead of raising `Interrupted`, while an exception at any line would do harm.
         self._instead: Callable[[], object] | None = None
 
     def __enter__(self) -> Self:
-        if _HANG_UP and signal.getsignal(_HANG_UP) is signal.SIG_IGN:
-            self._heeds_hang_up = lambda: False  # under `nohup` it outlives its terminal
-        self._before = {number: signal.signal(number, self._received) for number in _NUMBERS}
+        self._before = {number: signal.getsignal(number) for number in _NUMBERS}
+        for number in _NUMBERS:
+            signal.signal(number, self._received)
         return self
 
     def __exit__(
@@ -63,9 +63,11 @@ class StopSignals:
             signal.signal(number, handler)
 
     def _received(self, number: int, _: object) -> None:
-        if number == _HANG_UP and not self._heeds_hang_up():
+        if number == _HANG_UP and not self.is_hang_up():
             self.is_reload_asked = True
             return
+        if number == _HANG_UP and self._before[number] is signal.SIG_IGN:
+            return  # under `nohup` the command goes on when its terminal is closed
         if self._ignored or self._number:
             self.repeated = True
             return

@@ -55,7 +55,7 @@ def parse_target(text: str) -> Target:
     is_path = "/" in module or "\\" in module or (module.endswith(".py") and os.path.isfile(module))
     if module and name and not (is_path or module.startswith(".") or {*name} & {":", "("}):
         return Target(module, name)
-    if module == "manage.py":
+    if os.path.basename(module) == "manage.py":
         raise WorkerError(f"{text!r} does not name an app.{_DJANGO_ADVICE}")
     raise WorkerError(
         f"{text!r} does not name an app; write MODULE:APP, the module as you would import it and "
@@ -69,9 +69,12 @@ def _example(module: str, name: str) -> str:
     if path.startswith(("/", "../")):
         folder, _, file = path.rstrip("/").rpartition("/")
         return f"{_example(file, name)} in the folder {folder or '/'}"
-    if path.startswith("src/") and not os.path.isfile("src/__init__.py"):
-        return f"{_example(path.removeprefix('src/'), name)} with PYTHONPATH=src"
     parts = re.findall(r"[^./]+", path.removesuffix(".py").removesuffix("__init__")) or ["shop"]
+    if "src" in parts[:-1]:
+        end = parts.index("src") + 1
+        if not os.path.isfile(os.path.join(*parts[:end], "__init__.py")):
+            root, below = "/".join(parts[:end]), ".".join(parts[end:])
+            return f"{_example(below, name)} with PYTHONPATH={root}"
     if not name and parts[1:] and not _is_here(parts) and _is_here(parts[:-1]):
         name = parts.pop()  # shop.app
     return f"{'.'.join(parts)}:{name if name.isidentifier() else 'app'}"

@@ -104,6 +104,7 @@ class AppWorker:
         """Restarts what has ended. Raises Failure if the first worker cannot load the app. Later
         the broker must go on accepting tasks, whatever was deployed."""
         self._look_at_nodes()
+        self._stops.is_hang_up()  # it notes since when the terminal is gone
         now = time.monotonic()
         if self._first.status in self._mistakes and now < self._began + LIVED_SECS:
             raise Failure("The worker did not start.", exits.USAGE)

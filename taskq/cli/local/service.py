@@ -49,18 +49,26 @@ class Service(NamedTuple):
             return f"taskqs://{self.config.broker.advertise or address}"
         return f"taskq://{address}"
 
-    def check_certificate(self, url: str) -> None:
-        """Raises Failure if TLS keeps the worker out, which would try again for ever."""
+    def check_address(self, url: str) -> None:
+        """With TLS, raises Failure if the worker would reach another cluster, or none."""
+        from cluster.storage.folder.identity import require_identity
+
         if not self.config.api.enable_tls:
             return
         try:
             with Client(url, name="taskq up") as client:
-                client.call(GetCluster(stale=True))
+                status = client.call(GetCluster(stale=True))
         except (ConnectionFailed, ValueError) as error:
             raise Failure(
                 f"The worker cannot connect to {url}: {error}\nSet broker.advertise to a name in"
                 " the certificate, and TASKQ_CA_FILE to its authority."
             ) from None
+        own = require_identity(self.settings["persistence.data_dir"])
+        if status.cluster_id not in ("", own.cluster_id):
+            raise Failure(
+                f"Another cluster answers at {url}, and the worker would run its tasks. Set"
+                " broker.advertise to the address of this node."
+            )
 
 
 def plan_service(

@@ -6,7 +6,7 @@ import contextlib
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +39,8 @@ NODES_MAX = 7
 WATCH_SECS = 0.3
 # How long to wait for a leader before the addresses are printed without one. Seconds.
 LEADER_SECS = 20.0
+# The SIGHUP of a closed terminal comes within this time. After `disown`, none comes. Seconds.
+HANG_UP_SECS = 3.0
 # The settings of a node for which there are options.
 _SETTINGS = {
     "data": "persistence.data_dir",
@@ -166,12 +168,14 @@ def _worker_arguments(ctx: click.Context, words: Sequence[str]) -> list[str]:
 
 
 def _closed_terminal() -> Callable[[], bool]:
-    """A function that says whether the terminal of this process was closed since now. Only then
+    """A function that says whether the terminal of this process has just been closed. Only then
     SIGHUP stops the nodes. Otherwise it replaces the worker, if there is one."""
     from cluster.early_signals import has_terminal
 
-    had_terminal = has_terminal()
-    return lambda: had_terminal and not has_terminal()
+    had_terminal, first_missed = has_terminal(), cache(time.monotonic)
+    return lambda: (
+        had_terminal and not has_terminal() and first_missed() + HANG_UP_SECS > time.monotonic()
+    )
 
 
 def _scratch(ends: contextlib.ExitStack) -> Path:
@@ -248,7 +252,7 @@ def _run_service(
         ends.callback(lambda: broker.process.stop())  # noqa: PLW0108 - the process changes
     served = broker.process.wait_ready()
     url = service.url(served["broker"])
-    service.check_certificate(url)
+    service.check_address(url)
     tls = {"api_tls": config.api.enable_tls, "metrics_tls": config.monitoring.enable_tls}
     node = _node(raft.node_id, served, **tls)
     _announce(events, node, url, data, "" if raft.enabled else raft.node_id)

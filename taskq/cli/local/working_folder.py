@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
 from taskq.cli.command import Failure
@@ -16,28 +17,35 @@ class WorkingFolder:
 
     def __init__(self) -> None:
         self.path = Path.cwd()
-        self._link = _link_to(self.path)
-        self._first = self._link and self._link.resolve()
-        if self._link and self._first:
-            self.path = self._link / self.path.relative_to(self._first)
+        # By what they were at the start, the names that a deploy may point elsewhere.
+        self._names: dict[Path, Path] = {}
+        link = _link_to(self.path)
+        if link is not None:
+            self.path = link / self.path.relative_to(link.resolve())
+        environment = (self.path / sys.argv[0]).parent.parent
+        if environment.resolve() == Path(sys.prefix).resolve():
+            self._names[Path(sys.prefix)] = environment
+        if link is not None:
+            self._names[link.resolve()] = link
 
     def follow(self, path: str) -> str:
-        """For a path in the first release, the same one in today's. Other paths stay."""
-        if self._link and self._first and Path(path).is_relative_to(self._first):
-            return str(self._link.resolve() / Path(path).relative_to(self._first))
+        """For a path in the first release or environment, the same one in today's."""
+        for first, name in self._names.items():
+            if Path(path).is_relative_to(first):
+                return str(name.resolve() / Path(path).relative_to(first))
         return path
 
     def lasting(self, data: Path) -> Path:
         """The real path of a data folder. Raises Failure if a deploy would leave it behind."""
-        link, named = self._link, Path(os.path.abspath(self.path / data))
-        # Other links further up, such as that of a home folder, are not changed by deploys.
-        is_release = link == self.path or (link and link.name == CURRENT)
         real = data.resolve()
-        if link and is_release and named.is_relative_to(link) and link.resolve() in real.parents:
-            raise Failure(
-                f"{link} is a link, so a deploy that changes it would leave the tasks in {data}"
-                " behind. Choose a folder outside of it with --data."
-            )
+        for link in Path(os.path.abspath(self.path / data)).parents:
+            # Other links, such as that of a home folder, are not changed by deploys.
+            is_release = link.is_symlink() and (link.name == CURRENT or link == self.path)
+            if is_release and link.resolve() in real.parents:
+                raise Failure(
+                    f"{link} is a link, so a deploy that changes it would leave the tasks in"
+                    f" {data} behind. Choose a folder outside of it with --data."
+                )
         return real
 
 

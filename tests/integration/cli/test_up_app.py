@@ -5,11 +5,14 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 from pathlib import Path
 
 import pytest
 
 import taskq
+from chaos.ports import free_port
+from taskq.cli.local import up as up_module
 from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.main import run
 from taskq.client.network.credential import hash_of
@@ -42,8 +45,8 @@ def up(tmp_path):
     (tmp_path / "app/shop.py").write_text(APP)
     started = []
 
-    def start(*words):
-        command = [*PROGRAMS["taskq"], "up", *words, "--port=0", "--json", "--data=../data"]
+    def start(*words, port=0):
+        command = [*PROGRAMS["taskq"], "up", *words, f"--port={port}", "--json", "--data=../data"]
         environment = os.environ | {
             "TASKQ_MONITORING__PROMETHEUS_PORT": "0",
             "PWD": str(tmp_path / "app"),
@@ -115,6 +118,22 @@ def test_sighup_loads_the_next_release(up, tmp_path):
     (tmp_path / "first/go").touch()
     process.stop()
     assert '"completed":1' in process.log.replace(" ", "")
+
+
+@pytest.mark.slow
+def test_a_copy_with_tls_does_not_work_for_production(up, tmp_path, monkeypatch):
+    assert run(["certs", "init", str(tmp_path), "--node", "node1=127.0.0.1"]) == 0
+    port = free_port()
+    monkeypatch.setenv("TASKQ_CA_FILE", str(tmp_path / "ca.pem"))
+    monkeypatch.setenv("TASKQ_BROKER__ADVERTISE", f"127.0.0.1:{port}")
+    monkeypatch.setenv("TASKQ_API__ENABLE_TLS", "true")
+    monkeypatch.setenv("TASKQ_API__CERT_FILE", str(tmp_path / "node1.pem"))
+    monkeypatch.setenv("TASKQ_API__KEY_FILE", str(tmp_path / "node1.key"))
+    production, _ = up("shop:app", "--executor=thread", port=port)
+    drill = [*PROGRAMS["taskq"], "up", "shop:app", "--port=0", "--data=../copy"]
+    ended = subprocess.run(drill, cwd=tmp_path / "app", capture_output=True, text=True, timeout=40)
+    assert "Another cluster answers" in ended.stderr
+    production.stop()
 
 
 @pytest.mark.slow
@@ -199,6 +218,34 @@ def test_paths_follow_a_deploy(releases, link, has_pwd, tmp_path):
     assert folder.path.resolve() == tmp_path / "releases/2/site"
     assert folder.follow(f"{tmp_path}/releases/1/src") == f"{tmp_path}/releases/2/src"
     assert folder.follow(f"{tmp_path}/releases/10") == f"{tmp_path}/releases/10"
+
+
+def test_the_environment_follows_the_link_in_the_path_of_the_command(tmp_path, monkeypatch):
+    (tmp_path / "env").symlink_to("env-1")
+    monkeypatch.setattr("sys.prefix", str(tmp_path / "env-1"))
+    monkeypatch.setattr("sys.argv", [str(tmp_path / "env/bin/taskq")])
+    folder = WorkingFolder()
+    (tmp_path / "env").unlink()
+    (tmp_path / "env").symlink_to("env-2")
+    assert folder.follow(f"{tmp_path}/env-1/bin/python") == f"{tmp_path}/env-2/bin/python"
+
+
+def test_a_release_is_recognised_from_outside(releases, tmp_path, monkeypatch, capfd):
+    releases("current", "", has_pwd=False)
+    monkeypatch.chdir(tmp_path)
+    assert run(["up", "shop:app", "--port=0", "--data=current/data"]) == 1
+    assert "current is a link" in capfd.readouterr().err
+
+
+def test_sighup_is_a_deploy_again_a_while_after_a_logout(monkeypatch):
+    terminal = [True]
+    monkeypatch.setattr("cluster.early_signals.has_terminal", lambda: bool(terminal))
+    is_hang_up = up_module._closed_terminal()
+    assert not is_hang_up()
+    terminal.clear()
+    assert is_hang_up()
+    monkeypatch.setattr(up_module, "HANG_UP_SECS", 0)
+    assert not is_hang_up()
 
 
 def test_the_project_keeps_its_own_folder_data(tmp_path, monkeypatch, capfd):

@@ -55,8 +55,9 @@ def test_a_hang_up_stops_only_what_heeds_it(monkeypatch: pytest.MonkeyPatch) -> 
         with pytest.raises(Interrupted), StopSignals():
             signal.raise_signal(signal.SIGHUP)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # as under nohup
-        with StopSignals() as stops:
-            signal.raise_signal(signal.SIGHUP)
-        assert stops.is_reload_asked
+        for is_hang_up in (True, False):
+            with StopSignals(is_hang_up.__bool__) as stops:
+                signal.raise_signal(signal.SIGHUP)
+            assert stops.is_reload_asked is not is_hang_up
     finally:
         signal.signal(signal.SIGHUP, before)
