@@ -1,6 +1,6 @@
 """Entry points of the child processes of `taskq up` and `taskq demo`.
 
-`process.py` calls them in a new interpreter, with the parent's module path.
+`process.py` calls them in a new interpreter.
 """
 
 from __future__ import annotations

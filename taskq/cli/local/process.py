@@ -41,9 +41,11 @@ BROKER_MODULES = {
     "prometheus-client": "prometheus_client",
 }
 
+# Where the package taskq is.
+_ROOT = str(Path(__file__).parents[3])
 _BOOT = (
-    "import sys, json; path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
-    "sys.path[:] = path; from taskq.cli.local import child; "
+    "import sys, json; keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
+    "sys.path[:] = sys.path * keeps + path; from taskq.cli.local import child; "
     "getattr(child, entry)(parent, arguments, scratch)"
 )
 
@@ -76,18 +78,20 @@ class ChildProcess:
         folder: WorkingFolder | None = None,
     ) -> None:
         self.log = log
-        python, *path = map(folder.follow if folder else str, [sys.executable, *sys.path])
-        boot = [path, entry, os.getpid(), list(arguments), str(scratch or "")]
+        self.python = folder.python() if folder else sys.executable
+        # A deploy may add packages, so the child then finds its own module path.
+        path = [folder.follow(_ROOT)] if folder else sys.path
+        boot = [bool(folder), path, entry, os.getpid(), list(arguments), str(scratch or "")]
         with contextlib.ExitStack() as open_files:
             stream: IO[bytes] | None = None
             if log is not None:
                 stream = open_files.enter_context(log.open("ab"))
             self._process = subprocess.Popen(
-                [python, "-P", "-c", _BOOT, json.dumps(boot)],
+                [self.python, "-P", "-c", _BOOT, json.dumps(boot)],
                 stdin=subprocess.DEVNULL,
                 stdout=stream or output or sys.stderr,
                 stderr=stream,
-                env={**os.environ, **(environment or {})},
+                env={**os.environ, **(folder.variables() if folder else {}), **(environment or {})},
                 cwd=folder.path if folder else None,
                 start_new_session=True,
             )

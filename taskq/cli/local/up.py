@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -258,14 +259,19 @@ def _run_service(
     _announce(events, node, url, data, "" if raft.enabled else raft.node_id)
     if (host := service.settings["broker.host"]) in ("0.0.0.0", "::"):
         events.aside("node", f"It also listens on all other addresses of this machine ({host}).")
-    look_at_broker = partial(_keep_running, events, stops, broker)
+    look_at_broker = partial(_keep_running, events, stops, broker, service.folder)
     look = AppWorker(worker, url, look_at_broker, events, stops, ends).look
     while True:
         look()
         time.sleep(WATCH_SECS)
 
 
-def _keep_running(events: Events, stops: StopSignals, broker: Supervised[NodeProcess]) -> None:
+def _keep_running(
+    events: Events, stops: StopSignals, broker: Supervised[NodeProcess], folder: WorkingFolder
+) -> None:
+    # Its release was deleted, and it may still have to import a module.
+    if not os.path.lexists(broker.process.python) and os.path.lexists(folder.python()):
+        broker.process.terminate()
     with stops.held():
         for text in broker.look(time.monotonic()):
             events.aside("node", text)

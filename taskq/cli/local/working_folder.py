@@ -35,16 +35,32 @@ class WorkingFolder:
                 return str(name.resolve() / Path(path).relative_to(first))
         return path
 
+    def python(self) -> str:
+        """Today's interpreter. Its environment may have another version."""
+        found = self.follow(sys.executable)
+        return found if os.path.lexists(found) else str(Path(found).with_name("python"))
+
+    def variables(self) -> dict[str, str]:
+        """Those of the environment that have paths, for today's release."""
+        return {
+            name: os.pathsep.join(map(self.follow, os.environ[name].split(os.pathsep)))
+            for name in ("PATH", "PYTHONPATH", "VIRTUAL_ENV")
+            if name in os.environ
+        }
+
     def lasting(self, data: Path) -> Path:
         """The real path of a data folder. Raises Failure if a deploy would leave it behind."""
-        real = data.resolve()
-        for link in Path(os.path.abspath(self.path / data)).parents:
+        real, named = data.resolve(), Path(os.path.abspath(self.path / data))
+        for link in (named, *named.parents):
+            if link.is_symlink() and not link.exists():
+                raise Failure(f"{link} is a link to a missing folder. Is its disk mounted?")
             # Other links, such as that of a home folder, are not changed by deploys.
             is_release = link.is_symlink() and (link.name == CURRENT or link == self.path)
             if is_release and link.resolve() in real.parents:
                 raise Failure(
                     f"{link} is a link, so a deploy that changes it would leave the tasks in"
-                    f" {data} behind. Choose a folder outside of it with --data."
+                    f" {data} behind. {'Move that' if real.exists() else 'Choose a'} folder outside"
+                    " of it, and name it with --data."
                 )
         return real
 

@@ -225,8 +225,8 @@ class _Resizing:
                 return None
             is_late = self.only_remove and time.monotonic() >= deadline
             if is_late or isinstance(error, PermissionDenied):
-                if self.only_remove:
-                    note("Keep the number of pods until the cluster has a leader.")
+                if not isinstance(error, PermissionDenied):
+                    note("Get a majority of the members running first. That may take more pods.")
                 raise error or Failure(f"Members cannot be removed: {reason}. {self.so_far()}")
             self._wait(reason)
 

@@ -228,6 +228,10 @@ def test_the_environment_follows_the_link_in_the_path_of_the_command(tmp_path, m
     (tmp_path / "env").unlink()
     (tmp_path / "env").symlink_to("env-2")
     assert folder.follow(f"{tmp_path}/env-1/bin/python") == f"{tmp_path}/env-2/bin/python"
+    monkeypatch.setattr("sys.executable", f"{tmp_path}/env-1/bin/python3.11")
+    monkeypatch.setenv("PATH", f"{tmp_path}/env-1/bin:/bin")
+    assert folder.python() == f"{tmp_path}/env-2/bin/python"
+    assert folder.variables()["PATH"] == f"{tmp_path}/env-2/bin:/bin"
 
 
 def test_a_release_is_recognised_from_outside(releases, tmp_path, monkeypatch, capfd):
@@ -246,6 +250,13 @@ def test_sighup_is_a_deploy_again_a_while_after_a_logout(monkeypatch):
     assert is_hang_up()
     monkeypatch.setattr(up_module, "HANG_UP_SECS", 0)
     assert not is_hang_up()
+
+
+def test_a_link_to_a_missing_disk_starts_no_empty_broker(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "data").symlink_to("disk/tasks")
+    assert run(["up", "shop:app", "--port=0"]) == 1
+    assert "mounted" in capfd.readouterr().err
 
 
 def test_the_project_keeps_its_own_folder_data(tmp_path, monkeypatch, capfd):
