@@ -18,8 +18,9 @@ from typing import Any
 from unittest import mock
 
 from asgiref.sync import async_to_sync
+from django import conf
 from django.db import DatabaseError, connections
-from django.utils import timezone
+from django.utils import timezone, translation
 
 from taskq.app.application import APP_URL_VARIABLE, App
 from taskq.client.calls.moment import Duration
@@ -172,7 +173,9 @@ def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
     def call(*args: Any, **kwargs: Any) -> Any:
         run = _RunInTest(backend, task, args, kwargs)
         try:
-            with _mended_transactions():
+            # A worker does not have the language and the time zone of the request.
+            language = translation.override(conf.settings.LANGUAGE_CODE)
+            with language, timezone.override(None), _mended_transactions():
                 value = task.func(*run.begin(), *args, **kwargs)
                 if inspect.iscoroutine(value):
                     value = async_to_sync(_awaited)(value)

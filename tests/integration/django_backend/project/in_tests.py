@@ -9,6 +9,7 @@ import pytest
 from asgiref.sync import sync_to_async
 from django.db import connection, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
+from django.utils import timezone, translation
 from shop.tasks import task
 
 import taskq
@@ -62,11 +63,24 @@ def bad_query():
         sql("select * from missing")
 
 
+@task
+def surroundings():
+    return [translation.get_language(), timezone.get_current_timezone_name()]
+
+
 class Runs:
     def setUp(self):
         sql("create table notes (text)")
         self.addCleanup(sql, "drop table notes")
         self.broker = self.enterContext(DjangoBroker())
+
+    def test_a_task_has_the_language_and_the_zone_of_a_worker(self):
+        with translation.override("de"), timezone.override("Asia/Tokyo"):
+            result = surroundings.enqueue()
+            self.broker.run()
+            assert translation.get_language() == "de"
+        result.refresh()
+        assert result.return_value == ["en-us", timezone.get_default_timezone_name()]
 
     def test_tasks_of_tasks_run_but_not_after_a_rollback(self):
         with transaction.atomic():
