@@ -55,13 +55,14 @@ def order(number: int, item: str, price: Decimal) -> str:
     with taskq.shield():  # a cancel waits until we know whether the customer has paid
         payment = taskq.step("charge", charge, number, price)
     try:
-        if price > APPROVAL_LIMIT:
+        # A step, so that a new limit does not change orders that wait. It also heeds a cancel.
+        if taskq.step("needs approval", lambda: price > APPROVAL_LIMIT):
             decision = decided.wait(timeout=timedelta(days=3))
             if not decision.approved:
                 raise RejectedError(f"rejected by {decision.by}")
         with taskq.shield():  # too late to cancel
             parcel = ship.submit(number, item).result()
-    except (RejectedError, TimeoutError, taskq.TaskFailed) as error:
+    except (RejectedError, TimeoutError, taskq.TaskFailed, taskq.TaskCancelled) as error:
         taskq.step("refund", refund, payment)
         return f"refunded: {str(error).splitlines()[0]}"
     except taskq.CancelRequested:

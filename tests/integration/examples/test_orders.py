@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import runpy
 import sqlite3
+import sys
 from contextlib import closing
+from decimal import Decimal
+from unittest.mock import Mock
 
 import pytest
 
 import taskq
-from tests.integration.examples.conftest import Example
+from taskq.testing import Broker
+from tests.integration.examples.conftest import EXAMPLES, Example
 from tests.waiting import until
 
 LEDGER = """\
@@ -71,3 +76,17 @@ def test_every_order_ends_right(example: Example) -> None:
         assert b"there is no unicorn left" in client.result(ids[2])
         assert "cancel" in counter("wait 5", code=1)
     assert example.run(example.command("python counter.py ledger"))[0] == LEDGER
+
+
+def test_a_cancel_during_the_charge_stops_a_small_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    services = Mock(SoldOutError=KeyError, Payment=int)
+    services.charge = lambda *_: handle.cancel() and 7
+    monkeypatch.setitem(sys.modules, "services", services)
+    with Broker() as broker:
+        monkeypatch.setenv("TASKQ_URL", broker.url)
+        shop = runpy.run_path(str(EXAMPLES / "orders/orders.py"), run_name="orders")
+        with shop["app"] as app:
+            handle = shop["order"].submit(1, "book", Decimal(5))
+            broker.run(app)
+            assert handle.status().state.name == "CANCELLED"
+    assert [name for name, *_ in services.method_calls] == ["refund"]
