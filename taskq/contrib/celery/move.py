@@ -23,7 +23,7 @@ from kombu.exceptions import KombuError
 from taskq.client.blocking import Client
 from taskq.commands import DescribeTask
 from taskq.contrib.celery.envelope import HEADER, unpack
-from taskq.errors import TaskqError
+from taskq.errors import RequestRefused, TaskqError
 from taskq.limits import FRAME_SIZE_MAX
 
 # What a message keeps. Other properties belong to the broker that had it.
@@ -40,26 +40,34 @@ def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> i
     # Delayed tasks first: one that becomes ready meanwhile is found among the others.
     for found in (_delayed(source, queue), _ready(source, queue)):
         for message, remove in found:
-            properties = message.properties
-            headers = dict(message.headers)
-            # kombu has unpacked the body, unless that failed.
-            compression = None if message.errors else headers.pop("compression", None)
-            producer.publish(
-                message.body,
-                exchange="",
-                routing_key=queue.name,
-                headers=headers,
-                content_type=message.content_type,
-                content_encoding=message.content_encoding,
-                compression=compression,
-                priority=properties.get("priority") or 0,
-                **{name: properties[name] for name in _PROPERTIES if properties.get(name)},
-            )
+            try:
+                _publish(producer, message, queue.name)
+            except RequestRefused as error:
+                task = f"{message.headers.get('task')} {message.headers.get('id')}"
+                raise TaskqError(f"{task} in the queue {queue.name}: {error}") from error
             remove()
             count += 1
             if stop.is_set():
                 return count
     return count
+
+
+def _publish(producer: Any, message: Any, queue: str) -> None:
+    properties = message.properties
+    headers = dict(message.headers)
+    # kombu has unpacked the body, unless that failed.
+    compression = None if message.errors else headers.pop("compression", None)
+    producer.publish(
+        message.body,
+        exchange="",
+        routing_key=queue,
+        headers=headers,
+        content_type=message.content_type,
+        content_encoding=message.content_encoding,
+        compression=compression,
+        priority=properties.get("priority") or 0,
+        **{name: properties[name] for name in _PROPERTIES if properties.get(name)},
+    )
 
 
 def _ready(source: Any, queue: Any) -> Found:

@@ -27,6 +27,7 @@ from taskq.contrib.celery.location import (
     locate,
     masked,
     read_options,
+    request_timeout,
     split_key,
     wait_for,
     with_key,
@@ -91,6 +92,8 @@ class Transport(virtual.Transport):
             self.session = Session(location, options, self.client.connect_timeout)
             self._is_closed = False
         seconds = self.session.connect_seconds
+        if internals.is_worker():  # a pool process connects when a task first sends another
+            seconds = request_timeout(seconds)
         wait_for(_reach_leader(self.session.location, seconds), seconds)
         _open.add(self)
         return self
