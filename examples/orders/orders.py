@@ -40,7 +40,8 @@ def charge(number: int, price: Decimal) -> services.Payment:
 
 
 def refund(payment: services.Payment) -> None:
-    services.refund(payment, taskq.current_task().step_key)
+    # Not the step's key, which changes at a redrive: a payment is refunded at most once.
+    services.refund(payment, f"refund {payment.id}")
 
 
 @app.task(max_retries=10, give_up_on=services.SoldOutError)

@@ -6,6 +6,7 @@ import runpy
 import sqlite3
 import sys
 from contextlib import closing
+from dataclasses import dataclass
 from decimal import Decimal
 from unittest.mock import Mock
 
@@ -78,9 +79,14 @@ def test_every_order_ends_right(example: Example) -> None:
     assert example.run(example.command("python counter.py ledger"))[0] == LEDGER
 
 
+@dataclass
+class Payment:
+    id: int
+
+
 def test_a_cancel_during_the_charge_stops_a_small_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    services = Mock(SoldOutError=KeyError, Payment=int)
-    services.charge = lambda *_: handle.cancel() and 7
+    services = Mock(SoldOutError=KeyError, Payment=Payment)
+    services.charge = lambda *_: handle.cancel() and Payment(7)
     monkeypatch.setitem(sys.modules, "services", services)
     with Broker() as broker:
         monkeypatch.setenv("TASKQ_URL", broker.url)
