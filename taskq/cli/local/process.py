@@ -44,7 +44,8 @@ BROKER_MODULES = {
 # Where the package taskq is.
 _ROOT = str(Path(__file__).parents[3])
 _BOOT = (
-    "import sys, json; keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
+    "import sys, json; "
+    "keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
     "sys.path[:] = sys.path * keeps + path; from taskq.cli.local import child; "
     "getattr(child, entry)(parent, arguments, scratch)"
 )
