@@ -101,7 +101,7 @@ def tell_crash(backend: Backend, run: Current, error: BaseException) -> None:
             _send_finished(backend, backend.get_result(str(run.id)), error)
 
     has_crashed = isinstance(error, ChildProcessError) and error.__traceback__ is None
-    if has_crashed and has_receivers("task_finished"):
+    if has_crashed:
         _when_stored(backend.client, run, send)
 
 
@@ -182,7 +182,8 @@ class DjangoRun:
         """Sees to it that `task_finished` is sent, unless the task runs again."""
         close_old_connections()
         send = functools.partial(self._send, error, value)
-        if has_receivers("task_finished"):
+        # Django's log of a failure may send a mail, which must not hold up the outcome.
+        if error is not None or has_receivers("task_finished"):
             _when_stored(self._backend.client, self._run, send)
         else:
             send(None)  # only for Django's log, which is not worth a request

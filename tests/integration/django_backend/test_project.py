@@ -76,6 +76,23 @@ def in_project(folder: Path, broker: Broker, *arguments: str) -> None:
 
 
 @pytest.mark.slow
+def test_django_logs_a_crash_without_any_receiver(tmp_path: Path, broker: Broker) -> None:
+    project = shutil.copytree(Path(__file__).parent / "project", tmp_path / "project")
+    tasks = project / "shop/tasks.py"
+    tasks.write_text(tasks.read_text().replace("signals.task_finished.connect(write_down)", ""))
+    enqueue = "from shop.tasks import crash; crash.enqueue()"
+    in_project(project, broker, "manage.py", "shell", "-c", enqueue)
+    command = [PYTHON, "manage.py", "taskq_worker", "--concurrency=1"]
+    variables = {"SHOP_URL": broker.url, "DJANGO_SETTINGS_MODULE": "settings"}
+    worker = Started(command, project, os.environ | variables)
+    try:
+        worker.printed("state=FAILED")
+        worker.stop()
+    finally:
+        worker.end()
+
+
+@pytest.mark.slow
 def test_the_tests_of_a_project_leave_its_cluster_alone(tmp_path: Path, broker: Broker) -> None:
     project = shutil.copytree(Path(__file__).parent / "project", tmp_path / "project")
     in_project(project, broker, "manage.py", "test", "in_tests")
