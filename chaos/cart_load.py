@@ -1,7 +1,7 @@
 """Carts that others talk to, and the catalogue. The simulator and live clusters run it.
 
 Senders add items with `start`, and repeat them. A cart answers each with its place, and ends when
-it is idle or full. Half of the carts keep a slot of one lane until their end.
+it is idle or full. Some carts keep a slot of one lane until their end.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 import taskq
-from chaos.workflows.worker import Ask, Life, Worker
+from chaos.workflows.worker import Ask, Life, Worker, told
 from taskq.commands import ListTasks, QueryStatus, RedriveDead
 from taskq.errors import ErrorCode, NotFound
 from taskq.messages.catalogue import Function, GetFunction, PublishFunctions
@@ -112,7 +112,7 @@ class CartLoad:
         if self._items[found].setdefault(place, item) != item:
             self._violate(f"carts: {item} has the place of {self._items[found][place]}")
         least = max(place, self._sizes.get(found, 0))
-        values = _told(await ask(ReadValues(found))).values
+        values = (await told(ask, ReadValues(found))).values
         size = int(values[0].value) if values else 0
         if size < least:
             self._violate(f"carts: the size of {found.hex()} was {least}, and is {size}")
@@ -123,7 +123,7 @@ class CartLoad:
         """Publishes, and redrives carts whose workers have crashed too often. Then it judges."""
         for turn in itertools.count():
             dead, *others = [
-                _told(await ask(ListTasks(QUEUE, state=state))).tasks
+                (await told(ask, ListTasks(QUEUE, state=state))).tasks
                 for state in (TaskState.DEAD, *_OPEN, *_OPEN)  # a cart may change between two
             ]
             if dead:
@@ -140,17 +140,20 @@ class CartLoad:
     async def _publish(self, ask: Ask, chance: random.Random, turn: int) -> None:
         function = Function(QUEUE, "cart", "shop", json.dumps({"turn": turn}).encode())
         digest = chance.randbytes(32)
-        _told(await ask(PublishFunctions(QUEUE, digest, [function], force=True)))
+        await told(ask, PublishFunctions(QUEUE, digest, [function], force=True))
         if (kept := await ask(GetFunction(QUEUE, "cart"))) != function:
             self._violate(f"carts: {function} was published, and the catalogue has {kept}")
 
     async def _judge(self, ask: Ask, found: bytes, items: dict[int, str]) -> None:
-        view = await ask(QueryStatus(found))
-        if isinstance(view, NotFound) and not self._are_kept:
+        try:
+            view = await told(ask, QueryStatus(found))
+        except NotFound:
+            if self._are_kept:
+                raise
             return
-        while _told(view).state != TaskState.COMPLETED:
+        while view.state != TaskState.COMPLETED:
             await asyncio.sleep(LOOK_SECS)
-            view = await ask(QueryStatus(found))
+            view = await told(ask, QueryStatus(found))
         kept = dict(enumerate(json.loads(view.result), 1))
         if not (kept == items if self._are_all_answered else items.items() <= kept.items()):
             self._violate(f"carts: {found.hex()} has answered {items}, and ends with {kept}")
@@ -169,11 +172,13 @@ def _signal(user: int, chance: random.Random) -> Deliver:
 
 async def _deliver(ask: Ask, signal: Deliver) -> bytes:
     """Returns the receiver. It waits for room, and for the redrive of a dead cart."""
-    not_yet = (ErrorCode.QUEUE_FULL, ErrorCode.WRONG_STATE)
-    while getattr(reply := await ask(signal), "code", None) in not_yet:  # noqa: ASYNC110
+    while True:
+        try:
+            return bytes((await told(ask, signal)).task_id)
+        except taskq.TaskqError as error:
+            if getattr(error, "code", None) not in (ErrorCode.QUEUE_FULL, ErrorCode.WRONG_STATE):
+                raise
         await asyncio.sleep(LOOK_SECS)
-    receiver: bytes = _told(reply).task_id
-    return receiver
 
 
 async def _answer(ask: Ask, signal: Deliver, receiver: bytes) -> Answer:
@@ -181,14 +186,8 @@ async def _answer(ask: Ask, signal: Deliver, receiver: bytes) -> Answer:
     answer = Answer(receiver)
     while answer.outcome in ("", RECEIVER_DEAD):
         await asyncio.sleep(LOOK_SECS if answer.outcome else 0)
-        answer = _told(await ask(ReadAnswer(answer.task_id, signal.name, signal.key, 500)))
+        answer = await told(ask, ReadAnswer(answer.task_id, signal.name, signal.key, 500))
     return answer
-
-
-def _told(reply: Any) -> Any:
-    if isinstance(reply, Exception):
-        raise reply
-    return reply
 
 
 class _ValueWorker(Worker):

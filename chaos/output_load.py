@@ -12,9 +12,8 @@ import itertools
 import random
 from collections import defaultdict
 from collections.abc import Callable
-from typing import Any
 
-from chaos.workflows.worker import Ask
+from chaos.workflows.worker import Ask, told
 from taskq import Again, Gap, Piece
 from taskq.client.output import Follower
 from taskq.commands import ClaimTask, DeregisterWorker, Nack, QueryStatus, SubmitTask, TaskResult
@@ -53,7 +52,7 @@ class OutputLoad:
             task_id, name = chance.randbytes(16), chance.choice(("plain", "steps"))
             self.unfinished.append(task_id)
             try:
-                await _told(ask, SubmitTask(task_id, QUEUE, name, max_retries=100, backoff_ms=1))
+                await told(ask, SubmitTask(task_id, QUEUE, name, max_retries=100, backoff_ms=1))
                 await self._judge(ask, task_id, *await self._follow(ask, chance, task_id))
             except NotFound:
                 if self._are_kept:
@@ -68,7 +67,7 @@ class OutputLoad:
         follower, number, has_gap = Follower(task_id), 0, False
         pieces: defaultdict[str, list[str]] = defaultdict(list)
         while not follower.is_over:
-            for item in follower.take(await _told(ask, follower.request(WAIT_MS))):
+            for item in follower.take(await told(ask, follower.request(WAIT_MS))):
                 assert isinstance(item, Piece | Again | Gap)
                 self._note(f"output {type(item).__name__.lower()}")
                 has_gap |= isinstance(item, Gap)
@@ -87,8 +86,8 @@ class OutputLoad:
     async def _judge(
         self, ask: Ask, task_id: bytes, pieces: dict[str, list[str]], has_gap: bool
     ) -> None:
-        ends = {one.name: one.value for one in (await _told(ask, ReadSteps(task_id))).steps}
-        if result := (await _told(ask, QueryStatus(task_id))).result:
+        ends = {one.name: one.value for one in (await told(ask, ReadSteps(task_id))).steps}
+        if result := (await told(ask, QueryStatus(task_id))).result:
             ends[""] = result
         for step, end in ends.items():
             token, count = map(int, end.split())
@@ -104,7 +103,7 @@ class OutputLoad:
             if not (self._goes_on or self.unfinished):
                 break
             claim = ClaimTask(worker, number, number, [QUEUE], 1, WAIT_MS, LEASE_MS)
-            for task in (await _told(ask, claim)).tasks:
+            for task in (await told(ask, claim)).tasks:
                 self.tokens.append(task.token)
                 await _Run(ask, chance, task.task_id, task.token).go(task.name != "plain")
         await ask(DeregisterWorker(worker))
@@ -155,11 +154,3 @@ class _Run:
 
 def _piece(token: int, step: str, number: int) -> str:
     return f"{token} {step} {number}"
-
-
-async def _told(ask: Ask, request: Any) -> Any:
-    """The reply. Raises what it was refused with."""
-    reply = await ask(request)
-    if isinstance(reply, Exception):
-        raise reply
-    return reply

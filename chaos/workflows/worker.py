@@ -40,6 +40,14 @@ Ask = Callable[[Any], Awaitable[Any]]
 Life = Callable[[Ask, random.Random], Coroutine[Any, Any, None]]
 
 
+async def told(ask: Ask, request: Any) -> Any:
+    """The reply. Raises what it was refused with."""
+    reply = await ask(request)
+    if isinstance(reply, Exception):
+        raise reply
+    return reply
+
+
 class Worker:
     """One run at a time, and one request at a time. `tokens` has those of all its runs."""
 

@@ -22,6 +22,7 @@ from taskq.cli.command import Failure
 from taskq.cli.install import install_command
 from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.terminal.quantity import list_text
+from taskq.compiled.choice import ROOT
 
 # A node checks its folder before it serves. That takes a while for a large one.
 READY_TIMEOUT_SECS = 120.0
@@ -41,8 +42,6 @@ BROKER_MODULES = {
     "prometheus-client": "prometheus_client",
 }
 
-# Where the package taskq is.
-_ROOT = str(Path(__file__).parents[3])
 _BOOT = (
     "import sys, json; "
     "keeps, path, entry, parent, arguments, scratch = json.loads(sys.argv.pop()); "
@@ -81,7 +80,7 @@ class ChildProcess:
         self.log = log
         self.python = folder.python() if folder else sys.executable
         # A deploy may add packages, so the child then finds its own module path.
-        path = [folder.follow(_ROOT)] if folder else sys.path
+        path = [folder.follow(ROOT)] if folder else sys.path
         boot = [bool(folder), path, entry, os.getpid(), list(arguments), str(scratch or "")]
         with contextlib.ExitStack() as open_files:
             stream: IO[bytes] | None = None
