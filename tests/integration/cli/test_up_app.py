@@ -203,7 +203,9 @@ def releases(tmp_path, monkeypatch):
 def test_tasks_are_not_put_into_a_release(releases, link, folder, has_pwd, words, capfd):
     releases(link, folder, has_pwd=has_pwd)
     assert run(["up", "shop:app", "--port=0", *words]) == 1
-    assert f"{link} is a link" in capfd.readouterr().err
+    error = capfd.readouterr().err
+    assert f"{link} is a link" in error
+    assert "with --data" in error
 
 
 @pytest.mark.parametrize(("link", "has_pwd"), [("home", True), ("current", False)])
