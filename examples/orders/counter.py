@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import sys
 from decimal import Decimal
+from uuid import NAMESPACE_URL, uuid5
 
 import services
 from orders import Decision, app, decided, order
@@ -20,16 +21,15 @@ import taskq
 
 
 def find(number: str) -> taskq.Handle[str]:
-    """The latest workflow of an order, by its tag."""
-    for found in app.client.search(tag=f"number:{number}", name=order.name, limit=1):
-        return app.handle(found.id)
-    raise SystemExit(f"There is no order {number}.")
+    """The workflow of an order. Its id follows from the number, so a second click places none."""
+    return app.handle(uuid5(NAMESPACE_URL, f"order {int(number)}"))
 
 
 def main(words: list[str]) -> None:
     match words:
         case ["place", number, item, price]:
-            print(order.submit(int(number), item, Decimal(price)).id)
+            place = order.options(task_id=find(number).id)
+            print(place.submit(int(number), item, Decimal(price)).id)
         case ["approve" | "reject" as verb, number, name]:
             # With a key, a second click counts as the first.
             decided.send(find(number), Decision(name, verb == "approve"), key=name)

@@ -50,7 +50,7 @@ def ship(number: int, item: str) -> str:
     return services.ship(number, item, str(taskq.current_task().id))
 
 
-@app.workflow(unique=["number"], tags=["number"])
+@app.workflow(tags=["number"])
 def order(number: int, item: str, price: Decimal) -> str:
     """Returns what has become of the order."""
     with taskq.shield():  # a cancel waits until we know whether the customer has paid

@@ -23,7 +23,7 @@ from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.messages.steps import SEPARATOR, LoadSteps, PutSteps, Step, StepPage, StepsStored, Wait
 from taskq.workflows.call import WorkflowCall
 from taskq.workflows.runs.errors import Suspended, causes
-from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMER, UNTYPED_STEP, WAIT
+from taskq.workflows.runs.history import CHILD, FIRST, OK, STEP, TIMEOUT, TIMER, UNTYPED_STEP, WAIT
 from taskq.workflows.runs.host import Done, Host
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.run import Run
@@ -297,4 +297,6 @@ def _inserted(new: _New, old: str) -> Finding:
 
 
 def _title(step: _New | Step) -> str:
+    if step.kind == TIMER and step.name.endswith(TIMEOUT):
+        return f"wait {step.name.removesuffix(TIMEOUT)!r}"
     return f"{_WORDS.get(step.kind, 'step')} {step.name!r}"

@@ -32,7 +32,7 @@ from taskq.client.features.actions import purge as purge_all
 from taskq.client.features.search import FoundTask, TaskCount
 from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
-from taskq.messages.actions import LEVEL, Action, SkipReason
+from taskq.messages.actions import HANDLED, LEVEL, Action, SkipReason
 
 INEXACT = "The number may be too low: an answer was lost, and its request was sent again."
 
@@ -40,6 +40,8 @@ _WAITING = ("scheduled", "ready", "retrying")
 _ENDED = ("completed", "dead", "cancelled", "expired")
 # Tasks of a filter that were skipped for these reasons no longer are what the question named.
 _MOVED = {SkipReason.CHANGED, SkipReason.NOT_FOUND, SkipReason.WRONG_STATE, SkipReason.RUNNING}
+# Children of a filter that were skipped for these reasons are no errors.
+_OF_PARENT = {SkipReason.LEFT_TO_PARENT, SkipReason.HANDLED}
 # Refusals that concern one task, and say nothing about the others.
 _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND.value,
@@ -109,7 +111,7 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
         request = partial(_redrive_from, client, from_step, listed)
         outcome = _in_chunks(REDRIVE, list(listed), request, 1)
-        if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT, SkipReason.CHANGED}:
+        if outcome.skipped.keys() <= {*_OF_PARENT, SkipReason.CHANGED}:
             outcome.errors.clear()  # as without a step, these are no errors
         return outcome
     if task_ids is not None and tasks.only_dead:
@@ -129,6 +131,8 @@ def _redrive_from(
             if now.parent in listed:  # its work would be done twice
                 text = f"task {task_id} is left to its parent"
                 return [RequestRefused(SkipReason.LEFT_TO_PARENT.value, text)]
+            if HANDLED in now.reason:
+                return [RequestRefused(SkipReason.HANDLED.value, f"task {task_id}{HANDLED}")]
             if (now.state, now.ended_at, now.attempt) != (was.state, was.ended_at, was.attempt):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]
@@ -345,7 +349,7 @@ def _on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
             outcome.stopping -= twice
     # A task that has only changed since the count is no error.
     outcome.skipped = Counter({why: n for why, n in outcome.skipped.items() if why not in _MOVED})
-    if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
+    if outcome.skipped.keys() <= _OF_PARENT:
         outcome.errors = {}
     if outcome.exact and (rest := outcome.selected - outcome.done - outcome.skipped.total()) > 0:
         outcome.skipped[SkipReason.CHANGED.value] = rest

@@ -42,7 +42,8 @@ class ActionResult:
 
     - `done`: tasks that it was carried out on. `stopping` of them run and were asked to stop.
     - `skipped`: how many selected tasks it left as they are, by reason: not_found, wrong_state,
-      running, changed, key_held, no_arguments, left_to_parent. A later version may add reasons.
+      running, changed, key_held, no_arguments, left_to_parent, handled. A later version may add
+      reasons.
     - `errors`: a sentence for each skipped task. For a filter it has only the first 1,000.
     - `seen`: tasks that were examined.
     - `exact`: false if an answer was lost, as when the leader fails. The tasks of that request are
@@ -195,7 +196,8 @@ async def cancel(
 ) -> CancelStatus:
     """Cancels a waiting task at once. Asks a running task to stop; with `force` its run no
     longer counts, and the task is cancelled at once. A workflow that has begun is asked to stop
-    in every state; `force` ends it and its children without running code. Raises NotFound."""
+    in every state, and a dead one stops when it is redriven; `force` ends an unfinished one and its
+    children without running code. Raises NotFound."""
     reply = await self.call(CancelTask(task_id_bytes(task_id), force), timeout)
     return CancelStatus(TaskState(reply.state), reply.requested)
 

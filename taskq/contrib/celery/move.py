@@ -13,6 +13,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 from typing import Any
 
 import click
@@ -23,7 +24,7 @@ from kombu.exceptions import KombuError
 from taskq.client.blocking import Client
 from taskq.commands import DescribeTask
 from taskq.contrib.celery.envelope import HEADER, unpack
-from taskq.errors import RequestRefused, TaskqError
+from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.limits import FRAME_SIZE_MAX
 
 # What a message keeps. Other properties belong to the broker that had it.
@@ -35,20 +36,26 @@ Found = Iterator[tuple[Any, Callable[[], Any]]]
 
 def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> int:
     """Moves what a queue holds now between two of kombu's connections; returns how many."""
-    producer, count = target.Producer(), 0
+    producer, count, too_large = target.Producer(), 0, []
     queue(producer.channel).declare()
     # Delayed tasks first: one that becomes ready meanwhile is found among the others.
-    for found in (_delayed(source, queue), _ready(source, queue)):
-        for message, remove in found:
-            try:
-                _publish(producer, message, queue.name)
-            except RequestRefused as error:
-                task = f"{message.headers.get('task')} {message.headers.get('id')}"
-                raise TaskqError(f"{task} in the queue {queue.name}: {error}") from error
+    for message, remove in chain(_delayed(source, queue), _ready(source, queue)):
+        try:
+            _publish(producer, message, queue.name)
+        except RequestRefused as error:
+            if error.code != ErrorCode.PAYLOAD_TOO_LARGE:
+                raise
+            task = f"{message.headers.get('task')} {message.headers.get('id')}"
+            click.echo(f"{task} stays in the queue {queue.name}: {error}", err=True)
+            too_large.append(message)
+        else:
             remove()
             count += 1
-            if stop.is_set():
-                return count
+        if stop.is_set():
+            break
+    for message in too_large:  # only now, or they would be read again
+        if message.delivery_tag:
+            message.requeue()
     return count
 
 
@@ -106,7 +113,25 @@ def _left(source: Any, queues: list[Any]) -> int:
     held = 0
     if kind == "redis":  # kombu puts its prefix only before the commands that it uses itself
         held = channel.client.hlen(channel.global_keyprefix + channel.unacked_key)
+        if held:
+            advice = "Stop them, or add --unacked if they were killed."
+            click.echo(f"Workers hold {held} of the tasks. {advice}", err=True)
     return int(held + sum(queue(channel).queue_declare().message_count for queue in queues))
+
+
+def _note_other_queues(source: Any, queues: list[Any]) -> None:
+    """Names queues on Redis that have tasks, and were not moved. They may be another app's."""
+    channel = source.default_channel
+    with channel.conn_or_acquire() as client:
+        prefix = channel.global_keyprefix + channel.keyprefix_queue % ""
+        exchanges = [key.decode().removeprefix(prefix) for key in client.scan_iter(f"{prefix}*")]
+    # Events and remote control have queues, too.
+    tables = [
+        channel.get_table(one) for one in exchanges if not one.endswith((".pidbox", "celeryev"))
+    ]
+    others = {row[-1] for table in tables for row in table} - {queue.name for queue in queues}
+    if waiting := ",".join(sorted(name for name in others if channel._size(name))):
+        click.echo(f"Other queues have tasks, too. To move them, add -Q {waiting}", err=True)
 
 
 def _restore_unacknowledged(source: Any) -> None:
@@ -175,6 +200,8 @@ def main(
                 if not as_json:
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
             left = _left(source, queues)
+            if source.transport.driver_type == "redis" and not names:
+                _note_other_queues(source, queues)
     except errors as error:
         raise click.ClickException(
             f"{error}\nNo task was lost. Run the command again to continue."

@@ -165,10 +165,11 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
 
 
 def _cancel_dead(state: State, task: Task) -> None:
-    """A parent that has waited for the task's redrive gets its death, also in an ask. A later
-    redrive runs the task's undo, and not its work."""
-    if not give_up(state, task):
+    """A later redrive runs the task's undo, and not its work. A parent that has waited for that
+    redrive gets the task's death, and so do those that have asked it."""
+    if state.lacks(levels.CANCEL_OF_DEAD):
         return
+    give_up(state, task)
     if task.steps & BEGUN:
         waking.store_cancel(state, task)
     if (head := state.memory(Workflows).head_of(state, task)).has_askers:

@@ -37,6 +37,8 @@ MARK_ERROR: Final = "TypeError"
 NOTE: Final = StepKind.NOTE.value
 
 PATCHED: Final = f"{SEPARATOR}(patched)"
+# Ends the name of the timer of a wait.
+TIMEOUT: Final = f"{SEPARATOR}timeout"
 
 # Later than the number of any result: the place in the order of a step that has not run yet.
 LAST: Final = sys.maxsize

@@ -19,7 +19,7 @@ from taskq.limits import DURATION_MS_MAX, NOTE_SIZE_MAX
 from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
 from taskq.text.waiting_text import waits_in
 from taskq.workflows.runs.cancel import Shield
-from taskq.workflows.runs.history import BACKOFF, CHILD, OK, SIGNAL, TIMER
+from taskq.workflows.runs.history import BACKOFF, CHILD, OK, SIGNAL, TIMEOUT, TIMER
 from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.results import signal_value
 
@@ -202,7 +202,7 @@ class Choice(_Timed):
         self.shield = Shield.WORK if signal is None else Shield.ALL
         self.timer, self._unstarted = "", None
         if timeout is not None:
-            self.timer = f"{name}{SEPARATOR}timeout"
+            self.timer = name + TIMEOUT
             if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 

@@ -40,6 +40,7 @@ from taskq.workflows.runs.history import (
     RETRY_TIMER,
     SIGNAL,
     STEP,
+    TIMEOUT,
     TIMER,
     UNTYPED_STEP,
     WAIT,
@@ -52,7 +53,6 @@ SLEEP, ASK = "sleep", "ask"
 _UNREAD, _ANSWERED, _NOT_ANSWERED = "unread", "answered", "not answered"
 # The state of a signal that another entry shows.
 _MERGED = "merged"
-_TIMEOUT = f"{SEPARATOR}timeout"
 # The end of the name of a step that takes or answers the signal with this number.
 _OF_SIGNAL = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
 # The same for the timer of a loop or of an ask.
@@ -258,8 +258,8 @@ def _entry(step: StepStatus) -> Entry:
     text = ": ".join(filter(None, (step.error_type, first_line(step.error)))) or value_text(step)
     if kind == CHILD:
         state = _state_of_child(step, state)
-    elif kind == TIMER and name.endswith(_TIMEOUT):
-        name, kind = name.removesuffix(_TIMEOUT), WAIT
+    elif kind == TIMER and name.endswith(TIMEOUT):
+        name, kind = name.removesuffix(TIMEOUT), WAIT
         state = TIMED_OUT if state == COMPLETED else state
     elif kind == TIMER and (retry := RETRY_TIMER.search(name)):
         name, kind, text = name[: retry.start()], BACKOFF, f"before retry {retry[1]}"

@@ -247,6 +247,19 @@ def test_moving_there_and_back(
     assert (waiting.headers["celery-id"], waiting.due_at) == (delayed.id, eta)
 
 
+def test_a_task_that_is_too_large_does_not_stop_a_move(
+    app: Any, connection: Any, prefix: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    from taskq.contrib.celery.move import move_queue
+
+    with app.connection_for_write("memory://") as old:
+        for name, size in (("a", 1), ("b", 2**21), ("c", 1)):
+            app.send_task(name, ["x" * size], queue=prefix, connection=old)
+        assert move_queue(old, connection, app.amqp.queues[prefix], threading.Event()) == 2
+        assert (names(take(old, prefix)), names(take(connection, prefix))) == ("b", "ac")
+    assert capsys.readouterr().err.startswith("b ")
+
+
 def test_without_a_prefetch_count_one_message_is_taken_when_asked_for(
     app: Any, connection: Any
 ) -> None:

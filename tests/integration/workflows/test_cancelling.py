@@ -149,6 +149,27 @@ def test_a_shielded_child_that_waits_is_not_cancelled(app, broker, work):
     assert (state_of(handle), set(seen)) == ("CANCELLED", {"refunded"})
 
 
+def test_a_dead_workflow_keeps_its_cancel_for_a_redrive(app, work, effects):
+    labels = []
+
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            taskq.step("charge", effects.append, "charge")
+            taskq.step("ship", lambda: effects.append(labels.pop()))
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    assert handle.cancel().state.name == state_of(handle) == "DEAD"
+    labels.append("label")
+    assert app.client.redrive([handle.id]) == [None]
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["charge", "refund"])
+
+
 def test_a_failed_undo_is_a_dead_letter_in_spite_of_a_cancel(app, broker, work):
     @app.workflow(max_retries=0)
     def order():

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from taskq import App, step
+from cluster.gateway.page import actions as page
+from taskq import App, TaskFailed, step
 from taskq.testing import Broker
 from tests.unit.cli.documented import check
 from tests.unit.cli.tasks.made import dead
+from tests.unit.gateway.page.rig import asker_of
 
 
 @pytest.fixture
@@ -81,3 +84,45 @@ def test_a_child_is_left_to_its_parent_if_the_filter_has_both(broker: Broker, ta
         outcome = taskq("redrive", "--all", "--yes", "--from-start", "--json")
     said = json.loads(outcome.stdout)
     assert (outcome.exit_code, said["skipped"]) == (0, {"left_to_parent": 1})
+
+
+@pytest.fixture
+def shipment(broker: Broker) -> str:
+    """The id of a dead child, whose order was refunded."""
+    with App(broker.url) as app:
+        ship = app.task(name="ship", max_retries=0)(lambda: 1 / 0)
+
+        @app.workflow
+        def order() -> None:
+            try:
+                ship.submit().result()
+            except TaskFailed:
+                step("refund", list)
+
+        order.submit()
+        broker.run(app)
+        return str(next(app.client.dead()).id)
+
+
+@pytest.mark.parametrize(
+    "command", ["dead redrive --all", "redrive --all --yes", "redrive --all --yes --from-start"]
+)
+def test_only_its_id_redrives_the_child_of_a_refunded_order(
+    command: str, shipment: str, taskq: Any
+) -> None:
+    outcome = taskq(*command.split())
+    assert (outcome.exit_code, outcome.stdout) == (0, "0 tasks redriven.\n")
+    assert "Only a redrive by id" in outcome.stderr
+    assert taskq("dead", "redrive", shipment).stdout == "1 task redriven.\n"
+
+
+@pytest.mark.usefixtures("shipment")
+def test_the_page_leaves_that_child_out_of_its_group(broker: Broker) -> None:
+    async def retry_and_delete() -> list[dict[str, Any]]:
+        async with broker.async_client() as client:
+            (group,) = (await client.failures()).groups
+            asked = {"group": ["ship", group.error, group.message], "until": 2**50}
+            return [await act(asker_of(client), asked) for act in (page.redrive, page.delete)]
+
+    retried, deleted = asyncio.run(retry_and_delete())
+    assert (retried["done"], retried["skipped"][0][1], deleted["done"]) == (0, 1, 1)
