@@ -145,8 +145,6 @@ INTERRUPTED_OUTPUT = 4
 VALUES = 4
 # A dead child cannot be redriven once a redrive of its parent has dropped its step.
 REPLACED_CHILDREN = 4
-# A run can mark a dead child whose failure it has handled (`StepKind.HANDLED`).
-HANDLED_CHILDREN = 4
 # A dead workflow keeps a cancel for its redrive.
 CANCEL_OF_DEAD = 4
 # Workers have a release, and their names are kept after they have gone.

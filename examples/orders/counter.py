@@ -34,7 +34,7 @@ def main(words: list[str]) -> None:
             # With a key, a second click counts as the first.
             decided.send(find(number), Decision(name, verb == "approve"), key=name)
         case ["cancel", number]:
-            find(number).cancel()
+            print("cancelling" if find(number).cancel().requested else "not running")
         case ["wait", number]:
             print(find(number).result())
         case ["ledger"]:
@@ -47,5 +47,7 @@ def main(words: list[str]) -> None:
 if __name__ == "__main__":
     try:
         main(sys.argv[1:])
+    except taskq.NotFound:
+        raise SystemExit(f"There is no open order {sys.argv[2]}.") from None
     except taskq.TaskqError as error:
         raise SystemExit(str(error)) from None

@@ -40,7 +40,9 @@ def refund(payment: Payment, key: str) -> None:
 
 
 def ship(order: int, item: str, key: str) -> str:
-    """Returns the number of the parcel."""
+    """Returns the number of the parcel. A dead shipment may be redriven after the refund."""
+    if any(number == order and event.startswith("refunded") for number, event in events()):
+        return "none"
     if item in SOLD_OUT:
         raise SoldOutError(f"there is no {item} left")
     return f"P-{_record(order, f'shipped {item}', key):04}"

@@ -56,7 +56,10 @@ def parse_target(text: str) -> Target:
     if module and name and not (is_path or module.startswith(".") or {*name} & {":", "("}):
         return Target(module, name)
     if os.path.basename(module) == "manage.py":
-        raise WorkerError(f"{text!r} does not name an app.{_DJANGO_ADVICE}")
+        raise WorkerError(
+            f"{text!r} does not name an app.{_DJANGO_ADVICE}\nFor other commands, set"
+            " DJANGO_SETTINGS_MODULE, and name taskq.contrib.django.worker:backends.default"
+        )
     raise WorkerError(
         f"{text!r} does not name an app; write MODULE:APP, the module as you would import it and "
         f"the variable with your taskq.App, for example {_example(module, name)}.{_django_advice()}"

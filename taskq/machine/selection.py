@@ -14,8 +14,8 @@ from typing import Any
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.scope import KeyScope
 from taskq.machine.machine import Machine
-from taskq.machine.rules.actions import handled, is_later, not_found, version_of
-from taskq.messages.actions import ACT_COUNT_MAX, HANDLED, Acted, Action, ActOnIds, ActOnTasks
+from taskq.machine.rules.actions import is_later, not_found, version_of
+from taskq.messages.actions import ACT_COUNT_MAX, Acted, Action, ActOnIds, ActOnTasks
 from taskq.messages.search import Filter, SearchTasks, filter_of
 
 _NO_FILTER = Filter()
@@ -119,9 +119,6 @@ class TaskSelection:
         self._answer = answer._replace(seen=page.seen, after=page.after)
         as_of, now = command.as_of_wall_ms, machine.wall_ms
         rows = [row for row in page.tasks if not is_later(row.submitted_wall_ms, as_of, now)]
-        if command.action == Action.REDRIVE:
-            answer.skipped.extend(handled(row.task_id) for row in rows if HANDLED in row.reason)
-            rows = [row for row in rows if HANDLED not in row.reason]
         if not rows:
             return self._answer
         versions = [version_of(row.state, row.attempt) for row in rows]

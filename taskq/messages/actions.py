@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, NamedTuple
 
 from taskq import limits
 from taskq.commands import ListLimit, MaybeQueue, Stale
@@ -66,11 +66,6 @@ class SkipReason(StrEnum):
     KEY_HELD = "key_held"  # another task holds its unique key
     NO_ARGUMENTS = "no_arguments"  # its arguments were not kept, so it cannot run again
     LEFT_TO_PARENT = "left_to_parent"  # it is a child: a redrive of its parent runs it again
-    HANDLED = "handled"  # its workflow has handled its failure, so only its id can redrive it
-
-
-# Part of the reason of such a task. The machine stores it.
-HANDLED: Final = " (handled by its workflow)"
 
 
 ActionName = Annotated[Word, "`cancel`, `redrive`, `delete`, `run_now` or `purge`"]
@@ -87,8 +82,8 @@ class SkippedTask(NamedTuple):
     task_id: TaskId
     reason: Annotated[
         Word,
-        "not_found, wrong_state, running, changed, key_held, no_arguments, left_to_parent or "
-        "handled; more may come",
+        "not_found, wrong_state, running, changed, key_held, no_arguments or left_to_parent; "
+        "more may come",
     ]
     message: Annotated[Words, "the reason as human-readable text"]
 

@@ -110,8 +110,6 @@ class StepKind(StrEnum):
     PASSED = "(passed)"
     # Alone in a `PutSteps`, no step, but the news that tasks of this name are workflows.
     WORKFLOW = "(workflow)"
-    # With the name of a child: no step, but the news that the run is handling that child's death.
-    HANDLED = "(handled)"
     # Results of waits. With the value {"signal": "name/key"}, they have read that signal.
     WAIT = "wait"
     FIRST = "first"

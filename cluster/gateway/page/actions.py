@@ -43,7 +43,7 @@ from taskq.commands import (
 )
 from taskq.errors import ErrorCode, NotFound, Refusal, TaskqError, as_exception
 from taskq.limits import WALL_MS_MAX
-from taskq.messages.actions import HANDLED, Acted, ActOnTasks, SkipReason, StopWorker
+from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
@@ -63,7 +63,6 @@ _REASONS: dict[str, str] = {
     SkipReason.KEY_HELD: "another task holds the same unique key",
     SkipReason.NO_ARGUMENTS: "the arguments were not kept",
     SkipReason.LEFT_TO_PARENT: "runs again with its parent",
-    SkipReason.HANDLED: "handled by its workflow; retry it from its own page",
 }
 _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND,
@@ -223,21 +222,17 @@ async def _audited(asker: Asker, command: Any, about: Asked) -> Any:
 async def _on_dead(
     asker: Asker, asked: Asked, command: Callable[[list[bytes]], Any]
 ) -> dict[str, Any]:
-    after, handled = None, []
+    after = None
     if "task" in asked:
         chosen = [id_of(_text(asked, "task"))]
     else:
-        tasks, _, after = await select_group(asker, asked)
-        chosen = [
-            one.task_id for one in tasks if command is DeleteDead or HANDLED not in one.reason
-        ]
-        handled = [(SkipReason.HANDLED.value, "")] * (len(tasks) - len(chosen))
+        chosen, _, after = await select_group(asker, asked)
     answers = (await asker.act(command(chosen))).answers if chosen else []
     refusals = [Refusal(*fields) for accepted, fields in answers if not accepted]
     if refusals and "task" in asked:
         raise as_exception(refusals[0])
     reasons = [(_REASON_OF_CODE.get(one.code, one.code), one.message) for one in refusals]
-    skipped = _skipped(reasons + handled, single=False)
+    skipped = _skipped(reasons, single=False)
     return {"done": len(chosen) - len(refusals), "skipped": skipped, "after": after}
 
 

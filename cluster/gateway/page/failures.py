@@ -146,7 +146,7 @@ def _group(one: Failure) -> dict[str, Any]:
 class GroupPage(NamedTuple):
     """The tasks of the group among `seen` dead ones, and where to go on; None at the end."""
 
-    tasks: list[TaskView]
+    task_ids: list[bytes]
     seen: int
     after: str | None
 
@@ -156,7 +156,7 @@ async def count_group(asker: Asker, asked: Asked) -> dict[str, Any]:
     now = number_of(asked.get("died_until"), 0) or (await asker.act(GetStats())).wall_ms
     group = [asked.get(name, "") for name in ("name", "error", "message")]
     page = await _group_page(asker, asked, group, now)
-    return {"count": len(page.tasks), "seen": page.seen, "after": page.after, "now": now}
+    return {"count": len(page.task_ids), "seen": page.seen, "after": page.after, "now": now}
 
 
 async def select_group(asker: Asker, asked: Mapping[str, Any]) -> GroupPage:
@@ -176,7 +176,7 @@ async def _group_page(
     page = await asker.act(ListDead(queue_of(asked), cursor_of(asked.get("after")), PIECE_COUNT))
     views = [one for one in page.tasks if one.ended_wall_ms <= until]
     chosen = [
-        one
+        one.task_id
         for one in views
         if one.name == group[0] and _cause(one).matches(str(group[1]), str(group[2]))
     ]

@@ -20,6 +20,8 @@ from taskq.cli.local.supervised import LIVED_SECS, Supervised
 from taskq.cli.local.working_folder import WorkingFolder
 from taskq.cli.stopping import StopSignals
 from taskq.cli.terminal.output import Events
+from taskq.client import Client
+from taskq.errors import TaskqError
 
 LOOK_SECS = 0.05
 
@@ -77,6 +79,19 @@ def stop_worker(worker: ChildProcess, may_wait: Callable[[], bool]) -> None:
     worker.stop()
 
 
+def _is_in_service(url: str) -> bool:
+    """Whether nobody is at a terminal, and the broker has had tasks, as after a reboot."""
+    from cluster.early_signals import has_terminal
+
+    if has_terminal():
+        return False
+    try:
+        with Client(url, name="taskq up") as client:
+            return any(True for _ in client.queues())
+    except TaskqError:  # the worker's key may not list queues
+        return True
+
+
 class AppWorker:
     """A worker that is restarted if it dies, and replaced at a SIGHUP. It stops when `ends` ends.
     `look_at_nodes` keeps the nodes running."""
@@ -91,6 +106,7 @@ class AppWorker:
         ends: contextlib.ExitStack,
     ) -> None:
         self._look_at_nodes, self._events, self._stops = look_at_nodes, events, stops
+        self._url = url
         self._draining: list[ChildProcess] = []
         with stops.held():
             start = partial(start_worker, arguments, url, WorkingFolder())
@@ -101,13 +117,15 @@ class AppWorker:
         self._mistakes = {exits.USAGE, *([exits.FAILED] if any(map(is_django, arguments)) else [])}
 
     def look(self) -> None:
-        """Restarts what has ended. Raises Failure if the first worker cannot load the app. Later
-        the broker must go on accepting tasks, whatever was deployed."""
+        """Restarts what has ended. Raises Failure if the first worker cannot load the app, unless
+        programs rely on the broker: it must go on accepting tasks, whatever was deployed."""
         self._look_at_nodes()
         self._stops.is_hang_up()  # it notes since when the terminal is gone
         now = time.monotonic()
         if self._first.status in self._mistakes and now < self._began + LIVED_SECS:
-            raise Failure("The worker did not start.", exits.USAGE)
+            if not _is_in_service(self._url):
+                raise Failure("The worker did not start.", exits.USAGE)
+            self._mistakes.clear()
         with self._stops.held():
             self._draining = [one for one in self._draining if one.status is None]
             if self._stops.is_reload_asked:

@@ -18,7 +18,6 @@ from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.cli.terminal.quantity import count_text, counted
 from taskq.client import Client
 from taskq.errors import RequestRefused
-from taskq.messages.actions import SkipReason
 
 _EPILOG = (
     "With a filter or --all, it counts the tasks and asks. Tasks that come to match after the count"
@@ -161,14 +160,6 @@ def _naming_dead_command(verb: str) -> Iterator[None]:
         raise type(error)(error.code, f"{error.message}; {hint}") from None
 
 
-def note_handled(count: int) -> None:
-    """Explains why a redrive of many tasks has left out so many."""
-    note(
-        f"Workflows have handled the failure of {counted(count, 'task')}, perhaps with a refund."
-        " Only a redrive by id runs such a task again."
-    )
-
-
 def _report(outcome: Outcome, as_json: bool) -> None:
     """Prints what was done, and ends the command: with 1 if tasks were refused."""
     text = f"{counted(outcome.done - outcome.stopping, 'task')} {outcome.verb.done}"
@@ -185,6 +176,4 @@ def _report(outcome: Outcome, as_json: bool) -> None:
     if skipped and (not outcome.errors or skipped.total() > _ERROR_COUNT_SHOWN):
         reasons = [f"{count_text(n)} {why.replace('_', ' ')}" for why, n in skipped.items()]
         note(f"Left alone: {', '.join(reasons)}.")
-    if count := skipped[SkipReason.HANDLED]:
-        note_handled(count)
     raise click.exceptions.Exit(exits.FAILED if outcome.errors else exits.OK)

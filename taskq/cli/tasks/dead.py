@@ -6,7 +6,6 @@ import os
 import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
-from uuid import UUID
 
 import click
 
@@ -21,7 +20,7 @@ from taskq.cli.command import (
 )
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks import verbs
-from taskq.cli.tasks.actions import first_step, from_options, note_handled
+from taskq.cli.tasks.actions import first_step, from_options
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.tasks.filters import as_flags
 from taskq.cli.tasks.task import report_task, task_document
@@ -33,7 +32,6 @@ from taskq.cli.terminal.quantity import age_text, count_text, counted, date_text
 from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import first_line
-from taskq.messages.actions import HANDLED
 from taskq.results import FAILURE_WORKERS_SHOWN, TaskState
 from taskq.text.error_text import any_message, cause_of
 
@@ -225,12 +223,11 @@ def redrive_dead(
     cancelled workflow that has keep_args.
     """
     from_step = first_step(step, from_start)
-    found = _selection(client, given, queue, every)
-    task_ids = [task_id for task_id, reason in found.items() if HANDLED not in reason]
-    if count := len(found) - len(task_ids):
-        note_handled(count)
-    tasks = Selection(task_ids, only_dead=True)
-    _report(verbs.redrive(client, tasks, from_step, yes=True), as_json)
+    tasks = _selection(client, given, queue, every)
+    if given:
+        _report(verbs.redrive(client, tasks, from_step, yes=True), as_json)
+    else:
+        _report(verbs.redrive_listed(client, tasks.task_ids or [], from_step), as_json)
 
 
 @dead_command.command("delete")
@@ -248,25 +245,23 @@ def delete_dead(
     as_json: bool,
 ) -> None:
     """Delete dead tasks permanently."""
-    tasks = Selection(list(_selection(client, given, queue, every)), only_dead=True)
-    _report(verbs.delete(client, tasks, yes=yes), as_json)
+    _report(verbs.delete(client, _selection(client, given, queue, every), yes=yes), as_json)
 
 
 def _selection(
     client: Client, given: tuple[Given, ...], queue: str | None, every: bool
-) -> dict[UUID, str]:
-    """Always ids, because only clusters of feature level 3 can act on a filter. Each has its
-    task's reason, unless it was given."""
+) -> Selection:
+    """Always ids, because only clusters of feature level 3 can act on a filter."""
     if sum([bool(given), queue is not None, every]) != 1:
         raise click.UsageError("Specify task ids, --queue NAME or --all.")
     # A task that is redriven and dies again while the list is read is in it twice.
-    found = dict.fromkeys(all_whole(client, given), "")
+    found = dict.fromkeys(all_whole(client, given))
     if not given:
         with status_line() as tell:
             for task in client.dead(queue=queue):
-                found[task.id] = task.reason
+                found[task.id] = None
                 tell(f"Listing: {counted(len(found), 'dead task')}")
-    return found
+    return Selection(list(found), only_dead=True)
 
 
 def _report(outcome: Outcome, as_json: bool) -> None:

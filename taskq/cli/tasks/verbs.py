@@ -20,7 +20,7 @@ from uuid import UUID
 
 import click
 
-from taskq.cli.command import confirm, for_each
+from taskq.cli.command import confirm, for_each, warn
 from taskq.cli.tasks.counting import Examined, note_partly_searched
 from taskq.cli.terminal.output import note
 from taskq.cli.terminal.progress import Work, status_line, working
@@ -32,7 +32,8 @@ from taskq.client.features.actions import purge as purge_all
 from taskq.client.features.search import FoundTask, TaskCount
 from taskq.commands import GetCluster
 from taskq.errors import ErrorCode, NotFound, RequestRefused, TaskqError
-from taskq.messages.actions import HANDLED, LEVEL, Action, SkipReason
+from taskq.messages.actions import LEVEL, Action, SkipReason
+from taskq.results import TaskState
 
 INEXACT = "The number may be too low: an answer was lost, and its request was sent again."
 
@@ -40,8 +41,6 @@ _WAITING = ("scheduled", "ready", "retrying")
 _ENDED = ("completed", "dead", "cancelled", "expired")
 # Tasks of a filter that were skipped for these reasons no longer are what the question named.
 _MOVED = {SkipReason.CHANGED, SkipReason.NOT_FOUND, SkipReason.WRONG_STATE, SkipReason.RUNNING}
-# Children of a filter that were skipped for these reasons are no errors.
-_OF_PARENT = {SkipReason.LEFT_TO_PARENT, SkipReason.HANDLED}
 # Refusals that concern one task, and say nothing about the others.
 _REASON_OF_CODE: dict[str, str] = {
     ErrorCode.NOT_FOUND: SkipReason.NOT_FOUND.value,
@@ -111,12 +110,44 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
         listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
         request = partial(_redrive_from, client, from_step, listed)
         outcome = _in_chunks(REDRIVE, list(listed), request, 1)
-        if outcome.skipped.keys() <= {*_OF_PARENT, SkipReason.CHANGED}:
+        if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT, SkipReason.CHANGED}:
             outcome.errors.clear()  # as without a step, these are no errors
         return outcome
     if task_ids is not None and tasks.only_dead:
         return _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
     return act(client, REDRIVE, tasks, yes=yes)
+
+
+def redrive_listed(client: Client, task_ids: Sequence[UUID], from_step: str | None) -> Outcome:
+    """Redrives all dead tasks of a listing. A child that is left to its parent is no error."""
+    parents = _parents(client, task_ids)
+    _warn_of_children(client, parents)
+    outcome = redrive(client, Selection(task_ids, only_dead=True), from_step, yes=True)
+    going_on, errors = set(task_ids) - outcome.errors.keys(), outcome.errors
+    while children := [one for one in errors if parents.get(one) in going_on]:
+        going_on.update(children)
+        outcome.selected -= len(children)
+        for child in children:
+            del errors[child]
+    return outcome
+
+
+def _parents(client: Client, task_ids: Sequence[UUID]) -> dict[UUID, UUID]:
+    """The workflow of each task that is a child. Listings do not tell it."""
+    tasks = client.statuses(task_ids, args=False)
+    return {task.id: task.parent for task in tasks if task is not None and task.parent}
+
+
+def _warn_of_children(client: Client, parents: Mapping[UUID, UUID]) -> None:
+    """Only its code knows whether a workflow that has ended still wants the work of a child."""
+    counts = Counter(parents.values())
+    states = [one.state if one else None for one in client.statuses(counts, args=False)]
+    ended = (None, TaskState.COMPLETED, TaskState.CANCELLED)
+    if count := sum(n for n, state in zip(counts.values(), states, strict=True) if state in ended):
+        warn(
+            f"this includes {counted(count, 'child task')} whose workflow has ended. It may have"
+            " acted on the failure, for example with a refund."
+        )
 
 
 def _redrive_from(
@@ -131,8 +162,6 @@ def _redrive_from(
             if now.parent in listed:  # its work would be done twice
                 text = f"task {task_id} is left to its parent"
                 return [RequestRefused(SkipReason.LEFT_TO_PARENT.value, text)]
-            if HANDLED in now.reason:
-                return [RequestRefused(SkipReason.HANDLED.value, f"task {task_id}{HANDLED}")]
             if (now.state, now.ended_at, now.attempt) != (was.state, was.ended_at, was.attempt):
                 text = f"task {task_id} has changed since it was selected"
                 return [RequestRefused(SkipReason.CHANGED.value, text)]
@@ -228,6 +257,9 @@ def act(client: Client, verb: Verb, tasks: Selection, *, yes: bool) -> Outcome:
         return outcome
     matching = _count(client, tasks.where, _states(verb, tasks.where))
     if not yes:
+        if verb is REDRIVE and matching.by_state:
+            found = client.search(**{"state": "dead", **tasks.where}, args=False)
+            _warn_of_children(client, _parents(client, [task.id for task in found]))
         _confirm(verb, matching.by_state)
     return _on_counted(client, verb, matching)
 
@@ -285,6 +317,7 @@ def _confirmed(
             found |= {task.id: task for task in tasks}
             note_partly_searched(progress.last.partly_searched if progress.last else 0)
     if not yes:
+        _warn_of_children(client, _parents(client, list(found)))
         _confirm(verb, Counter(task.state.name.lower() for task in found.values()))
     return dict(reversed(found.items()))  # a search has the newest first
 
@@ -349,7 +382,7 @@ def _on_counted(client: Client, verb: Verb, tasks: _Counted) -> Outcome:
             outcome.stopping -= twice
     # A task that has only changed since the count is no error.
     outcome.skipped = Counter({why: n for why, n in outcome.skipped.items() if why not in _MOVED})
-    if outcome.skipped.keys() <= _OF_PARENT:
+    if outcome.skipped.keys() <= {SkipReason.LEFT_TO_PARENT}:
         outcome.errors = {}
     if outcome.exact and (rest := outcome.selected - outcome.done - outcome.skipped.total()) > 0:
         outcome.skipped[SkipReason.CHANGED.value] = rest

@@ -42,8 +42,7 @@ class ActionResult:
 
     - `done`: tasks that it was carried out on. `stopping` of them run and were asked to stop.
     - `skipped`: how many selected tasks it left as they are, by reason: not_found, wrong_state,
-      running, changed, key_held, no_arguments, left_to_parent, handled. A later version may add
-      reasons.
+      running, changed, key_held, no_arguments, left_to_parent. A later version may add reasons.
     - `errors`: a sentence for each skipped task. For a filter it has only the first 1,000.
     - `seen`: tasks that were examined.
     - `exact`: false if an answer was lost, as when the leader fails. The tasks of that request are

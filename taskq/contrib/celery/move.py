@@ -9,6 +9,7 @@ lost, and the task that was on its way may be in both.
 from __future__ import annotations
 
 import json
+import shlex
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -119,19 +120,31 @@ def _left(source: Any, queues: list[Any]) -> int:
     return int(held + sum(queue(channel).queue_declare().message_count for queue in queues))
 
 
-def _note_other_queues(source: Any, queues: list[Any]) -> None:
-    """Names queues on Redis that have tasks, and were not moved. They may be another app's."""
+def _other_queues(source: Any, queues: list[Any]) -> list[str]:
+    """Further queues that have tasks; they may be another app's. RabbitMQ lists none."""
+    kind, names = source.transport.driver_type, {queue.name for queue in queues}
+    if kind == "taskq":
+        location = source.transport.session.location
+        with Client(location.url) as client:
+            waiting = {
+                task.queue.removeprefix(location.prefix)
+                for queue in client.queues()
+                if queue.name.startswith(location.prefix)
+                for state in ("ready", "scheduled")
+                for task in client.tasks(queue=queue.name, state=state, limit=1)
+                if task.headers.get(HEADER)
+            }
+        return sorted(waiting - names)
+    if kind != "redis":
+        return []
     channel = source.default_channel
     with channel.conn_or_acquire() as client:
         prefix = channel.global_keyprefix + channel.keyprefix_queue % ""
         exchanges = [key.decode().removeprefix(prefix) for key in client.scan_iter(f"{prefix}*")]
     # Events and remote control have queues, too.
-    tables = [
-        channel.get_table(one) for one in exchanges if not one.endswith((".pidbox", "celeryev"))
-    ]
-    others = {row[-1] for table in tables for row in table} - {queue.name for queue in queues}
-    if waiting := ",".join(sorted(name for name in others if channel._size(name))):
-        click.echo(f"Other queues have tasks, too. To move them, add -Q {waiting}", err=True)
+    own = [one for one in exchanges if not one.endswith((".pidbox", "celeryev"))]
+    bound = {row[-1] for exchange in own for row in channel.get_table(exchange)}
+    return sorted(name for name in bound - names if channel._size(name))
 
 
 def _restore_unacknowledged(source: Any) -> None:
@@ -200,8 +213,9 @@ def main(
                 if not as_json:
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
             left = _left(source, queues)
-            if source.transport.driver_type == "redis" and not names:
-                _note_other_queues(source, queues)
+            if not names and (others := _other_queues(source, queues)):
+                option = f"-Q {shlex.quote(','.join(others))}"
+                click.echo(f"Other queues have tasks, too. To move them, add {option}", err=True)
     except errors as error:
         raise click.ClickException(
             f"{error}\nNo task was lost. Run the command again to continue."

@@ -67,12 +67,6 @@ def not_found(task_id: bytes) -> SkippedTask:
     return SkippedTask(task_id, SkipReason.NOT_FOUND.value, no_task(task_id).message)
 
 
-def handled(task_id: bytes) -> SkippedTask:
-    """What is said of a dead child that a redrive of many tasks leaves alone."""
-    text = "failed, and its workflow has handled that: to run it anyway, redrive it by its id"
-    return SkippedTask(task_id, SkipReason.HANDLED.value, f"task {shown(task_id)} {text}")
-
-
 def _has_changed(state: State, task: Task, command: ActOnIds, position: int) -> bool:
     if command.action == Action.PURGE and task.steps & BEGUN:  # the purge itself may have woken it
         return is_later(task.submitted_wall, command.as_of_wall_ms, state.wall)

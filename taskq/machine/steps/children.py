@@ -17,12 +17,11 @@ from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import cut
 from taskq.machine.steps.memory import ChildEnd, Workflows
-from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key, name_key
+from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
 from taskq.machine.steps.signals import awaits_redrive
 from taskq.machine.steps.waking import wake_if_reached
 from taskq.machine.store.task import CANCELLED, COMPLETED, DEAD, EXPIRED, Draft, Task, shown
 from taskq.messages import steps
-from taskq.messages.actions import HANDLED
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
 from taskq.text.error_text import REASON_SIZE_MAX
@@ -86,27 +85,13 @@ def note_replaced(state: State, head: StepsHead, step: StoredStep) -> None:
     task, memory = state.tasks.load(step.child_id), state.memory(Workflows)
     if task is None or task.parent != head.id or steps.SHIELDED_HEADER in task.headers:
         return
-    _add_to_reason(state, task, REPLACED)
+    if task.state == DEAD and not task.reason.endswith(REPLACED):
+        task.reason = task.reason[: REASON_SIZE_MAX - len(REPLACED)] + REPLACED
+        state.tasks.save(task)
     own = memory.find_head(state, task.id)
     if own is not None and own.depth > head.depth:  # ids can be used again, so parents may circle
         own.is_replaced = True
         memory.add_chore(state, own)
-
-
-def note_handled(state: State, head: StepsHead, name: str) -> None:
-    """A run has begun work in the handler of the death of its child `name`. That may be a refund,
-    so a redrive of many tasks leaves the child alone, also when its parent is gone."""
-    found = state.memory(Workflows).find(head.id, name_key(head.id, name))
-    child_id = None if found is None else found[1].child_id
-    task = None if child_id is None else state.tasks.load(child_id)
-    if task is not None and task.parent == head.id and not task.reason.endswith(REPLACED):
-        _add_to_reason(state, task, HANDLED)
-
-
-def _add_to_reason(state: State, task: Task, text: str) -> None:
-    if task.state == DEAD and not task.reason.endswith(text):
-        task.reason = task.reason[: REASON_SIZE_MAX - len(text)] + text
-        state.tasks.save(task)
 
 
 def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusal | None:

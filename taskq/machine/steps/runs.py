@@ -22,7 +22,7 @@ from taskq.machine.rules.ending import (
 )
 from taskq.machine.rules.outcome import end_lease, record_failure, repeated, reply_for, stale
 from taskq.machine.steps.answers import answered
-from taskq.machine.steps.children import add_child, note_handled, note_replaced, redrive_child
+from taskq.machine.steps.children import add_child, note_replaced, redrive_child
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -73,7 +73,6 @@ from taskq.results import OutcomeReply
 
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
 _ANSWER: Final[str] = StepKind.ANSWER.value
-_HANDLED: Final[str] = StepKind.HANDLED.value
 _WORKFLOW: Final[str] = StepKind.WORKFLOW.value
 # Names of workflows that are stored. Further ones are not held back at the cluster's limits.
 NAME_COUNT_MAX: Final = 10_000
@@ -91,7 +90,6 @@ class _Wanted:
         self.replaced: list[tuple[int, StoredStep]] = []
         lists: Any = command  # its records are lists, as they came
         self.results = [StepResult(*one) for one in lists.results if self._is_new(one[0])]
-        self.handled: list[str] = [one[0] for one in lists.results if _has_kind(one, _HANDLED)]
         self.children = [
             Child(name, NewTask(*new), *more)
             for name, new, *more in lists.children
@@ -377,8 +375,6 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
             add_child(state, task, head, child)
     for step in dropped.values():
         note_replaced(state, head, step)
-    for name in wanted.handled if state.runs(levels.HANDLED_CHILDREN) else ():
-        note_handled(state, head, name)
     for timer in wanted.timers:
         _add_timer(state, head, timer)
     for result in closes:  # last, so that no step of the command has one of their names

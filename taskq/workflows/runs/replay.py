@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 import logging
-import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid5
 
@@ -26,7 +25,6 @@ from taskq.messages.steps import (
     NAME_SIZE_MAX,
     STEP_COUNT_MAX,
     Step,
-    StepKind,
     StepResult,
     is_name,
 )
@@ -35,7 +33,6 @@ from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.exchange import WITHOUT_STEP
 from taskq.workflows.runs.history import (
     CHILD,
-    GATHER,
     INTERRUPTION,
     LAST,
     PATCHED,
@@ -50,7 +47,6 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
-_WORK = frozenset({STEP, CHILD, GATHER})
 
 _ADVICE = "Restore the old code and redrive the task, and give the new code another task name."
 # So many characters of a note are compared. A long one is stored in part.
@@ -107,7 +103,6 @@ class RunSteps:
         self._interruptions: list[StepResult] = []
         self._interrupted: set[str] = set()
         self._has_new_children = False
-        self._handled: set[str] = set()
 
     # --- names ------------------------------------------------------------------------------------
 
@@ -124,8 +119,6 @@ class RunSteps:
             if self._interruptions:
                 self.keep_interruptions(name)
             self._has_new_children |= kind == CHILD
-            if kind in _WORK and (error := sys.exception()) is not None:
-                self._note_handled(error)
         if name in self.used:
             raise run.final(
                 ValueError(
@@ -146,15 +139,6 @@ class RunSteps:
         ):
             raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
         return stored
-
-    def _note_handled(self, error: BaseException) -> None:
-        """New work begins in the handler of `error`. Tells the dead children that have caused it.
-        Their names are stored already, so a cluster below feature level 4 ignores this."""
-        for name in self._run.failed_steps(error):
-            step = self._history.steps.get(name)
-            if step is not None and step.child_id and name not in self._handled:
-                self._handled.add(name)
-                self._run.exchange.pending.add_result(StepResult(name, StepKind.HANDLED.value))
 
     def start(self, step: RunningStep) -> None:
         """The function of a step is about to be called."""

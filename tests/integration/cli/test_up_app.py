@@ -152,6 +152,20 @@ def test_an_app_that_cannot_be_loaded_ends_it(up, nodes):
     assert "Cannot load shop:ap" in process.log
 
 
+@pytest.mark.slow
+def test_a_broker_in_service_starts_in_spite_of_a_broken_app(up, tmp_path):
+    process, url = up("shop:app", "--executor", "thread")
+    with taskq.Client(url) as client:
+        client.submit("mails", b"")
+    process.stop()
+    (tmp_path / "app/shop.py").write_text("def (")
+    process, url = up("shop:app")
+    process.printed("Restarting worker")
+    with taskq.Client(url) as client:
+        client.submit("mails", b"")
+    process.stop()
+
+
 @pytest.mark.parametrize(
     ("words", "variables", "code", "text"),
     [

@@ -240,6 +240,11 @@ def test_moving_there_and_back(
     command = [sys.executable, "-m", "taskq.contrib.celery.move", f"{url}-2", url, "-Q", prefix]
     printed = subprocess.check_output([*command, "--json"])
     assert json.loads(printed) == {"moved": {prefix: 3}, "left": 0}
+    back = [*command[:3], url, "memory://"]
+    assert (
+        f"add -Q {prefix}\n"
+        in subprocess.run(back, capture_output=True, text=True, check=True).stderr
+    )
     b, a = take(connection, prefix)
     b.accept = {b.content_type}
     assert (a.payload[0], b.payload[0], b.properties["priority"]) == (["é"], [b"\xff\n"], 7)

@@ -568,34 +568,3 @@ def test_a_redrive_also_replaces_dead_grandchildren_but_no_undo(app, work):
     app.client.steps.redrive(undo)
     with pytest.raises(taskq.RequestRefused, match="would repeat work"):
         app.client.steps.redrive(charge)
-
-
-@pytest.mark.parametrize("undo", ["step", "child", "async"])
-@pytest.mark.parametrize("how", ["result", "gather"])
-def test_a_redrive_of_many_leaves_children_whose_failure_was_handled(app, work, day, undo, how):
-    @app.workflow
-    def plain():
-        day.options(step="unread").submit(40)
-        try:
-            day.submit(32).result() if how == "result" else taskq.gather("all", [day.s(32)])
-        except taskq.TaskFailed:
-            taskq.step("refund", list) if undo == "step" else day.options(step="undo").submit(1)
-
-    @app.workflow
-    async def coroutine():
-        await day.options(step="unread").submit_async(40)
-        try:
-            if how == "result":
-                await (await day.submit_async(32))
-            await taskq.gather_async("all", [day.s(32)])
-        except taskq.TaskFailed:
-            await taskq.step_async("refund", list)
-
-    handle = (coroutine if undo == "async" else plain).submit()
-    work()
-    assert state_of(handle) == "COMPLETED"
-    (handled,) = [one for one in app.client.dead() if "handled by its workflow" in one.reason]
-    done = app.client.actions.redrive(name="day", state="dead")
-    assert (done.done, dict(done.skipped)) == (1, {"handled": 1})
-    assert [one.id for one in app.client.dead()] == [handled.id]
-    assert app.client.actions.redrive([handled.id]).done == 1

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from cluster.gateway.page import actions as page
 from taskq import App, TaskFailed, step
 from taskq.testing import Broker
 from tests.unit.cli.documented import check
 from tests.unit.cli.tasks.made import dead
-from tests.unit.gateway.page.rig import asker_of
 
 
 @pytest.fixture
@@ -104,25 +101,30 @@ def shipment(broker: Broker) -> str:
         return str(next(app.client.dead()).id)
 
 
-@pytest.mark.parametrize(
-    "command", ["dead redrive --all", "redrive --all --yes", "redrive --all --yes --from-start"]
-)
-def test_only_its_id_redrives_the_child_of_a_refunded_order(
-    command: str, shipment: str, taskq: Any
+@pytest.mark.parametrize("command", ["redrive --all", "redrive --name ship --from-start"])
+def test_the_question_warns_of_the_child_of_a_refunded_order(
+    command: str, shipment: str, broker: Broker, taskq: Any, person: Any
 ) -> None:
-    outcome = taskq(*command.split())
-    assert (outcome.exit_code, outcome.stdout) == (0, "0 tasks redriven.\n")
-    assert "Only a redrive by id" in outcome.stderr
-    assert taskq("dead", "redrive", shipment).stdout == "1 task redriven.\n"
+    dead(broker.client())
+    person.answer = False
+    assert "1 child task whose workflow has ended" in taskq(*command.split()).stderr
+    assert broker.client().status(shipment).state.name == "DEAD"
 
 
 @pytest.mark.usefixtures("shipment")
-def test_the_page_leaves_that_child_out_of_its_group(broker: Broker) -> None:
-    async def retry_and_delete() -> list[dict[str, Any]]:
-        async with broker.async_client() as client:
-            (group,) = (await client.failures()).groups
-            asked = {"group": ["ship", group.error, group.message], "until": 2**50}
-            return [await act(asker_of(client), asked) for act in (page.redrive, page.delete)]
+def test_a_redrive_that_never_asks_still_runs_that_child(taskq: Any) -> None:
+    outcome = taskq("dead", "redrive", "--all")
+    assert (outcome.exit_code, outcome.stdout) == (0, "1 task redriven.\n")
+    assert "1 child task whose workflow has ended" in outcome.stderr
 
-    retried, deleted = asyncio.run(retry_and_delete())
-    assert (retried["done"], retried["skipped"][0][1], deleted["done"]) == (0, 1, 1)
+
+def test_descendants_that_go_on_with_their_workflow_are_no_errors(
+    broker: Broker, taskq: Any
+) -> None:
+    with App(broker.url) as app:
+        ship = app.task(name="ship", max_retries=0)(lambda: 1 / 0)
+        fulfil = app.workflow(name="fulfil")(lambda: ship.submit().result())
+        app.workflow(name="order")(lambda: fulfil.submit().result()).submit()
+        broker.run(app)
+        outcome = taskq("dead", "redrive", "--all")
+    assert (outcome.exit_code, outcome.stdout, outcome.stderr) == (0, "1 task redriven.\n", "")

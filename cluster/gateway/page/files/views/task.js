@@ -3,7 +3,7 @@
 
 import { at, go, queueAt, taskAt } from "../parts/address.js";
 import { act } from "../parts/ask.js";
-import { actOnOne, onTasks } from "../parts/bulk.js";
+import { actOnOne, CHILDREN, onTasks } from "../parts/bulk.js";
 import { h, own } from "../parts/dom.js";
 import { definition, runAgainButton } from "../parts/functions.js";
 import { graph } from "../parts/graph.js";
@@ -77,7 +77,7 @@ function acts(page) {
   const leave = () => go(queueAt(task.queue, { state: task.state }));
   if (task.state === "dead") {
     return page.may("act") && [
-      ask("Retry", "redrive", { title: "Retry this task?", text: `It will be queued again, with its retry count reset.${workflow ? " Steps that have completed do not run again." : ""}` }, "The task is queued again."),
+      ask("Retry", "redrive", { title: "Retry this task?", text: `It will be queued again, with its retry count reset.${workflow ? " Steps that have completed do not run again." : ""}${task.parent ? CHILDREN : ""}` }, "The task is queued again."),
       ask("Delete", "delete", { title: "Delete this task?", text: "It will be deleted permanently, including its arguments.", danger: true }, "The task is deleted.", leave),
     ];
   }
