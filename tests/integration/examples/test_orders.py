@@ -53,10 +53,7 @@ def test_every_order_ends_right(example: Example) -> None:
     assert counter("ledger") == ""
     ids = [example.run(example.command(f"python counter.py place {n}"))[0].strip() for n in "123"]
     with taskq.Client(example.url) as client:
-        for number, price in (4, 500), (5, 600):
-            call = b'{"args": [%d, "harp", "%d"]}' % (number, price)
-            made = client.submit("orders", call, name="orders.order", tags=[f"number:{number}"])
-            ids.append(str(made.id))
+        ids += [counter("place 4 harp 500"), counter("place 5 harp 600")]
         kill_a_worker_after(2, "charged")
 
         worker = example.start(example.command("taskq worker"))
@@ -73,8 +70,12 @@ def test_every_order_ends_right(example: Example) -> None:
         example.start(example.command("taskq worker"))
         assert counter("wait 2").startswith("shipped in parcel P-")
         assert client.result(ids[3]) == b'"refunded: rejected by Bob"'
+        assert counter("place 1 book 12.50") == ids[0]
         assert b"refunded: " in client.result(ids[2])
         assert b"there is no unicorn left" in client.result(ids[2])
+        (shipment,) = client.dead()
+        assert client.redrive([shipment.id]) == [None]
+        assert client.result(shipment.id, timeout=30) == b'"none"'
         assert "cancel" in counter("wait 5", code=1)
     assert example.run(example.command("python counter.py ledger"))[0] == LEDGER
 
