@@ -64,7 +64,7 @@ def table(
         pad_edge=False, padding=(0, 1, 0, 0), caption_justify="left", caption_style="dim",
     )  # fmt: skip
     if missed:
-        drawn.caption = Text(f" Columns without room: {', '.join(missed)}.")
+        drawn.caption = Text(f" Hidden columns: {', '.join(missed)}.")
     for place in chosen:
         name = columns[place]
         drawn.add_column(

@@ -13,9 +13,17 @@ from chaos.page import FAMILIES, NOT_RUN, PLOTS, TWO, family, page
 from chaos.record import PAGE, RESULTS, append, results, rows
 
 
+def of_one_version() -> dict[str, str]:
+    """The results, as if none were left over from the release before."""
+    return {
+        name: "".join(json.dumps({**row, "version": "8.0.0"}) + "\n" for row in rows(name))
+        for name in results()
+    }
+
+
 def changed(name: str, **fields: Any) -> str:
     """The page, if the last line of results/`name`.jsonl said something else."""
-    found = results()
+    found = of_one_version()
     *before, last = found[name].splitlines()
     lines = [*before, json.dumps({**json.loads(last), **fields})]
     return page({**found, name: "\n".join(lines)})
@@ -83,7 +91,7 @@ def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
 def test_a_run_of_a_development_version_leaves_the_other_figures() -> None:
     told = changed("chaos", version="9.0.0.dev0", when="2099-01-01 00:00")
     assert told.splitlines()[0].endswith(" and 9.0.0.dev0")
-    assert told.partition("\n|")[2] == page(results()).partition("\n|")[2]
+    assert told.partition("\n|")[2] == page(of_one_version()).partition("\n|")[2]
 
 
 def test_runs_of_another_version_do_not_count() -> None:

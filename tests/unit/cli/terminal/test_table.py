@@ -48,9 +48,9 @@ def test_everything_is_shown_where_there_is_room(drawn: Draw) -> None:
     ("width", "columns", "missed"),
     [
         (92, ["id", "queue", "priority", "died", "reason"], ""),
-        (80, ["id", "queue", "priority", "reason"], " Columns without room: died."),
-        (62, ["id", "queue", "reason"], " Columns without room: priority, died."),
-        (50, ["id", "queue"], " Columns without room: priority, died, reason."),
+        (80, ["id", "queue", "priority", "reason"], " Hidden columns: died."),
+        (62, ["id", "queue", "reason"], " Hidden columns: priority, died."),
+        (50, ["id", "queue"], " Hidden columns: priority, died, reason."),
     ],
 )
 def test_what_matters_least_is_left_out_and_named(
