@@ -13,6 +13,7 @@ import shlex
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -213,9 +214,11 @@ def main(
                 if not as_json:
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
             left = _left(source, queues)
-            if not names and (others := _other_queues(source, queues)):
-                option = f"-Q {shlex.quote(','.join(others))}"
-                click.echo(f"Other queues have tasks, too. To move them, add {option}", err=True)
+            # Only a hint: the move has succeeded, even if the source forbids a listing.
+            with suppress(*errors, *source.channel_errors):
+                if not names and (others := _other_queues(source, queues)):
+                    advice = f"To move them, add -Q {shlex.quote(','.join(others))}"
+                    click.echo(f"Other queues have tasks, too. {advice}", err=True)
     except errors as error:
         raise click.ClickException(
             f"{error}\nNo task was lost. Run the command again to continue."
