@@ -12,10 +12,10 @@ import os
 import signal
 import sys
 from collections import deque
-from pathlib import Path
 from typing import Any, Protocol, cast
 
 from taskq.client.runtime.parent import KILL, send_signal
+from taskq.compiled.choice import ROOT
 from taskq.functions.function import Ended
 from taskq.functions.target import Target, WorkerError
 from taskq.worker.executors import pipe
@@ -35,8 +35,6 @@ _BOOT = (
     "sys.path[:0] = [root]; sys.path += path; "
     "from taskq.worker.executors.child import main; main(parent, path)"
 )
-# Where the package `taskq` lies.
-_ROOT = str(Path(__file__).parents[3])
 
 
 class Owner(Protocol):
@@ -91,7 +89,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
             "-P",
             "-c",
             _BOOT,
-            json.dumps([_ROOT, sys.path, os.getpid()]),
+            json.dumps([ROOT, sys.path, os.getpid()]),
             stderr=None,
             env={**os.environ, MARK_VARIABLE: self.mark},
             # A session of its own: Ctrl-C at the terminal is for the worker, which drains, and a
