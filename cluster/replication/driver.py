@@ -87,8 +87,12 @@ CROWD_COUNT = 3
 # How far a follower falls behind to wait for its state. It has to catch up before it can lead.
 # At full load on shared cores, a follower is at times two seconds behind anyway.
 LAG_MS_MAX = 3_000
-# With so many bytes unwritten it waits however far behind it is, as one that returns may be.
+# With so many bytes unwritten it waits however far behind it is, as one that returns may be. With
+# twice as many, every node waits.
 UNWRITTEN_SIZE_MAX = 48 * MIB
+# A leader that has waited for its state for this long lets another member lead. The others may have
+# disks that are just as slow, so this is well above the election time-out. Seconds.
+LEADER_WAIT_SECS = 10.0
 # Bytes of entries that one page of a disk takes.
 SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
@@ -193,6 +197,7 @@ class Driver:
         self._crowd_index = 0
         self._commit_secs = 0.0
         self._overtaking = Overtaking()
+        self._waited_from: float | None = None  # since when this leader is held up by its state
         self._is_steady = False
         self._roster_number = 0
         self._is_whole_round_armed = False
@@ -378,7 +383,7 @@ class Driver:
         # 2: time.
         self.clock.advance()
         consensus.turn()
-        consensus.judge_disk(self._log_writer.stuck_secs())
+        consensus.judge_disk(max(self._log_writer.stuck_secs(), self._state_stuck_secs()))
         self._notice_leadership()
         # 3 to 5: new entries go to the network, and then to the disk.
         self._pack()
@@ -408,15 +413,27 @@ class Driver:
 
     def _waits_for_state(self) -> bool:
         """Whether to apply nothing now: the overlay is full before its last layer is written. The
-        entries stay in the log meanwhile. A node waits only while another one serves."""
-        if self._state_writer.write is None or not self.applier.is_full:
+        entries stay in the log meanwhile. Unless another node serves, clients wait too, so that
+        is the last resort: it keeps a slow disk from filling the memory."""
+        if self._state_writer.write is None or not self.applier.is_full or self._stopping:
             return False
-        if self._stopping or self.leader in ("", self.raft.node_id):
-            return False
+        if self.leader in ("", self.raft.node_id):
+            return self.applier.unwritten_size >= 2 * UNWRITTEN_SIZE_MAX
         if self.applier.unwritten_size >= UNWRITTEN_SIZE_MAX:
             return True
         lag_ms = self.consensus.following.heard.elapsed_ms - self.applier.machine.elapsed_ms
         return lag_ms < LAG_MS_MAX
+
+    def _state_stuck_secs(self) -> float:
+        """How long this leader has not caught up since it began to wait for its state, if that is
+        too long; else 0."""
+        is_waiting = self._waits_for_state()
+        if not self.consensus.leads or not (is_waiting or self.raft.behind):
+            self._waited_from = None
+        elif is_waiting and self._waited_from is None:
+            self._waited_from = self._loop.time()
+        secs = 0.0 if self._waited_from is None else self._loop.time() - self._waited_from
+        return secs if secs > LEADER_WAIT_SECS else 0.0
 
     def _short_round(self) -> None:
         """Moves entries and reads on, and leaves everything else to the next whole round."""
@@ -436,7 +453,7 @@ class Driver:
             self._confirm(leading)
         consensus.outbox.flush()
         self._log_writer.begin()
-        if leading.may_advance():
+        if leading.may_advance() and not self._waits_for_state():
             self.raft.doTick(0)
             if self.applier.wants_write:
                 self._state_writer.begin()

@@ -3,7 +3,8 @@
 import pytest
 
 from cluster.replication import driver
-from cluster.replication.driver import LAG_MS_MAX, SHORT_ROUNDS_SECS
+from cluster.replication.driver import LAG_MS_MAX, LEADER_WAIT_SECS, SHORT_ROUNDS_SECS
+from cluster.replication.raft import raft
 from cluster.replication.state import applier
 
 SIZE_MAX = 20_000
@@ -24,10 +25,14 @@ def hang(group, monkeypatch):
     return hang
 
 
-def load(group, rounds):
+def offer(group, rounds):
     for first in range(1, rounds * 8, 8):
         group.submit("n1", range(first, first + 8))
         group.tick(SHORT_ROUNDS_SECS)
+
+
+def load(group, rounds):
+    offer(group, rounds)
     assert len(group["n1"].accepted()) == rounds * 8
 
 
@@ -78,7 +83,46 @@ def test_it_takes_over_as_fast_as_ever(group, hang):
 
 
 @pytest.mark.lengthy
-def test_a_leader_does_not_wait(group, hang):
+def test_a_leader_does_not_wait_for_a_full_overlay(group, hang):
     hang("n1")
     load(group, 20)
     assert group["n1"].applier.unwritten_size > 2 * SIZE_MAX
+
+
+def test_a_leader_lets_its_clients_wait_before_its_memory_is_full(group, hang, monkeypatch):
+    monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
+    finish, leader = hang("n1"), group["n1"]
+    offer(group, 20)
+    assert leader.applier.unwritten_size < 3 * SIZE_MAX
+    assert len(leader.accepted()) < 160
+    while finish():
+        group.flow()
+    assert len(leader.accepted()) == 160
+
+
+def test_so_does_a_follower_that_takes_over_from_far_behind(group, hang, monkeypatch):
+    monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
+    monkeypatch.setattr(raft, "_APPLY_SECS", 0)  # a round applies one entry, not all at once
+    finishes = [hang("n2"), hang("n3")]
+    load(group, 20)
+    group.crash("n1")
+    group.tick(0.5, steps=10)
+    assert max(group[one].applier.unwritten_size for one in ("n2", "n3")) < 3 * SIZE_MAX
+    while any([finish() for finish in finishes]):  # noqa: C419  # each is called
+        group.flow()
+    (leader,) = group.leaders()
+    group.submit(leader, [1000])
+    assert group[leader].accepted() == {1000}
+
+
+def test_a_leader_whose_state_hangs_lets_another_member_lead(group, hang, monkeypatch):
+    monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
+    hang("n1")
+    offer(group, 20)
+    group.tick(LEADER_WAIT_SECS - 2, steps=40)
+    assert group.leaders() == ["n1"]
+    group.tick(3, steps=30)
+    (leader,) = group.leaders()
+    assert leader != "n1"
+    group.submit(leader, [1000])
+    assert group[leader].accepted() == {1000}
