@@ -90,9 +90,11 @@ LAG_MS_MAX = 3_000
 # With so many bytes unwritten it waits however far behind it is, as one that returns may be. With
 # twice as many, every node waits.
 UNWRITTEN_SIZE_MAX = 48 * MIB
-# A leader that has waited for its state for this long lets another member lead. The others may have
-# disks that are just as slow, so this is well above the election time-out. Seconds.
-LEADER_WAIT_SECS = 10.0
+# A write of the log takes milliseconds, on a busy disk a second. Longer ones are reported. Seconds.
+LOG_STUCK_SECS = 3.0
+# The same for the state. A leader that has waited for it so long lets another member lead. The
+# others may have disks that are just as slow, so this is well above the election time-out. Seconds.
+STATE_STUCK_SECS = 10.0
 # Bytes of entries that one page of a disk takes.
 SMALL_SIZE = 4_096
 # A clean stop waits this long for the other members to acknowledge the last proposals. Seconds.
@@ -179,7 +181,6 @@ class Driver:
             on_failure=self.fail,
             wake=self.wake,
         )
-        self.stuck_secs = self._log_writer.stuck_secs
         self._state_writer = StateWriter(
             applier,
             self._journal,
@@ -306,6 +307,12 @@ class Driver:
         return (log.writing, log.written_count), (state.write is not None, state.written_count)
 
     @property
+    def is_disk_stuck(self) -> bool:
+        """Whether a write of the log or the state takes so long that operators should know."""
+        log_secs, state_secs = self._log_writer.stuck_secs(), self._state_writer.stuck_secs()
+        return log_secs > LOG_STUCK_SECS or state_secs > STATE_STUCK_SECS
+
+    @property
     def owed_bytes(self) -> int:
         """About how many bytes log and state still have to write."""
         return self._journal.pending_size + self._unapplied_bytes + self.applier.unwritten_size
@@ -383,7 +390,7 @@ class Driver:
         # 2: time.
         self.clock.advance()
         consensus.turn()
-        consensus.judge_disk(max(self._log_writer.stuck_secs(), self._state_stuck_secs()))
+        consensus.judge_disk(max(self._log_writer.stuck_secs(), self._held_up_secs()))
         self._notice_leadership()
         # 3 to 5: new entries go to the network, and then to the disk.
         self._pack()
@@ -424,7 +431,7 @@ class Driver:
         lag_ms = self.consensus.following.heard.elapsed_ms - self.applier.machine.elapsed_ms
         return lag_ms < LAG_MS_MAX
 
-    def _state_stuck_secs(self) -> float:
+    def _held_up_secs(self) -> float:
         """How long this leader has not caught up since it began to wait for its state, if that is
         too long; else 0."""
         is_waiting = self._waits_for_state()
@@ -433,7 +440,7 @@ class Driver:
         elif is_waiting and self._waited_from is None:
             self._waited_from = self._loop.time()
         secs = 0.0 if self._waited_from is None else self._loop.time() - self._waited_from
-        return secs if secs > LEADER_WAIT_SECS else 0.0
+        return secs if secs > STATE_STUCK_SECS else 0.0
 
     def _short_round(self) -> None:
         """Moves entries and reads on, and leaves everything else to the next whole round."""

@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 # A member is behind if it has not applied entries that were committed this long ago. A burst of
 # work or a slow disk takes less. Seconds.
 BEHIND_SECS = 5.0
-# A write of the log takes milliseconds, on a busy disk a second. Seconds.
-STUCK_SECS = 3.0
 
 # With these a member has no vote.
 _VOTELESS = (Condition.LOST_LOG, Condition.SUPERSEDED)
@@ -126,7 +124,7 @@ def _own_condition(
         return Condition.DIFFERS, _words(
             Condition.DIFFERS, detail=", ".join(sorted(leading.differing))
         )
-    if core.driver.stuck_secs() > STUCK_SECS:
+    if core.driver.is_disk_stuck:
         return Condition.DISK_STUCK, ""
     if replica.expects_stop:
         return Condition.STOPPING, _words(Condition.STOPPING)  # version 0.2.0 lacks the words

@@ -82,6 +82,10 @@ class StateWriter:
         """Whether a write probably still builds its batch, which takes the interpreter lock."""
         return self.write is not None and self._loop.time() < self._written_at + BUILD_SECS
 
+    def stuck_secs(self) -> float:
+        """How long the present write has taken; 0 if there is none."""
+        return 0.0 if self.write is None else self._loop.time() - self._written_at
+
     def _written(self, future: asyncio.Future[None]) -> None:
         self.write = None
         self.written_count += 1

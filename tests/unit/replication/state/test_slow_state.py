@@ -3,7 +3,7 @@
 import pytest
 
 from cluster.replication import driver
-from cluster.replication.driver import LAG_MS_MAX, LEADER_WAIT_SECS, SHORT_ROUNDS_SECS
+from cluster.replication.driver import LAG_MS_MAX, SHORT_ROUNDS_SECS, STATE_STUCK_SECS
 from cluster.replication.raft import raft
 from cluster.replication.state import applier
 
@@ -119,9 +119,11 @@ def test_a_leader_whose_state_hangs_lets_another_member_lead(group, hang, monkey
     monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
     hang("n1")
     offer(group, 20)
-    group.tick(LEADER_WAIT_SECS - 2, steps=40)
+    group.tick(STATE_STUCK_SECS - 2, steps=40)
     assert group.leaders() == ["n1"]
+    assert not group["n1"].driver.is_disk_stuck
     group.tick(3, steps=30)
+    assert group["n1"].driver.is_disk_stuck
     (leader,) = group.leaders()
     assert leader != "n1"
     group.submit(leader, [1000])
