@@ -127,7 +127,8 @@ class _Progress:
 
     def advance(self) -> _Stage | None:
         """Starts the parts that can start. Returns what to wait for; None if nothing runs."""
-        self._run.cancel.check(OUTLINE_STEP)
+        unstarted = (one.step for one in self._plan.parts if one.step not in self._started)
+        self._run.cancel.check(OUTLINE_STEP, is_shielded=self._run.cancel.is_any_dead(unstarted))
         steps, least = self._run.history.steps, len(self._plan.parts)
         states: list[_State] = []
         running: list[str] = []
