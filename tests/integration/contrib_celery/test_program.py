@@ -200,7 +200,7 @@ def test_both_kinds_of_worker_as_the_page_shows_them(
     programs.start(node.url, f"worker -P solo {ALONE}")
     programs.start(node.url, "worker shop:native --concurrency 1", "taskq.cli")
     with make_app(node.url) as app:
-        task(app, "send_invoice", 7).delay().get(PATIENCE)
+        task(app, "send_invoice", 7).apply_async(task_id="invoice-7").get(PATIENCE)
     (moved,) = client.tasks(queue="native")
     assert b"invoice 7" in client.result(moved.id, timeout=PATIENCE)
 
