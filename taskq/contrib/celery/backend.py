@@ -100,6 +100,16 @@ class Backend(KeyValueStoreBackend):
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, OUTAGES)
 
+    def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **how: Any) -> None:
+        """Celery settles a message that was rejected or has timed out only after this returns.
+        Otherwise its lease would be extended for as long as the worker runs."""
+        try:
+            super().mark_as_failure(task_id, exc, *args, **how)
+        except (*OUTAGES, exceptions.BackendError) as error:
+            if not isinstance(exc, exceptions.Reject | exceptions.TimeLimitExceeded):
+                raise
+            _log.error("The failure of task %s could not be stored: %s", task_id, error)
+
     def _seconds(self) -> float:
         """The deadline of a request."""
         return request_timeout() if is_service() else request_timeout(self._timeout)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from taskq import Client
+from taskq import Client, ConnectionFailed
 from tests.integration.contrib_celery.programs import PATIENCE, make_app
 
 
@@ -40,6 +40,20 @@ def test_states_on_the_way_are_told_and_a_success_stays(app: Any) -> None:
     assert app.AsyncResult("id").result == 1
     app.AsyncResult("id").forget()
     assert app.AsyncResult("id").state == "PENDING"
+
+
+def test_an_outage_does_not_keep_celery_from_settling_a_message(app, monkeypatch, caplog):
+    from celery.exceptions import Reject, TimeLimitExceeded
+
+    def fail(*_):
+        raise ConnectionFailed("no node answers")
+
+    monkeypatch.setattr(app.backend, "_store", fail)
+    app.backend.mark_as_failure("rejected", Reject())
+    app.backend.mark_as_failure("slow", TimeLimitExceeded())
+    assert caplog.text.count("could not be stored: no node answers") == 2
+    with pytest.raises(ConnectionFailed):
+        app.backend.mark_as_failure("failed", KeyError())
 
 
 def test_a_state_replaces_the_one_before_in_one_request_unless_another_run_has_succeeded(
