@@ -127,8 +127,7 @@ class _Progress:
 
     def advance(self) -> _Stage | None:
         """Starts the parts that can start. Returns what to wait for; None if nothing runs."""
-        unstarted = (one.step for one in self._plan.parts if one.step not in self._started)
-        self._run.cancel.check(OUTLINE_STEP, is_shielded=self._run.cancel.is_any_dead(unstarted))
+        self._run.cancel.check(OUTLINE_STEP)
         steps, least = self._run.history.steps, len(self._plan.parts)
         states: list[_State] = []
         running: list[str] = []

@@ -336,7 +336,7 @@ class _ChildSubmit:
         if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
             text = f"{submission._name} is a task of another cluster; submit it inside a step"
             raise run.final(RuntimeError(text))
-        run.cancel.check(name, is_shielded=self._is_shielded or run.cancel.is_any_dead([name]))
+        run.cancel.check(name, is_shielded=self._is_shielded)
 
     def send(self, spec: TaskSpec[Any]) -> Any:
         """Makes the child, and returns its handle."""

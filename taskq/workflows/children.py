@@ -216,7 +216,7 @@ class _Gathering:
         places = (stored and _places(run, name, digests)) or range(count)
         names = [f"{name}{SEPARATOR}{place}" for place in places]
         if missing := self._missing(name, names):
-            run.cancel.check(name, is_shielded=is_shielded or run.cancel.is_any_dead(missing))
+            run.cancel.check(name, is_shielded=is_shielded)
         if stored is None:
             self._store(name, digests)
         if missing:

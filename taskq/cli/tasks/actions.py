@@ -96,8 +96,6 @@ def cancel_command(
             who = "its worker" if answer["state"] == "leased" else "the workflow"
             asked = f"; {who} was asked to stop" if answer["requested"] else ""
             print_text(f"{answer['id']} {answer['state']}{asked}")
-        if any(answer["state"] == "dead" for answer in answers):
-            note("A dead task stays dead. To let a workflow undo its work, redrive it now.")
     raise click.exceptions.Exit(code)
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import inspect
 import json
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from types import TracebackType
@@ -145,12 +145,6 @@ class Cancel:
             one for one in self._history.steps.values() if one.kind not in (CHILD, TIMER, SIGNAL)
         )
         return not (exchange.numbers or any(0 < self.number < one.number for one in own))
-
-    def is_any_dead(self, names: Iterable[str]) -> bool:
-        """Whether one of these children has killed the task, and has not been redriven yet. That is
-        done before the cancel is raised, so that the child gets it like any open one."""
-        dropped, steps = self._history.dropped, self._history.steps
-        return bool(dropped) and any(one in dropped and one not in steps for one in names)
 
     # --- places -----------------------------------------------------------------------------------
 

@@ -170,50 +170,6 @@ def test_a_dead_workflow_keeps_its_cancel_for_a_redrive(app, work, effects):
     assert (state_of(handle), effects) == ("CANCELLED", ["charge", "refund"])
 
 
-@pytest.mark.parametrize("is_workflow", [True, False])
-@pytest.mark.parametrize("how", ["child", "nested", "gather", "async", "async gather", "graph"])
-def test_that_cancel_reaches_the_child_that_killed_it(app, work, effects, how, is_workflow):
-    labels = []
-
-    def ship():
-        effects.append(labels.pop())
-
-    def charge_and_ship():
-        try:
-            taskq.step("charge", effects.append, "charge")
-            taskq.step("ship", ship)
-        except taskq.CancelRequested:
-            taskq.step("refund", effects.append, "refund")
-            raise
-
-    define, body = (app.workflow, charge_and_ship) if is_workflow else (app.task, ship)
-    parcel = define(name="parcel", max_retries=0)(body)
-
-    async def submits():
-        await (await parcel.submit_async())
-
-    async def gathers():
-        await taskq.gather_async("parcels", [parcel.spec()])
-
-    bodies = {
-        "child": lambda: parcel.submit().result(),
-        "nested": lambda: orders["child"].submit().result(),
-        "gather": lambda: taskq.gather("parcels", [parcel.spec()]),
-        "async": submits,
-        "async gather": gathers,
-    }
-    orders = {name: app.workflow(name=name.replace(" ", "_"))(one) for name, one in bodies.items()}
-    handle = orders.get(how, taskq.chain(parcel.spec())).submit()
-    work()
-    assert handle.cancel().state.name == "DEAD"
-    labels.append("shipped")
-    assert app.client.redrive([handle.id]) == [None]
-    work()
-    assert state_of(handle) == "CANCELLED"
-    assert effects == (["charge", "refund"] if is_workflow else [])
-    assert app.client.stats().states["dead"] == 0
-
-
 def test_a_failed_undo_is_a_dead_letter_in_spite_of_a_cancel(app, broker, work):
     @app.workflow(max_retries=0)
     def order():
