@@ -95,6 +95,8 @@ class Cancel:
         self._followed: CancelRequested | None = None
         # The exception that has ended an asyncio task, with its traceback at that moment.
         self._dropped: tuple[BaseException, TracebackType | None] | None = None
+        # The same for earlier tasks that code has waited for, by the ids of their exceptions.
+        self._returned: dict[int, tuple[BaseException, TracebackType | None]] = {}
         # Whether code has waited for that task. If not, the function may still complete its work.
         self._has_cut_work = False
         # How many branches hold it back, because another one undoes.
@@ -160,16 +162,11 @@ class Cancel:
 
     @property
     def is_lost(self) -> bool:
-        """Whether no branch has got the exception with which an asyncio task has ended. That would
-        have added a coroutine to its traceback; a callback that logs it adds none."""
+        """Whether no branch has got the exception with which an asyncio task has ended, or that of
+        another member of its `gather`."""
         if self._dropped is None:
             return False
-        entry = self._dropped[0].__traceback__
-        while entry is not None and entry is not self._dropped[1]:
-            if entry.tb_frame.f_code.co_flags & _AWAITS:
-                return False
-            entry = entry.tb_next
-        return True
+        return not any(_is_taken(*one) for one in (self._dropped, *self._returned.values()))
 
     def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
         """Whether the cancel is raised at a place whose own result has this number, or with 0 has
@@ -263,6 +260,9 @@ class Cancel:
             return  # version 0.3.0 has given it to the code as a value, and that may be undoing
         self._has_cut_work = is_awaited
         self._dropped = error, error.__traceback__
+        self._returned.pop(id(error), None)
+        if is_awaited:
+            self._returned[id(error)] = self._dropped
 
     def ends_task(self, errors: Sequence[BaseException], failed: Collection[str]) -> bool:
         """Whether the task ends as cancelled, now that its function has ended with these errors
@@ -277,7 +277,9 @@ class Cancel:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
-        return self.is_lost or bool(self.undos)
+        stored = filter(None, map(self._history.steps.get, failed))
+        has_failed_before = any(0 < one.number < self.number for one in stored)
+        return (self.is_lost and not has_failed_before) or bool(self.undos)
 
     def _is_error_of_handler(self, error: BaseException) -> bool:
         """Whether an exception has occurred while another was being handled, and not `from` it."""
@@ -288,3 +290,14 @@ class Cancel:
         """Whether one of these steps is shielded, or is a part of one."""
         undos = self.undos
         return any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in names)
+
+
+def _is_taken(error: BaseException, dropped_at: TracebackType | None) -> bool:
+    """Whether a branch has got an exception since it had this traceback. That would have added a
+    coroutine to it; a callback that logs it adds none."""
+    entry = error.__traceback__
+    while entry is not None and entry is not dropped_at:
+        if entry.tb_frame.f_code.co_flags & _AWAITS:
+            return True
+        entry = entry.tb_next
+    return False

@@ -788,6 +788,42 @@ def test_return_exceptions_does_not_swallow_a_cancel(app, work, effects, then, q
     assert (state_of(cancel_while_suspended(order, work)), effects) == ("CANCELLED", [])
 
 
+@pytest.mark.parametrize("which", [0, 1, 2])
+def test_a_returned_cancel_that_the_code_raises_and_catches_is_over(app, work, effects, which):
+    @app.workflow
+    async def order():
+        results = await asyncio.gather(*map(listen, "abc"), return_exceptions=True)
+        with contextlib.suppress(taskq.CancelRequested):
+            raise results[which]
+        await taskq.step_async("refund", effects.append, "refund")
+
+    assert (state_of(cancel_while_suspended(order, work)), effects) == ("COMPLETED", ["refund"])
+
+
+def test_a_lost_cancel_does_not_hide_a_stored_error(app, broker, work):
+    ship = app.task(name="ship", queue="ship", max_retries=0)(lambda: None)
+
+    @app.workflow(max_retries=0)
+    async def order():
+        turn = asyncio.Semaphore(1)
+
+        async def parcel(name):
+            async with turn:
+                await (await ship.options(step=name, delay=1).submit_async())
+
+        await asyncio.gather(*map(parcel, "abc"))
+
+    handle = order.submit()
+    work()
+    broker.advance(1)
+    carrier = app.client.worker()
+    carrier.register()
+    carrier.fail(*carrier.claim(["ship"]), "no carrier")
+    handle.cancel()
+    work()
+    assert "no carrier" in error_of(handle)
+
+
 def test_a_cancel_during_the_last_step_comes_too_late_beside_a_listener_too(app, work):
     @app.workflow
     async def order():
