@@ -59,13 +59,18 @@ class Reloader:
             self._worker = start_worker(self._arguments, self._url)
 
     def look(self) -> None:
-        """Replaces the worker if a file has changed. Says so if it has ended by itself."""
+        """Replaces the worker if a file has changed, or if it has given up on the broker. Says so
+        if it has ended by itself."""
         if changed := self._sources.changed(time.monotonic()):
             self._replace(changed)
         elif self._worker is not None and (code := self._worker.status) is not None:
             self._worker = None
-            text = f"The worker exited with status {code}. It will restart when a file changes."
+            is_outage = code == exits.UNREACHABLE  # no change of a file would help
+            when = "now" if is_outage else "when a file changes"
+            text = f"The worker exited with status {code}. It will restart {when}."
             self._events.aside("worker", text)
+            if is_outage:
+                self.start()
 
     def _replace(self, changed: list[Path]) -> None:
         first = changed[0]

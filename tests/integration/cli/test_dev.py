@@ -94,6 +94,18 @@ def test_a_second_signal_gives_tasks_back_and_data_keeps_them(dev: Start) -> Non
     until(lambda: all(map(has_ended, children)), "the children end with their parent")
 
 
+@pytest.mark.slow
+def test_a_worker_that_has_given_up_on_the_broker_starts_again(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(APP.format(secs=0))
+    words = ["worker", "shop:app", "--reload", "--concurrency=1", "--max-inactivity=1s"]
+    process = Started([*PROGRAMS["taskq"], *words], tmp_path, dict(os.environ))
+    try:
+        process.printed("status 3. It will restart now")
+        until(lambda: process.log.count("Cannot reach a broker yet") > 1, "the next worker")
+    finally:
+        process.end()
+
+
 @pytest.mark.parametrize(
     ("words", "said"),
     [
