@@ -101,12 +101,13 @@ class Backend(KeyValueStoreBackend):
         return isinstance(exc, OUTAGES)
 
     def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **how: Any) -> None:
-        """Celery settles a message that was rejected or has timed out only after this returns.
-        Otherwise its lease would be extended for as long as the worker runs."""
+        """Celery settles a rejected message only after this returns. Otherwise its lease would
+        be extended for as long as the worker runs. After a time limit that is the lesser evil,
+        because Celery would acknowledge the message, with nothing stored."""
         try:
             super().mark_as_failure(task_id, exc, *args, **how)
         except (*OUTAGES, exceptions.BackendError) as error:
-            if not isinstance(exc, exceptions.Reject | exceptions.TimeLimitExceeded):
+            if not isinstance(exc, exceptions.Reject):
                 raise
             _log.error("The failure of task %s could not be stored: %s", task_id, error)
 

@@ -50,10 +50,9 @@ def test_an_outage_does_not_keep_celery_from_settling_a_message(app, monkeypatch
 
     monkeypatch.setattr(app.backend, "_store", fail)
     app.backend.mark_as_failure("rejected", Reject())
-    app.backend.mark_as_failure("slow", TimeLimitExceeded())
-    assert caplog.text.count("could not be stored: no node answers") == 2
+    assert "rejected could not be stored: no node answers" in caplog.text
     with pytest.raises(ConnectionFailed):
-        app.backend.mark_as_failure("failed", KeyError())
+        app.backend.mark_as_failure("slow", TimeLimitExceeded())
 
 
 def test_a_state_replaces_the_one_before_in_one_request_unless_another_run_has_succeeded(
