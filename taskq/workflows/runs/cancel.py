@@ -21,6 +21,7 @@ from enum import IntEnum
 from types import TracebackType
 from typing import TYPE_CHECKING, Final
 
+from taskq.errors import TaskCancelled
 from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.workflows.runs.errors import CancelRequested, causes
 from taskq.workflows.runs.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER, note_of
@@ -277,9 +278,9 @@ class Cancel:
             return False
         if not errors:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
-        stored = filter(None, map(self._history.steps.get, failed))
-        has_failed_before = any(0 < one.number < self.number for one in stored)
-        return (self.is_lost and not has_failed_before) or bool(self.undos)
+        # Any other error beside a lost cancel is shown, because the code has undone nothing.
+        is_by_cancel = self.is_lost and all(isinstance(one, TaskCancelled) for one in errors)
+        return is_by_cancel or bool(self.undos)
 
     def _is_error_of_handler(self, error: BaseException) -> bool:
         """Whether an exception has occurred while another was being handled, and not `from` it."""

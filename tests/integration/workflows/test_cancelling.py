@@ -824,6 +824,23 @@ def test_a_lost_cancel_does_not_hide_a_stored_error(app, broker, work):
     assert "no carrier" in error_of(handle)
 
 
+@pytest.mark.parametrize("how", ["step", "own"])
+def test_nor_an_error_that_comes_later(app, work, how):
+    def ship():
+        app.client.cancel(taskq.current_task().id)
+        raise OSError("no carrier")
+
+    @app.workflow(max_retries=0)
+    async def order():
+        shipment = taskq.step_async("ship", ship)
+        _, error = await asyncio.gather(listen(), shipment, return_exceptions=True)
+        raise error if how == "step" else RuntimeError(str(error))
+
+    handle = order.submit()
+    work()
+    assert "no carrier" in error_of(handle)
+
+
 def test_a_cancel_during_the_last_step_comes_too_late_beside_a_listener_too(app, work):
     @app.workflow
     async def order():
