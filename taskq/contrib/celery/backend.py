@@ -102,8 +102,8 @@ class Backend(KeyValueStoreBackend):
 
     def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **how: Any) -> None:
         """Celery settles a rejected message only after this returns. Otherwise its lease would
-        be extended for as long as the worker runs. After a time limit that is the lesser evil,
-        because Celery would acknowledge the message, with nothing stored."""
+        be extended for as long as the worker runs. After a time limit the error is raised,
+        because Celery would go on to acknowledge the message, with nothing stored."""
         try:
             super().mark_as_failure(task_id, exc, *args, **how)
         except (*OUTAGES, exceptions.BackendError) as error:
