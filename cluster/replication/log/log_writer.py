@@ -53,11 +53,11 @@ class LogWriter:
 
     @property
     def busy(self) -> bool:
-        """Whether an entry that is proposed now would have to wait for the present write."""
+        """Whether an entry that is proposed now would have to wait for the current write."""
         return self.writing and not self._interval_secs
 
     def stuck_secs(self) -> float:
-        """How long the present write has taken; 0 if there is none."""
+        """Seconds since the current write began, or 0 if no write is in progress."""
         return self._loop.time() - self._begun_at if self.writing else 0.0
 
     def begin(self) -> None:
@@ -109,11 +109,11 @@ class LogWriter:
         self._on_flushed()
 
     async def settle(self) -> None:
-        """Waits for the present write, whether it succeeds or fails."""
+        """Waits for the current write, whether it succeeds or fails."""
         if self.writing:
             self._settled = asyncio.Event()
             await self._settled.wait()
 
     def close(self) -> None:
-        """Waits for the present write: a database must not be closed while it is written to."""
+        """Waits for the current write: a database must not be closed while it is written to."""
         self._executor.shutdown()

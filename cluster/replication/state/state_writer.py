@@ -83,7 +83,7 @@ class StateWriter:
         return self.write is not None and self._loop.time() < self._written_at + BUILD_SECS
 
     def stuck_secs(self) -> float:
-        """How long the present write has taken; 0 if there is none."""
+        """Seconds since the current write began, or 0 if no write is in progress."""
         return 0.0 if self.write is None else self._loop.time() - self._written_at
 
     def _written(self, future: asyncio.Future[None]) -> None:
@@ -125,5 +125,5 @@ class StateWriter:
         return True
 
     def close(self) -> None:
-        """Waits for the present write: a database must not be closed while it is written to."""
+        """Waits for the current write: a database must not be closed while it is written to."""
         self._executor.shutdown(wait=True)

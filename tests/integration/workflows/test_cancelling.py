@@ -825,7 +825,7 @@ def test_a_lost_cancel_does_not_hide_a_stored_error(app, broker, work):
 
 
 @pytest.mark.parametrize("how", ["step", "own"])
-def test_nor_an_error_that_comes_later(app, work, how):
+def test_a_lost_cancel_does_not_hide_a_later_error(app, work, how):
     def ship():
         app.client.cancel(taskq.current_task().id)
         raise OSError("no carrier")

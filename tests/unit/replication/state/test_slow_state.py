@@ -100,7 +100,7 @@ def test_a_leader_lets_its_clients_wait_before_its_memory_is_full(group, hang, m
     assert len(leader.accepted()) == 160
 
 
-def test_so_does_a_follower_that_takes_over_from_far_behind(group, hang, monkeypatch):
+def test_a_new_leader_that_is_far_behind_keeps_its_memory_bounded(group, hang, monkeypatch):
     monkeypatch.setattr(driver, "UNWRITTEN_SIZE_MAX", SIZE_MAX)
     monkeypatch.setattr(raft, "_APPLY_SECS", 0)  # a round applies one entry, not all at once
     finishes = [hang("n2"), hang("n3")]
