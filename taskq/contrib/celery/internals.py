@@ -6,8 +6,10 @@ the middle of a chord.
 
 from __future__ import annotations
 
+import logging
 import sys
 import threading
+import time
 import traceback
 from functools import wraps
 from importlib import import_module
@@ -15,6 +17,7 @@ from typing import Any
 
 import celery
 import kombu
+from celery.exceptions import TimeLimitExceeded
 from celery.signals import worker_ready
 
 from taskq.contrib.celery.location import SCHEMES, masked
@@ -41,10 +44,12 @@ _USED_BY_WORKERS = {
         "reserved_requests",
         "should_stop",
         "should_terminate",
+        "task_ready",
     ),
 }
 
 _has_pool_processes = threading.Event()
+_log = logging.getLogger("taskq.celery")
 
 
 def check() -> None:
@@ -133,6 +138,42 @@ def allow_mingle_and_gossip(driver_type: str) -> None:
     for name in ("Mingle", "Gossip"):
         if (step := getattr(consumer, name, None)) is not None:
             step.compatible_transports = {*step.compatible_transports, driver_type}
+
+
+def requeue_time_outs_of_outages() -> None:
+    """In an outage a task waits to send its retry, its result or the rest of its chain. At its hard
+    time limit, Celery would acknowledge it without them. With `acks_late` it goes back instead."""
+    kind = import_module("celery.worker.request").Request
+    fail, time_out = kind.on_failure, kind.on_timeout
+    if hasattr(fail, "knows_taskq"):
+        return
+
+    @wraps(fail)
+    def on_failure(request: Any, exc_info: Any, *arguments: Any, **options: Any) -> Any:
+        is_by_pool = exc_info.type is TimeLimitExceeded and not options.get("return_ok")
+        if is_by_pool and _requeue_after_outage(request):
+            return None
+        return fail(request, exc_info, *arguments, **options)
+
+    @wraps(time_out)
+    def on_timeout(request: Any, soft: bool, timeout: float) -> None:
+        if soft or not _requeue_after_outage(request):
+            time_out(request, soft, timeout)
+
+    on_failure.__dict__["knows_taskq"] = True
+    kind.on_failure, kind.on_timeout = on_failure, on_timeout
+
+
+def _requeue_after_outage(request: Any) -> bool:
+    """Returns whether the message has gone back. A pool may report one time limit twice."""
+    had_outage = getattr(request.message.channel, "had_outage", None)
+    is_open = request.time_start and not request.acknowledged
+    if is_open and had_outage and had_outage(time.time() - request.time_start):
+        _log.warning("%s has timed out in an outage, and will run again.", request.humaninfo())
+        sys.modules["celery.worker.state"].task_ready(request)
+        request.reject(requeue=True)
+        request.taskq_requeued = True
+    return hasattr(request, "taskq_requeued")
 
 
 def skip_repeated_declarations() -> None:

@@ -122,6 +122,10 @@ class Leases:
         if self._keeper is not None:
             await self._keeper.flush(seconds)
 
+    async def has_lost_contact(self, within_secs: float) -> bool:
+        """See `Keeper`."""
+        return self._keeper is not None and await self._keeper.has_lost_contact(within_secs)
+
     def ask(self) -> None:
         """A program without a prefetch count waits for a message."""
         if self._lingering is not None:

@@ -72,6 +72,8 @@ class Transport(virtual.Transport):
         self._is_closed = False
         if internals.is_service():
             internals.check()  # its modules may have been loaded after ours
+        if internals.is_worker():
+            internals.requeue_time_outs_of_outages()
         internals.allow_mingle_and_gossip(self.driver_type)
 
     def driver_version(self) -> str:

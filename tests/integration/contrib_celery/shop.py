@@ -73,6 +73,15 @@ def long(word, gate):
     return word
 
 
+@app.task(bind=True, time_limit=5)
+def hurried(self, word, gate):
+    note(f"{word}-{self.request.retries}")
+    wait_at(gate)
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+    return word
+
+
 @app.task(acks_late=False)
 def long_at_most_once(word, gate):
     note(word)

@@ -21,7 +21,7 @@ from taskq import Client
 from taskq.commands import ListWorkers
 from taskq.messages.actions import StopWorker
 from tests.integration.contrib_celery.programs import PATIENCE, Programs, make_app
-from tests.nodes import whole_cluster
+from tests.nodes import bring_up, serving_node, whole_cluster
 from tests.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
@@ -174,6 +174,25 @@ def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
     (queue,) = [one for one in client.queues() if one.name.startswith(prefix)]
     done = sum(result.successful() for result in results)
     assert (queue.leased, queue.ready, len(programs.runs("long"))) == (0, 4 - done, done)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_a_hard_time_limit_fails_a_task_except_in_an_outage(programs, tmp_path, pool):
+    from celery.exceptions import TimeLimitExceeded
+
+    log = tmp_path / "worker.log"
+    with serving_node(tmp_path / "node") as node, make_app(node.url) as app:
+        programs.start(node.url, f"worker -P {pool} -c 1 --logfile {log} {ALONE}")
+        result = task(app, "hurried", "retry", "gate").delay()
+        until(programs.runs, within_secs=PATIENCE)
+        node.kill()
+        (programs.home / "gate").touch()
+        until(lambda: "timed out in an outage" in log.read_text(), within_secs=PATIENCE)
+        bring_up(node)
+        assert result.get(PATIENCE) == "retry"
+        with pytest.raises(TimeLimitExceeded):
+            task(app, "hurried", "hang", "shut").apply_async(time_limit=0.5).get(PATIENCE)
 
 
 @pytest.mark.slow
