@@ -5,11 +5,14 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 from collections.abc import Callable, Container
 from contextvars import Context
 from enum import Enum, auto
 from types import AsyncGeneratorType, FrameType
 from typing import Any
+
+from taskq.workflows.runs.handlers import discards_result
 
 # The functions of asyncio and anyio that wait for other tasks, or for a lock, by module.
 _ANYIO = "anyio._backends._asyncio"
@@ -34,7 +37,7 @@ def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> WaitKin
         return WaitKind.OTHER
     if _is_among(awaited, known):
         return WaitKind.KNOWN
-    frames = _frames_of(coroutine)
+    frames = frames_of(coroutine)
     module = frames[-1].f_globals.get("__name__") if frames else None
     name = frames[-1].f_code.co_qualname if frames else ""
     if module == "asyncio.locks" and name == "Event.wait" and _is_own_event(frames, awaited):
@@ -97,13 +100,41 @@ def chain_of(coroutine: Any) -> list[Any]:
             return chain
 
 
-def _frames_of(coroutine: Any) -> list[FrameType]:
+def frames_of(coroutine: Any) -> list[FrameType]:
+    """The frames of that chain."""
     return [getattr(one, "cr_frame", None) or one.ag_frame for one in chain_of(coroutine)]
+
+
+def kept_results(coroutine: Any, awaited: Any) -> list[Any]:
+    """The list with which a wait such as `gather` has ended, unless the coroutine drops it."""
+    frames = frames_of(coroutine)
+    while frames and _is_of_asyncio(frames[-1]):  # `wait_for` of Python 3.11 has its own future
+        fut = frames.pop().f_locals.get("fut")
+        awaited = fut if asyncio.isfuture(fut) else awaited
+    results = getattr(awaited, "_result", None)
+    return results if type(results) is list and frames and not discards_result(frames[-1]) else []
+
+
+def watch_exception(task: asyncio.Task[Any], read: Callable[[BaseException], None]) -> None:
+    """Calls `read` whenever a coroutine asks a task that has failed for its `exception()`."""
+    error = task.exception()
+    assert error is not None, "it has failed"
+
+    def exception() -> BaseException:
+        if not _is_of_asyncio(sys._getframe(1)) and asyncio.current_task(loop):
+            read(error)
+        return error
+
+    loop, task.exception = task.get_loop(), exception  # type: ignore[method-assign]
+
+
+def _is_of_asyncio(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith("asyncio.")
 
 
 def place_of(coroutine: Any) -> str:
     """The innermost functions of a wait, for a message."""
-    return " > ".join([frame.f_code.co_qualname for frame in _frames_of(coroutine)[-3:]])
+    return " > ".join([frame.f_code.co_qualname for frame in frames_of(coroutine)[-3:]])
 
 
 def handled_by(coroutine: Any) -> BaseException | None:

@@ -11,10 +11,18 @@ import asyncio
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextvars import ContextVar
 from enum import Enum, auto
+from types import FrameType
 from typing import TYPE_CHECKING, Any
 
 from taskq.messages.steps import Step
-from taskq.workflows.coroutines.awaiting import chain_of, handled_by, is_awaited, timers_of
+from taskq.workflows.coroutines.awaiting import (
+    chain_of,
+    frames_of,
+    handled_by,
+    is_awaited,
+    kept_results,
+    timers_of,
+)
 from taskq.workflows.runs.cancel import Caller, Shield
 from taskq.workflows.runs.history import LAST
 from taskq.workflows.runs.run import Run
@@ -60,6 +68,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     def send(self, value: Any) -> Any:
         self._handlers = []
+        if (cancel := self._conductor.run.cancel).number and (
+            results := kept_results(self.coroutine, self.awaited)
+        ):
+            cancel.give(results)
         return self._resume(self.coroutine.send, value)
 
     def throw(self, error: Any, *_: Any) -> Any:
@@ -112,6 +124,11 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
                 one for one in chain_of(self.coroutine) if handled_by(one) is not None
             ]
         return [one for one in map(handled_by, self._handlers) if one is not None]
+
+    def outer_frames(self) -> list[FrameType]:
+        """See `Caller`."""
+        makers = self.maker.line() if self.maker else ()
+        return [frame for maker in makers for frame in frames_of(maker.coroutine)]
 
     def is_beside_cancel(self) -> bool:
         """See `Caller`."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from taskq.functions.rules import NoRetry
 from taskq.workflows.coroutines.awaiting import WaitKind, place_of
-from taskq.workflows.runs.cancel import OUTSIDE
+from taskq.workflows.runs.cancel import OUTSIDE, Shield
 from taskq.workflows.runs.errors import Suspended
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ class Lookout:
             return
         for branch, kind in self._conductor.kinds_of_waits().items():
             is_waiting = branch.awaited is not None and not branch.awaited.done()
-            is_shielded = branch.shield or branch.is_handling()
+            is_shielded = branch.shield >= Shield.WORK or branch.is_handling()
             if kind is not WaitKind.KNOWN and is_waiting and not is_shielded:
                 with contextlib.suppress(Suspended):
                     branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))

@@ -96,7 +96,7 @@ async def _new_step(
 async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
     """Returns when an attempt of a step may begin. Raises CancelRequested."""
     run, cancel = conductor.run, conductor.run.cancel
-    branch, is_undo = current_branch.get(), is_shielded
+    branch, is_undo = current_branch.get(), name in cancel.undos
     if cancel.follows_lost_run:
         is_shielded, branch.stepping = True, Stepping.BEGUN
     is_due = False

@@ -22,7 +22,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from taskq.workflows.coroutines.awaiting import is_awaited, is_in_group
+from taskq.workflows.coroutines.awaiting import is_awaited, is_in_group, watch_exception
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.errors import CancelRequested, causes
@@ -89,7 +89,9 @@ class Undoing:
     def ended(self, task: asyncio.Task[Any]) -> None:
         """The task of a branch is done. Nobody else has heard of that yet."""
         if task is self._has_cancel[0] and (error := task.exception()):
-            self._run.cancel.drop(error, is_awaited=self._has_cancel[1])
+            cancel = self._run.cancel
+            cancel.drop(error, is_awaited=self._has_cancel[1])
+            watch_exception(task, lambda read: cancel.give([read]))
 
     def settle(self) -> None:
         """No branch moves, so an exception has come as far as it can."""

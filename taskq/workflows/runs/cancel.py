@@ -3,7 +3,8 @@
 The request has a number among the task's results. It is raised at the first place that no earlier
 result ends: a wait, or the beginning of a step or child. Two rules move it.
 
-- It passes over places that are *shielded*, so that it never skips an undo.
+- It passes over places that are *shielded*, so that it never skips an undo. An `except` block is
+  shielded unless the code has said where the cancel goes from there; see `_shield_of_handler`.
 - If an asyncio task of the run ends with it, and no other code gets that exception, it is *lost*,
   and raised again.
 
@@ -15,15 +16,17 @@ from __future__ import annotations
 import inspect
 import json
 import sys
+import traceback
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
-from types import TracebackType
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Final
 
 from taskq.errors import TaskCancelled
 from taskq.messages.steps import SEPARATOR, StepResult
-from taskq.workflows.runs.errors import CancelRequested, causes
+from taskq.workflows.runs.errors import CancelRequested, causes, leaves
+from taskq.workflows.runs.handlers import Statement, statements_around
 from taskq.workflows.runs.history import CANCEL_POINT, CHILD, LAST, SIGNAL, TIMER, note_of
 
 if TYPE_CHECKING:
@@ -36,6 +39,8 @@ OUTSIDE: Final = "(outside a step)"
 # A lost cancel comes after all results, and before new steps begin.
 _AGAIN: Final = LAST - 1
 _AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+# The functions that call the code of a workflow, or of one of its branches.
+_ROOTS: Final = ("WorkflowCall._call", "Branch._resume")
 # How often a run looks for children that its cancel has not stopped yet, if none of them ends.
 _STOPPING_MS: Final = 1_000
 
@@ -44,8 +49,9 @@ class Shield(IntEnum):
     """What a cancel passes over."""
 
     NOTHING = 0
-    WORK = 1  # steps and children, while an exception is being handled
-    ALL = 2  # also sleeps and waits for signals, inside `taskq.shield()`
+    EXPOSED = 1  # nothing either, but the errors of other branches treat the work as an undo
+    WORK = 2  # steps and children, while an exception is being handled
+    ALL = 3  # also sleeps and waits for signals, inside `taskq.shield()`
 
 
 _NOTHING, _WORK = Shield.NOTHING, Shield.WORK
@@ -66,6 +72,10 @@ class Caller:
     def is_handling(self) -> bool:
         """Whether it stands in the handler of an exception that `sys.exception()` misses."""
         return False
+
+    def outer_frames(self) -> list[FrameType]:
+        """Where its makers stand."""
+        return []
 
     def is_beside_cancel(self) -> bool:
         """Whether a sibling has just ended with the cancel, which has not reached their maker."""
@@ -89,11 +99,12 @@ class Cancel:
         self.caller: Callable[[], Caller] = lambda: plain
         # What the run's caller is handling, which shields nothing.
         self._outer = sys.exception()
-        # The shielded steps and children.
+        # The steps and children that may undo something, and those of them that are EXPOSED.
         self.undos: set[str] = set()
+        self._exposed: set[str] = set()
         self._raised: list[CancelRequested] = []
-        # The one that must reach the main task.
-        self._followed: CancelRequested | None = None
+        # The ids of those of which one must reach the main task.
+        self._followed: set[int] = set()
         # The exception that has ended an asyncio task, with its traceback at that moment.
         self._dropped: tuple[BaseException, TracebackType | None] | None = None
         # The same for earlier tasks that code has waited for, by the ids of their exceptions.
@@ -113,11 +124,12 @@ class Cancel:
     def shield(self) -> Shield:
         """The shield of the caller."""
         caller = self.caller()
-        if caller.shield:
+        if caller.shield >= _WORK:
             return caller.shield
         error = sys.exception()
-        is_handling = error is not None and error is not self._outer
-        return _WORK if is_handling or caller.is_handling() else _NOTHING
+        if (error is not None and error is not self._outer) or caller.is_handling():
+            return _shield_of_handler(caller)
+        return caller.shield
 
     @contextmanager
     def shielded(self) -> Iterator[None]:
@@ -132,9 +144,12 @@ class Cancel:
 
     def spares(self, name: str) -> bool:
         """Whether the step or child `name`, which the caller begins or replays, is shielded."""
-        if is_shielded := bool(self.shield()):
+        if (shield := self.shield()) >= _WORK:
             self.undos.add(name)
-        return is_shielded
+        elif shield and not self._raised:
+            self.undos.add(name)
+            self._exposed.add(name)
+        return shield >= _WORK
 
     @property
     def follows_lost_run(self) -> bool:
@@ -237,8 +252,10 @@ class Cancel:
             )
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
         self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
+        if not count:
+            self.undos -= self._exposed
         if not is_echo:
-            self._followed, self._dropped = error, None
+            self._followed, self._dropped = {id(error)}, None
         return error
 
     def _await_children(self) -> None:
@@ -252,7 +269,7 @@ class Cancel:
 
     def is_in(self, error: BaseException) -> bool:
         """Whether an exception is the cancel that must reach the main task, or follows from it."""
-        return bool(self._raised) and any(one is self._followed for one in causes(error))
+        return bool(self._raised) and any(id(one) in self._followed for one in causes(error))
 
     def drop(self, error: BaseException, *, is_awaited: bool) -> None:
         """An asyncio task has ended with the cancel."""
@@ -265,9 +282,22 @@ class Cancel:
         if is_awaited:
             self._returned[id(error)] = self._dropped
 
-    def ends_task(self, errors: Sequence[BaseException], failed: Collection[str]) -> bool:
-        """Whether the task ends as cancelled, now that its function has ended with these errors
+    def give(self, values: Sequence[object]) -> None:
+        """A branch gets these results of other asyncio tasks. If the cancel is among them, the code
+        has it, as if it had caught it."""
+        errors = (one for one in values if isinstance(one, BaseException))
+        found = {
+            id(one) for error in errors for one in causes(error) if type(one) is CancelRequested
+        }
+        if found:
+            self._followed |= found
+            self._dropped = None
+            self._returned.clear()
+
+    def ends_task(self, error: BaseException | None, failed: Collection[str]) -> bool:
+        """Whether the task ends as cancelled, now that its function has ended with this error
         of the steps `failed`. If an undo has failed, it dies, so that it can be redriven."""
+        errors = [] if error is None else list(leaves(error))
         if any(one is raised for one in errors for raised in reversed(self._raised)):
             return True
         if self.is_undo_among(failed) or any(map(self._is_error_of_handler, errors)):
@@ -276,11 +306,12 @@ class Cancel:
             return True
         if not self.due_number:
             return False
-        if not errors:  # new code may lack the place at which an earlier run began to undo
+        if error is None:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
         # Any other error beside a lost cancel is shown, because the code has undone nothing.
         is_by_cancel = self.is_lost and all(isinstance(one, TaskCancelled) for one in errors)
-        return is_by_cancel or bool(self.undos)
+        has_waited = bool(self.undos - self._exposed)
+        return is_by_cancel or (has_waited and not any(map(_has_passed_handler, [error, *errors])))
 
     def _is_error_of_handler(self, error: BaseException) -> bool:
         """Whether an exception has occurred while another was being handled, and not `from` it."""
@@ -291,6 +322,41 @@ class Cancel:
         """Whether one of these steps is shielded, or is a part of one."""
         undos = self.undos
         return any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in names)
+
+
+def _shield_of_handler(caller: Caller) -> Shield:
+    """The shield of a caller that handles an exception.
+
+    If its `try` catches the cancel, too, one that is raised in the handler would miss that clause.
+    Otherwise, if another `try` names CancelRequested, the cancel goes there, just as it would have
+    a moment before the exception.
+    """
+    own: list[Statement] = []
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        if frame.f_code.co_qualname in _ROOTS:
+            break
+        own += statements_around(frame, frame.f_lasti)
+    handling = [clause for one in own if one.is_handling for clause in one.clauses]
+    if any(issubclass(CancelRequested, clause) for clause in handling):
+        return _WORK
+    for frame in caller.outer_frames():
+        own += statements_around(frame, frame.f_lasti)
+    is_named = any(CancelRequested in clause for one in own for clause in one.clauses)
+    return Shield.EXPOSED if is_named else _WORK
+
+
+def _has_passed_handler(error: BaseException) -> bool:
+    """Whether an exception has passed an `except` that names CancelRequested. The undo in that has
+    not run, so the task must not look cancelled."""
+    entry = error.__traceback__
+    while entry is not None:
+        for statement in statements_around(entry.tb_frame, entry.tb_lasti):
+            for clause in () if statement.is_handling else statement.clauses:
+                is_caught = any(isinstance(one, clause) for one in (error, *leaves(error)))
+                if CancelRequested in clause and not is_caught:
+                    return True
+        entry = entry.tb_next
+    return False
 
 
 def _is_taken(error: BaseException, dropped_at: TracebackType | None) -> bool:

@@ -285,7 +285,7 @@ class Run:
             self.exchange.close()  # the run was stopped, and must end soon
             return
         self.send_values()
-        if self.cancel.ends_task(errors, self.failed_steps(error)):
+        if self.cancel.ends_task(error, self.failed_steps(error)):
             self.report = self.exchange.wait(cancelled=True)
         else:
             held = self._holders_of(error)

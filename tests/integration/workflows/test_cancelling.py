@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import threading
 import time
 
@@ -110,6 +111,94 @@ def test_a_deferred_cancel_is_raised_at_the_next_open_place(app, broker, work, e
         "CANCELLED",
         ["remind"],
     )
+
+
+FAILURES = taskq.TaskFailed, taskq.CancelRequested
+
+NESTED = """
+async def approve():
+    try:
+        await go.wait_async(timeout=5)
+    {inner}:
+        await taskq.step_async("inner", effects.append, "inner")
+        {then}
+
+async def order():
+    try:
+        with contextlib.nullcontext():
+            await {call}
+    {outer}:
+        await taskq.step_async("outer", effects.append, "outer")
+        raise
+"""
+CANCEL, TIMEOUT = "except taskq.CancelRequested", "except TimeoutError as error"
+
+
+@pytest.mark.parametrize("call", ["plain", "approve()", "asyncio.gather(approve())"])
+@pytest.mark.parametrize(
+    ("inner", "then", "outer", "outcome"),
+    [
+        (TIMEOUT, "raise", CANCEL, "CANCELLED outer"),
+        (TIMEOUT, "pass", "except FAILURES", "CANCELLED outer"),
+        ("except* TimeoutError", "pass", "except* (OSError, *FAILURES)", "CANCELLED outer"),
+        (TIMEOUT, "raise", "except Exception", "CANCELLED inner outer"),
+        ("except Exception", "raise", "except (OSError, *FAILURES)", "CANCELLED inner outer"),
+        (f"{CANCEL}: raise\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
+        ("except KeyError: pass\n    except", "pass", CANCEL, "COMPLETED inner"),
+        ("except type(Exception())", "pass", CANCEL, "COMPLETED inner"),
+        ("except Exception", "raise", CANCEL, "DEAD inner"),
+    ],
+)
+def test_nested_handlers(app, broker, effects, call, inner, then, outer, outcome):
+    source = NESTED.format(inner=inner, then=then, outer=outer, call=call)
+    if call == "plain":
+        source = re.sub("async |await |_async", "", source).replace("plain", "approve()")
+    exec(source, names := {**globals(), "effects": effects})
+    order = app.workflow(name="order")(names["order"])
+    handle = time_out_and_cancel(order, broker, lambda: broker.run(app, replay=True))
+    assert [state_of(handle), *effects] == outcome.split()
+
+
+def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, effects):
+    ship = app.task(name="ship")(lambda: effects.append("ship"))
+
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            try:
+                taskq.step("express", lambda: 1 / 0)
+            except taskq.StepFailed:
+                ship.options(delay=60).submit().result()
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(60)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_an_undo_that_a_cancel_could_stop_still_comes_after_other_steps(app, work, effects):
+    async def charge():
+        await asyncio.sleep(0.02)
+        effects.append("charge")
+
+    @app.workflow(max_retries=0)
+    async def order():
+        try:
+            try:
+                await asyncio.gather(
+                    taskq.step_async("charge", charge), taskq.step_async("check", lambda: 1 / 0)
+                )
+            except taskq.StepFailed:
+                await taskq.step_async("refund", effects.append, "refund")
+        except taskq.CancelRequested:
+            pass
+
+    order.submit()
+    work()
+    assert effects == ["charge", "refund"]
 
 
 def test_a_sleep_in_a_handler_hears_the_cancel_unless_it_is_shielded(app, broker, work, effects):
@@ -786,6 +875,41 @@ def test_return_exceptions_does_not_swallow_a_cancel(app, work, effects, then, q
             await asyncio.Event().wait()
 
     assert (state_of(cancel_while_suspended(order, work)), effects) == ("CANCELLED", [])
+
+
+async def by_gather(*work):
+    return await asyncio.gather(*work, return_exceptions=True)
+
+
+async def by_gather_in_time(*work):
+    return await asyncio.wait_for(asyncio.gather(*work, return_exceptions=True), 600)
+
+
+async def by_wait(*work):
+    done, _ = await asyncio.wait(map(asyncio.create_task, work))
+    return [task.exception() for task in done]
+
+
+@pytest.mark.parametrize("collect", [by_gather, by_gather_in_time, by_wait])
+@pytest.mark.parametrize("is_background", [False, True])
+def test_code_that_takes_the_cancel_as_a_result_may_undo(
+    app, broker, work, effects, collect, is_background
+):
+    async def saga():
+        errors = await collect(*map(listen, "abc"))
+        await taskq.sleep_async("settle", 5)
+        await taskq.step_async("refund", effects.append, "refund")
+        raise errors[0]
+
+    @app.workflow
+    async def order():
+        await (asyncio.wait([asyncio.create_task(saga())]) if is_background else saga())
+        await taskq.step_async("ship", effects.append, "ship")
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
 @pytest.mark.parametrize("which", [0, 1, 2])

@@ -1,0 +1,106 @@
+"""Where an exception would go from a place in a workflow's code: the `try` statements around it.
+
+Python has no interface for that, so this module reads bytecode, and no other does. The exception
+table sends the body of a `try` or `with` to its handler, which begins with PUSH_EXC_INFO. It sends
+the handler to a clean-up, and that to the next statement around it.
+"""
+
+from __future__ import annotations
+
+import dis
+from collections import ChainMap
+from collections.abc import Iterator
+from functools import lru_cache
+from types import CodeType, FrameType
+from typing import NamedTuple
+
+# The dotted names after one `except`, in parts.
+Names = list[list[str]]
+Clause = tuple[type[BaseException], ...]
+
+_VARIABLES = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
+
+
+class Statement(NamedTuple):
+    """A `try` or `with` around a place."""
+
+    # Whether the place is in one of its handlers, and not in its body.
+    is_handling: bool
+    # What each `except` catches. BaseException stands for a bare one, for `finally` and `with`, and
+    # for an expression that is more than names.
+    clauses: list[Clause]
+
+
+def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
+    """Those around an instruction of a frame, the innermost first. taskq's own do not count."""
+    if frame.f_globals.get("__name__", "").startswith("taskq."):
+        return
+    table = _table_of(frame.f_code)
+    while (offset := table.targets.get(offset, -1)) >= 0:
+        is_handling = offset not in table.handlers
+        if not is_handling:
+            offset = table.targets[offset]
+        if (clauses := table.clauses.get(offset)) is not None:
+            yield Statement(is_handling, [_classes(frame, names) for names in clauses or [[]]])
+
+
+def discards_result(frame: FrameType) -> bool:
+    """Whether the `await` at which a coroutine stands is a statement of its own."""
+    return frame.f_lasti in _table_of(frame.f_code).discarding
+
+
+class _Table:
+    """What the bytecode of one function says, by the offsets of instructions."""
+
+    def __init__(self, code: CodeType) -> None:
+        bytecode = dis.Bytecode(code)
+        instructions = list(bytecode)
+        # Where an exception goes.
+        self.targets: dict[int, int] = {
+            offset: entry.target
+            for entry in bytecode.exception_entries  # type: ignore[attr-defined]
+            for offset in range(entry.start, entry.end, 2)
+        }
+        self.handlers = {one.offset for one in instructions if one.opname == "PUSH_EXC_INFO"}
+        # The clauses of each handler, by its clean-up.
+        self.clauses: dict[int, list[Names]] = {self.targets[one]: [] for one in self.handlers}
+        # The instructions of each `await` whose result is dropped.
+        self.discarding: set[int] = set()
+        opnames = {one.offset: one.opname for one in instructions}
+        names: Names = []
+        for index, one in enumerate(instructions):
+            if one.is_jump_target or one.offset in self.handlers:
+                names = []
+            if one.opname.startswith(_VARIABLES):  # some load two
+                loaded = one.argval if isinstance(one.argval, tuple) else [one.argval]
+                names += [[name] for name in loaded]
+            elif one.opname == "LOAD_ATTR" and names:
+                names[-1].append(one.argval)
+            elif one.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH"):
+                clauses = self.clauses[self.targets[one.offset]]
+                clauses.append(names)
+                names = []
+                miss = next(later for later in instructions[index:] if "JUMP" in later.opname)
+                if one.opname == "CHECK_EXC_MATCH" and opnames[miss.argval] == "POP_TOP":
+                    clauses.append([])  # a bare `except` follows
+            elif one.opname == "SEND":
+                after = one.argval + 2 * (opnames[one.argval] == "END_SEND")
+                if opnames[after] == "POP_TOP":
+                    self.discarding.update(range(one.offset, after, 2))
+
+
+_table_of = lru_cache(maxsize=1_024)(_Table)
+
+
+def _classes(frame: FrameType, names: Names) -> Clause:
+    variables = ChainMap(frame.f_locals, frame.f_globals, frame.f_builtins)
+    found: list[object] = []
+    for name, *attributes in names:
+        value = variables.get(name)
+        for attribute in attributes:
+            value = getattr(value, attribute, None)
+        found += value if isinstance(value, tuple) else [value]
+    return tuple(
+        one if isinstance(one, type) and issubclass(one, BaseException) else BaseException
+        for one in found or [None]
+    )
