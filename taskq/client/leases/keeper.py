@@ -80,12 +80,11 @@ class Keeper:
         """Whether the worker is registered, and the cluster answers it."""
         return self.registered.is_set() and not self._contact.is_lost
 
-    async def has_lost_contact(self, within_secs: float) -> bool:
-        """Whether the cluster is silent now, or a silence has ended within so many seconds."""
+    async def is_cut_off(self) -> bool:
+        """Whether the cluster leaves a heartbeat unanswered now."""
         contact, now = self._contact, self._contact.now()
-        if not contact.is_lost:
-            await self._heartbeats.send_one()
-        return contact.answered_at < now or contact.resumed_at > now - within_secs
+        await self._heartbeats.send_one()
+        return contact.answered_at < now
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Runs a coroutine until the keeper ends. If it raises, the holder's `failed` is called."""

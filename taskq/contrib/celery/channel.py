@@ -510,9 +510,9 @@ class Channel(virtual.Channel):
             why = f"{why}. It was not sent to a dead-letter exchange: {error}"
         self._dead_letter(task, why)
 
-    def had_outage(self, within_secs: float) -> bool:
-        """Whether the cluster is unreachable, or has been within so many seconds."""
-        return wait_for(self._leases.has_lost_contact(within_secs))
+    def is_cut_off(self) -> bool:
+        """Whether the cluster is unreachable now."""
+        return wait_for(self._leases.is_cut_off())
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in list(self._unacknowledged):

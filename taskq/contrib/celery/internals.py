@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import sys
 import threading
-import time
 import traceback
 from functools import wraps
 from importlib import import_module
@@ -150,25 +149,24 @@ def requeue_time_outs_of_outages() -> None:
 
     @wraps(fail)
     def on_failure(request: Any, exc_info: Any, *arguments: Any, **options: Any) -> Any:
-        is_by_pool = exc_info.type is TimeLimitExceeded and not options.get("return_ok")
-        if is_by_pool and _requeue_after_outage(request):
+        is_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
+        if is_by_pool and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
             return None
         return fail(request, exc_info, *arguments, **options)
 
     @wraps(time_out)
     def on_timeout(request: Any, soft: bool, timeout: float) -> None:
-        if soft or not _requeue_after_outage(request):
+        if soft or not hasattr(request, "taskq_requeued"):
             time_out(request, soft, timeout)
 
     on_failure.__dict__["knows_taskq"] = True
     kind.on_failure, kind.on_timeout = on_failure, on_timeout
 
 
-def _requeue_after_outage(request: Any) -> bool:
-    """Returns whether the message has gone back. A pool may report one time limit twice."""
-    had_outage = getattr(request.message.channel, "had_outage", None)
-    is_open = request.time_start and not request.acknowledged
-    if is_open and had_outage and had_outage(time.time() - request.time_start):
+def _requeue_in_outage(request: Any) -> bool:
+    """Returns whether the message has gone back."""
+    is_cut_off = getattr(request.message.channel, "is_cut_off", None)
+    if not request.acknowledged and is_cut_off and is_cut_off():
         _log.warning("%s has timed out in an outage, and will run again.", request.humaninfo())
         sys.modules["celery.worker.state"].task_ready(request)
         request.reject(requeue=True)

@@ -122,9 +122,9 @@ class Leases:
         if self._keeper is not None:
             await self._keeper.flush(seconds)
 
-    async def has_lost_contact(self, within_secs: float) -> bool:
+    async def is_cut_off(self) -> bool:
         """See `Keeper`."""
-        return self._keeper is not None and await self._keeper.has_lost_contact(within_secs)
+        return self._keeper is not None and await self._keeper.is_cut_off()
 
     def ask(self) -> None:
         """A program without a prefetch count waits for a message."""

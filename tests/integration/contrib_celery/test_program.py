@@ -177,13 +177,12 @@ def test_a_warm_shutdown_ends_what_runs_and_gives_back_the_rest(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pool", ["prefork", "gevent"])
-def test_a_hard_time_limit_fails_a_task_except_in_an_outage(programs, tmp_path, pool):
+def test_a_hard_time_limit_fails_a_task_except_in_an_outage(programs, tmp_path):
     from celery.exceptions import TimeLimitExceeded
 
     log = tmp_path / "worker.log"
     with serving_node(tmp_path / "node") as node, make_app(node.url) as app:
-        programs.start(node.url, f"worker -P {pool} -c 1 --logfile {log} {ALONE}")
+        programs.start(node.url, f"worker -c 1 --logfile {log} {ALONE}")
         result = task(app, "hurried", "retry", "gate").delay()
         until(programs.runs, within_secs=PATIENCE)
         node.kill()
