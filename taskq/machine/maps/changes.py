@@ -69,7 +69,7 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         # Commands that change nothing are never refused. Their receipts must not pass the limit.
         if (state.token, maps.size) != before or maps.size < state.settings.retention_size_max:
             state.token += 1
-            deadline = state.elapsed + max(state.settings.dedup_window_ms, 1)
+            deadline = max(state.window_end(state.elapsed), state.elapsed + 1)
             kept = [*reply, *_fingerprint(state, _lasting(state, command))]
             maps.store(place, StoredPair(state.token, deadline, False, pack(*kept)))
         return reply

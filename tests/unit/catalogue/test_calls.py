@@ -9,6 +9,7 @@ from decimal import Decimal
 from enum import Enum, IntEnum, IntFlag
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
+from unittest.mock import patch
 from uuid import UUID
 
 import msgspec
@@ -106,9 +107,12 @@ def test_generated_arguments_give_the_same_unique_key_lane_and_tags(data):
         hide_args=hidden,
     )(function)
     values["extra"] = values.pop("more")
+    parts = default if isinstance(default, list | tuple) else []
     for name in pick([], ["extra"]) if hidden else pick([], ["c"], ["c", "extra"]):
         del values[name]
-    ours = called(task, {name: text for name, (_, text) in values.items()})
+    # A default is published only if the function's file has its text.
+    with patch("linecache.getlines", return_value=list(map(str, [default, *parts]))):
+        ours = called(task, {name: text for name, (_, text) in values.items()})
     python = task.spec(values.pop("a")[0], **{name: one for name, (one, _) in values.items()})
     assert options_of(ours) == options_of(python)
 

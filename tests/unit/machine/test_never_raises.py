@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from taskq import commands
@@ -20,6 +20,7 @@ from taskq.machine.machine import HANDLERS, QUESTIONS, Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.actions import Action, ActOnTasks
+from taskq.messages.maps import SetKey
 from taskq.protocol.codec import decode_answer, encode_reply, make_pack
 from taskq.registry import MESSAGE_OF, Sort
 from tests.unit.machine.whole import check_whole
@@ -103,8 +104,13 @@ def test_the_table_of_handlers_is_the_registry() -> None:
         assert set(table) == wanted, f"correct {name} in taskq/machine/machine.py"
 
 
+LONGEST_WINDOW = commands.Configure({"dedup_window_ms": 2**63 - 1})
+REPEATABLE = SetKey(map="q", key="k", value=b"", change_id=b"1" * 16)
+
+
 @pytest.mark.lengthy
 @settings(max_examples=40)
+@example([(0, 0, [LONGEST_WINDOW, REPEATABLE], False, None)])
 @given(st.lists(entries, max_size=25))
 def test_any_command_in_any_state(
     script: list[tuple[int, int, list[Any], bool, Any]],
