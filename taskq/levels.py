@@ -114,6 +114,7 @@ HELD_WORKFLOWS = 4
 # A run can say that its task is a workflow, without storing a step (`StepKind.WORKFLOW`).
 WORKFLOW_ANNOUNCED = 4
 # A workflow whose first run has failed or was lost runs again when it is cancelled, to undo it.
+# No signal overtakes a cancel that came during the first step.
 UNDO_FIRST_RUN = 4
 # A note does not reset the counts of a task's failures.
 NOTES_ARE_NO_PROGRESS = 4

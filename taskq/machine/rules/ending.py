@@ -76,8 +76,8 @@ def cancel_if_replaced(state: State, task: Task) -> bool:
 
 
 def begin_if_workflow(state: State, task: Task) -> None:
-    """A task whose run has failed or is lost is to be cancelled. If it has the name of a
-    workflow, it counts as begun, so that it runs again and can undo its first step."""
+    """A task that has had a run is to be cancelled. If it has the name of a workflow, it counts
+    as begun, so that its cancel is stored and it can undo its first step."""
     if (
         state.runs(levels.UNDO_FIRST_RUN)
         and not task.steps & BEGUN

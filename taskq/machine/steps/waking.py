@@ -14,6 +14,7 @@ from taskq.machine.flow.lines.traffic import let_go
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
+from taskq.machine.rules.ending import begin_if_workflow
 from taskq.machine.rules.outcome import stale
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
@@ -152,6 +153,8 @@ def signal(
     if task is None:
         return no_task(command.task_id)
     memory, name = state.memory(Workflows), command.name + SEPARATOR + command.key
+    if task.state == LEASED and task.cancel_requested:  # the signal must not overtake the cancel
+        begin_if_workflow(state, task)
     head = memory.read_head(task.id) if task.steps else None
     if head is not None and knows_signal(state, head, name):
         return Signalled(task.id, known=True)

@@ -99,7 +99,7 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
     branch, is_undo = current_branch.get(), name in cancel.undos
     if cancel.follows_lost_run:
         is_shielded, branch.stepping = True, Stepping.BEGUN
-    is_due = False
+    is_due = cancel.ends(name, 0, is_shielded=True)  # an earlier run has raised it here
     while True:
         if is_due or not conductor.is_alone:
             await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))  # raises the cancel

@@ -127,7 +127,7 @@ class Undoing:
             (branch, branch.step)
             for branch in self._conductor.branches.values()
             if self._is_awaited(branch) and branch.step not in undos
-            if any(one.maker in handlers and one.has_failed_sibling for one in branch.line())
+            if any(one.maker in handlers and self._is_interrupted(one) for one in branch.line())
         ]
         # A time-out around the undo keeps half of its time.
         loop, timers = self._conductor.loop, undo.timers()
@@ -145,6 +145,10 @@ class Undoing:
                 await self._conductor.wait(Until(is_over, is_firm=True))
             finally:
                 timer.cancel()
+
+    def _is_interrupted(self, branch: Branch) -> bool:
+        """An error concerns the other members of a `gather`; a cancel also background tasks."""
+        return self._run.cancel.is_raised or branch.has_failed_sibling
 
     def _is_over(self, branch: Branch, name: str, limit: float) -> bool:
         run = self._run

@@ -201,6 +201,75 @@ def test_an_undo_that_a_cancel_could_stop_still_comes_after_other_steps(app, wor
     assert effects == ["charge", "refund"]
 
 
+def test_a_cancel_stays_at_a_place_that_has_become_shielded(app, broker, work, effects):
+    shield = contextlib.nullcontext
+
+    @app.workflow
+    async def order():
+        with contextlib.suppress(TimeoutError):
+            await go.wait_async(timeout=5)
+        try:
+            with shield():
+                await taskq.step_async("ship", effects.append, "ship")
+        except taskq.CancelRequested:
+            await taskq.sleep_async("settle", 5)
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+
+    handle = time_out_and_cancel(order, broker, work)
+    shield = taskq.shield
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_an_undo_comes_after_a_step_in_the_background(app, broker, effects):
+    has_cancel = threading.Event()
+
+    def charge():
+        handle.cancel()
+        assert has_cancel.wait(30)
+        time.sleep(0.05)  # an undo that does not wait comes first
+        effects.append("charge")
+
+    @app.workflow
+    async def order():
+        await taskq.step_async("check", int)
+        charging = asyncio.create_task(taskq.step_async("charge", charge))
+        try:
+            await go.wait_async()
+            await charging
+        except taskq.CancelRequested:
+            has_cancel.set()
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    broker.run(app)
+    assert effects == ["charge", "refund"]
+
+
+def test_no_signal_overtakes_a_cancel_during_the_first_step(app, work, effects):
+    def charge():
+        handle.cancel()
+        go.send(handle, "approved")
+
+    @app.workflow
+    def order():
+        try:
+            taskq.step("charge", charge)
+            go.wait()
+            with taskq.shield():
+                taskq.step("ship", effects.append, "ship")
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
 def test_a_sleep_in_a_handler_hears_the_cancel_unless_it_is_shielded(app, broker, work, effects):
     def flow(shield):
         def order():
