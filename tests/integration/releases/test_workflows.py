@@ -41,17 +41,18 @@ ENDS = {
     "graph": "COMPLETED a end",
     "cancel_unheard": "CANCELLED end undo-wait",
     "cancel_at_wait": "CANCELLED end undo-sleep",
+    "cancel_in_except": "CANCELLED end undo-refund",
     "cancel_in_branch": "CANCELLED end undo",
     "cancel_in_listener": "CANCELLED undo",
 }
 # The versions raise these cancels at different places. The one that has raised it decides.
 ENDS_IF_BEGUN_BY = {
     "old": {
-        "cancel_in_except": "CANCELLED end undo-refund",
+        "cancel_in_undo": "CANCELLED end undo-refund",
         "cancel_at_now": "CANCELLED end undo-now",
     },
     "new": {
-        "cancel_in_except": "CANCELLED end refund undo-sleep",
+        "cancel_in_undo": "CANCELLED end refund undo-sleep",
         "cancel_at_now": "CANCELLED end undo-step",
     },
 }

@@ -232,20 +232,29 @@ def cancel_at_wait():
         raise
 
 
-@workflow
-def cancel_in_except():
+def cancel_before_handler(caught):
     taskq.step("begin", begin)
     reached = "refund"
     try:
         try:
             taskq.step("cancel", cancel_and_fail)
-        except taskq.StepFailed:
+        except caught:
             step("refund")
         reached = "sleep"
         taskq.sleep("sleep", HOUR)
     except taskq.CancelRequested:
         undo(reached)
         raise
+
+
+@workflow
+def cancel_in_except():
+    cancel_before_handler(taskq.StepFailed)
+
+
+@workflow
+def cancel_in_undo():
+    cancel_before_handler(Exception)
 
 
 @workflow
