@@ -141,7 +141,8 @@ def allow_mingle_and_gossip(driver_type: str) -> None:
 
 def requeue_time_outs_of_outages() -> None:
     """In an outage a task waits to send its retry, its result or the rest of its chain. At its hard
-    time limit, Celery would acknowledge it without them. With `acks_late` it goes back instead."""
+    time limit, Celery would acknowledge it without them. With `acks_late` it goes back instead,
+    unless it has its own `on_timeout`, which may send it again."""
     kind = import_module("celery.worker.request").Request
     fail, time_out = kind.on_failure, kind.on_timeout
     if hasattr(fail, "knows_taskq"):
@@ -150,7 +151,8 @@ def requeue_time_outs_of_outages() -> None:
     @wraps(fail)
     def on_failure(request: Any, exc_info: Any, *arguments: Any, **options: Any) -> Any:
         is_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
-        if is_by_pool and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
+        is_ours = is_by_pool and type(request).on_timeout is kind.on_timeout
+        if is_ours and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
             return None
         return fail(request, exc_info, *arguments, **options)
 

@@ -4,10 +4,12 @@ Every run writes a line to the file `runs` in the worker's folder.
 """
 
 import asyncio
+import logging
 import time
 from pathlib import Path
 
 from celery import Celery, signals
+from celery.worker.request import Request
 
 
 def note(word):
@@ -80,6 +82,17 @@ def hurried(self, word, gate):
     if not self.request.retries:
         raise self.retry(countdown=0)
     return word
+
+
+class Watched(Request):
+    def on_timeout(self, soft, timeout):
+        logging.getLogger("shop").warning("The task handles its own time-out.")
+
+
+@app.task(time_limit=3, Request=Watched)
+def watched(word, gate):
+    note(word)
+    wait_at(gate)
 
 
 @app.task(acks_late=False)

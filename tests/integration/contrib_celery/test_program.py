@@ -195,6 +195,18 @@ def test_a_hard_time_limit_fails_a_task_except_in_an_outage(programs, tmp_path):
 
 
 @pytest.mark.slow
+def test_a_task_that_handles_its_time_outs_is_not_requeued(programs, tmp_path):
+    log = tmp_path / "worker.log"
+    with serving_node(tmp_path / "node") as node, make_app(node.url) as app:
+        programs.start(node.url, f"worker -c 1 --logfile {log} {ALONE}")
+        task(app, "watched", "hang", "shut").delay()
+        until(programs.runs, within_secs=PATIENCE)
+        node.kill()
+        until(lambda: "its own time-out" in log.read_text(), within_secs=PATIENCE)
+        assert "will run again" not in log.read_text()
+
+
+@pytest.mark.slow
 def test_a_worker_that_an_operator_stops_finishes_and_exits(
     programs: Programs, app: Any, url: str, client: Client
 ) -> None:
