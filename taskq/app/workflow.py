@@ -49,6 +49,10 @@ class Workflow(Task[P, R]):
         """The task of this name, if an app of this process has it."""
         return find_task(self._app, name)
 
+    def is_workflow(self, name: str) -> bool:
+        """Whether an app of this process has a workflow of this name."""
+        return isinstance(self.find_task(name), Workflow)
+
     def async_workflows(self) -> list[Any]:
         """The functions of the app's workflows that are coroutine functions."""
         workflows = [one for one in self._app._tasks.values() if isinstance(one, Workflow)]

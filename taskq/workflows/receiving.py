@@ -109,8 +109,6 @@ class _NextSignal(Waitable):
 
     __slots__ = ("_armed", "_found", "_idle_ms", "_kinds", "timer")
 
-    shield = Shield.ALL
-
     def __init__(
         self, run: Run, kinds: Sequence[SignalKind], idle_ms: int | None, after: int
     ) -> None:
@@ -121,6 +119,9 @@ class _NextSignal(Waitable):
         self._found: tuple[Step, SignalKind] | None = None
         if run.exchange.page is None:  # a first run has read neither its signals nor the level
             run.exchange.is_behind = True
+
+    def shield(self, run: Run) -> Shield:
+        return Shield.ALL
 
     def decision(self, run: Run) -> Step | None:
         found = self._oldest(run)

@@ -461,7 +461,8 @@ class Conductor:
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds
         over = [one for one in untils if one.is_over and one.is_over()]
         if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            is_undoing = bool(untils) and any(map(self.undoing.undoes, self.branches.values()))
+            branches = self.branches.values() if untils else ()
+            is_undoing = any(map(self.undoing.holds_back_others, branches))
             over = [one for one in untils if not (one.is_over and is_undoing)][:1]
         if over:
             for until in over:

@@ -69,6 +69,17 @@ class Undoing:
             cancel.is_undo_among([waitable.name]) or any(map(_is_cancel, branch.handled()))
         )
 
+    def holds_back_others(self, branch: Branch) -> bool:
+        """Whether those that give way to a branch go on doing so, although nothing else can move.
+        Its handler may need them for what it awaits, but not for a plain child of its own."""
+        waitable, run = self._conductor.waitable_of(branch), self._run
+        return self.undoes(branch) or (
+            waitable is not None
+            and run.cancel.is_undo_among([waitable.name])
+            and waitable.shield(run) is Shield.WORK
+            and waitable.open_children(run) > 0
+        )
+
     # --- the way of the cancel to the main task --------------------------------------------------
 
     def failed(self, error: BaseException) -> None:

@@ -17,7 +17,7 @@ import inspect
 import json
 import sys
 import traceback
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
 from types import FrameType, TracebackType
@@ -50,8 +50,9 @@ class Shield(IntEnum):
 
     NOTHING = 0
     EXPOSED = 1  # nothing either, but the errors of other branches treat the work as an undo
-    WORK = 2  # steps and children, while an exception is being handled
-    ALL = 3  # also sleeps and waits for signals, inside `taskq.shield()`
+    WORK = 2  # steps and plain children, while an exception is being handled
+    WORKFLOWS = 3  # also child workflows, which may wait for weeks, if the `try` catches the cancel
+    ALL = 4  # also sleeps and waits for signals, inside `taskq.shield()`
 
 
 _NOTHING, _WORK = Shield.NOTHING, Shield.WORK
@@ -102,6 +103,8 @@ class Cancel:
         # The steps and children that may undo something, and those of them that are EXPOSED.
         self.undos: set[str] = set()
         self._exposed: set[str] = set()
+        # Those that are workflows, or a `gather` with one.
+        self._workflows: set[str] = set()
         self._raised: list[CancelRequested] = []
         # The ids of those of which one must reach the main task.
         self._followed: set[int] = set()
@@ -124,11 +127,11 @@ class Cancel:
     def shield(self) -> Shield:
         """The shield of the caller."""
         caller = self.caller()
-        if caller.shield >= _WORK:
+        if caller.shield > _WORK:
             return caller.shield
         error = sys.exception()
         if (error is not None and error is not self._outer) or caller.is_handling():
-            return _shield_of_handler(caller)
+            return max(caller.shield, _shield_of_handler(caller))
         return caller.shield
 
     @contextmanager
@@ -142,14 +145,23 @@ class Cancel:
         finally:
             caller.shield = before
 
-    def spares(self, name: str) -> bool:
-        """Whether the step or child `name`, which the caller begins or replays, is shielded."""
-        if (shield := self.shield()) >= _WORK:
+    def spares(self, name: str, tasks: Iterable[str] = ()) -> bool:
+        """Whether the step `name`, which the caller begins or replays, is shielded. If it makes
+        children, they are of these `tasks`."""
+        if not (shield := self.shield()):
+            return False
+        if any(map(self._run.definition.is_workflow, tasks)):
+            self._workflows.add(name)
+        if is_shielded := shield >= self.shield_for([name]):
             self.undos.add(name)
-        elif shield and not self._raised:
+        elif not self._raised:
             self.undos.add(name)
             self._exposed.add(name)
-        return shield >= _WORK
+        return is_shielded
+
+    def shield_for(self, names: Iterable[str]) -> Shield:
+        """The least shield that covers these steps, and a wait for them."""
+        return _WORK if self._workflows.isdisjoint(names) else Shield.WORKFLOWS
 
     @property
     def follows_lost_run(self) -> bool:
@@ -309,9 +321,11 @@ class Cancel:
         if error is None:  # new code may lack the place at which an earlier run began to undo
             return (self.is_lost and self._has_cut_work) or self._point() is not None
         # Any other error beside a lost cancel is shown, because the code has undone nothing.
-        is_by_cancel = self.is_lost and all(isinstance(one, TaskCancelled) for one in errors)
-        has_waited = bool(self.undos - self._exposed)
-        return is_by_cancel or (has_waited and not any(map(_has_passed_handler, [error, *errors])))
+        is_by_cancel = all(isinstance(one, TaskCancelled) for one in errors)
+        if is_by_cancel and self.is_lost:
+            return True
+        has_waited = is_by_cancel or bool(self.undos - self._exposed)
+        return has_waited and not any(map(_has_passed_handler, [error, *errors]))
 
     def _is_error_of_handler(self, error: BaseException) -> bool:
         """Whether an exception has occurred while another was being handled, and not `from` it."""
@@ -338,7 +352,7 @@ def _shield_of_handler(caller: Caller) -> Shield:
         own += statements_around(frame, frame.f_lasti)
     handling = [clause for one in own if one.is_handling for clause in one.clauses]
     if any(issubclass(CancelRequested, clause) for clause in handling):
-        return _WORK
+        return Shield.WORKFLOWS
     for frame in caller.outer_frames():
         own += statements_around(frame, frame.f_lasti)
     is_named = any(CancelRequested in clause for one in own for clause in one.clauses)

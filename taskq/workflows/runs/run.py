@@ -64,6 +64,9 @@ class Definition(Protocol):
     def find_task(self, name: str) -> KnownTask | None:
         """The task of this name, if an app of this process has it."""
 
+    def is_workflow(self, name: str) -> bool:
+        """Whether an app of this process has a workflow of this name."""
+
     def async_workflows(self) -> list[Any]:
         """The functions of the app's workflows that are coroutine functions."""
 

@@ -46,16 +46,18 @@ class Waitable:
     place: str
     # Whether no cancel ends it, except where an earlier run has raised one.
     is_shielded: bool
-    # The least shield that covers it.
-    shield = Shield.WORK
     # The name of the timer that ends it at the latest.
     timer = ""
     # If it is the wait for the retry of a step, when that is due.
     due_wall_ms = 0
 
+    def shield(self, run: Run) -> Shield:
+        """The least shield that covers it."""
+        return run.cancel.shield_for([self.name])
+
     def begin(self, run: Run) -> None:
         """The workflow's code begins to wait."""
-        self.is_shielded = run.cancel.shield() >= self.shield
+        self.is_shielded = run.cancel.shield() >= self.shield(run)
         if run.steps.awaited:
             stored, page = self.decision(run), run.exchange.page
             if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
@@ -120,13 +122,14 @@ class Sleep(_Timed):
 
     __slots__ = ()
 
-    shield = Shield.ALL
-
     def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
         self.name = self.place = self.timer = name
         self._unstarted = (
             None if run.steps.use(name, TIMER) else _timer(run, name, until, "duration")
         )
+
+    def shield(self, run: Run) -> Shield:
+        return Shield.ALL
 
     def note(self, run: Run) -> str:
         return f"the end of the sleep {_quoted(self.name)}"
@@ -181,7 +184,7 @@ class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
     Returns the kind of the winner, and the name of the child or the signal with its value."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored", "shield")
+    __slots__ = ("_children", "_kind", "_signal", "_stored")
 
     def __init__(
         self,
@@ -199,12 +202,14 @@ class Choice(_Timed):
         if signal is not None:
             run.mailbox.check_open([signal])
             run.mailbox.listen(signal)
-        self.shield = Shield.WORK if signal is None else Shield.ALL
         self.timer, self._unstarted = "", None
         if timeout is not None:
             self.timer = name + TIMEOUT
             if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
+
+    def shield(self, run: Run) -> Shield:
+        return run.cancel.shield_for(self._children) if self._signal is None else Shield.ALL
 
     def decision(self, run: Run) -> Step | None:
         return self._stored

@@ -179,6 +179,79 @@ def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, 
     assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
+@pytest.mark.parametrize("how", ["result", "time-out", "gather", "first"])
+@pytest.mark.parametrize(
+    ("caught", "outcome"),
+    [((), "CANCELLED refund"), ((taskq.CancelRequested,), "COMPLETED ship")],
+)
+def test_a_child_workflow_is_an_undo_only_if_its_try_catches_the_cancel(
+    app, broker, work, effects, how, caught, outcome
+):
+    @app.workflow
+    def back_order():
+        try:
+            taskq.sleep("stock", 60)
+            taskq.step("ship", effects.append, "ship")
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            taskq.step("reserve", lambda: 1 / 0)
+        except (taskq.StepFailed, *caught):
+            if how == "gather":
+                taskq.gather("all", [back_order.spec()])
+            elif how == "first":
+                taskq.first("any", back_order.submit())
+            else:
+                back_order.submit().result(timeout=None if how == "result" else 99)
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(60)
+    work()
+    assert [state_of(handle), *effects] == outcome.split()
+
+
+@pytest.mark.parametrize("reminds", [False, True])
+def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(app, broker, work, reminds):
+    ship = app.task(name="ship")(lambda: None)
+
+    @app.workflow(max_retries=0)
+    def order():
+        shipping = ship.options(delay=60).submit()
+        try:
+            shipping.result(timeout=5)
+        except TimeoutError:
+            if reminds:
+                taskq.step("remind", lambda: None)
+            shipping.result()
+
+    assert state_of(time_out_and_cancel(order, broker, work)) == "CANCELLED"
+
+
+def test_no_branch_goes_on_while_an_undo_awaits_its_child(app, work, effects):
+    mail = app.task(name="mail")(lambda: effects.append("mail"))
+
+    async def hotel():
+        await taskq.step_async("quote", asyncio.sleep, 0.02)
+        await taskq.step_async("book", effects.append, "book")
+
+    @app.workflow(max_retries=0)
+    async def trip():
+        try:
+            await asyncio.gather(hotel(), taskq.step_async("flight", lambda: 1 / 0))
+        except taskq.StepFailed:
+            await taskq.step_async("undo", effects.append, "undo")
+            await (await mail.submit_async())
+            raise
+
+    handle = trip.submit()
+    work()
+    assert (state_of(handle), effects) == ("DEAD", ["undo", "mail"])
+
+
 def test_an_undo_that_a_cancel_could_stop_still_comes_after_other_steps(app, work, effects):
     async def charge():
         await asyncio.sleep(0.02)
