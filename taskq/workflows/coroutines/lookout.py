@@ -92,7 +92,7 @@ class Lookout:
             return
         for branch, kind in self._conductor.kinds_of_waits().items():
             is_waiting = branch.awaited is not None and not branch.awaited.done()
-            is_shielded = branch.shield >= Shield.WORK or branch.is_handling()
+            is_shielded = branch.shield >= Shield.STEPS or branch.is_handling()
             if kind is not WaitKind.KNOWN and is_waiting and not is_shielded:
                 with contextlib.suppress(Suspended):
                     branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))

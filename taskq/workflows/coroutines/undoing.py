@@ -76,7 +76,7 @@ class Undoing:
         return self.undoes(branch) or (
             waitable is not None
             and run.cancel.is_undo_among([waitable.name])
-            and waitable.shield(run) is Shield.WORK
+            and waitable.shield(run) is Shield.CHILDREN
             and waitable.open_children(run) > 0
         )
 

@@ -50,12 +50,10 @@ class Shield(IntEnum):
 
     NOTHING = 0
     EXPOSED = 1  # nothing either, but the errors of other branches treat the work as an undo
-    WORK = 2  # steps and plain children, while an exception is being handled
-    WORKFLOWS = 3  # also child workflows, which may wait for weeks, if the `try` catches the cancel
-    ALL = 4  # also sleeps and waits for signals, inside `taskq.shield()`
-
-
-_NOTHING, _WORK = Shield.NOTHING, Shield.WORK
+    STEPS = 2  # this and the next two are for `except` blocks; see `_shield_of_handler`
+    CHILDREN = 3  # also plain children
+    WORKFLOWS = 4  # also child workflows
+    ALL = 5  # also sleeps and waits for signals, inside `taskq.shield()`
 
 
 class Caller:
@@ -63,7 +61,7 @@ class Caller:
     each `Branch` is one."""
 
     # What `taskq.shield()` has set, or what it has inherited from its maker.
-    shield = _NOTHING
+    shield = Shield.NOTHING
 
     @property
     def heir(self) -> Caller | None:
@@ -127,7 +125,7 @@ class Cancel:
     def shield(self) -> Shield:
         """The shield of the caller."""
         caller = self.caller()
-        if caller.shield > _WORK:
+        if caller.shield >= Shield.WORKFLOWS:
             return caller.shield
         error = sys.exception()
         if (error is not None and error is not self._outer) or caller.is_handling():
@@ -145,14 +143,14 @@ class Cancel:
         finally:
             caller.shield = before
 
-    def spares(self, name: str, tasks: Iterable[str] = ()) -> bool:
+    def spares(self, name: str, tasks: Collection[str] = ()) -> bool:
         """Whether the step `name`, which the caller begins or replays, is shielded. If it makes
         children, they are of these `tasks`."""
         if not (shield := self.shield()):
             return False
         if any(map(self._run.definition.is_workflow, tasks)):
             self._workflows.add(name)
-        if is_shielded := shield >= self.shield_for([name]):
+        if is_shielded := shield >= (self.shield_for([name]) if tasks else Shield.STEPS):
             self.undos.add(name)
         elif not self._raised:
             self.undos.add(name)
@@ -160,8 +158,8 @@ class Cancel:
         return is_shielded
 
     def shield_for(self, names: Iterable[str]) -> Shield:
-        """The least shield that covers these steps, and a wait for them."""
-        return _WORK if self._workflows.isdisjoint(names) else Shield.WORKFLOWS
+        """The least shield that covers these children, and a wait for them."""
+        return Shield.CHILDREN if self._workflows.isdisjoint(names) else Shield.WORKFLOWS
 
     @property
     def follows_lost_run(self) -> bool:
@@ -342,21 +340,22 @@ def _shield_of_handler(caller: Caller) -> Shield:
     """The shield of a caller that handles an exception.
 
     If its `try` catches the cancel, too, one that is raised in the handler would miss that clause.
-    Otherwise, if another `try` names CancelRequested, the cancel goes there, just as it would have
-    a moment before the exception.
+    Otherwise the handler may as well be a fallback. If another `try` names CancelRequested, the
+    cancel goes there, as it would have a moment before the exception. If one catches it without
+    naming it, that may undo the work, so no child must outlast the cancel.
     """
     own: list[Statement] = []
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_code.co_qualname in _ROOTS:
             break
         own += statements_around(frame, frame.f_lasti)
-    handling = [clause for one in own if one.is_handling for clause in one.clauses]
-    if any(issubclass(CancelRequested, clause) for clause in handling):
+    if any(one.catches(CancelRequested) or not one.clauses for one in own if one.is_handling):
         return Shield.WORKFLOWS
     for frame in caller.outer_frames():
         own += statements_around(frame, frame.f_lasti)
-    is_named = any(CancelRequested in clause for one in own for clause in one.clauses)
-    return Shield.EXPOSED if is_named else _WORK
+    if any(CancelRequested in clause for one in own for clause in one.clauses):
+        return Shield.EXPOSED
+    return Shield.STEPS if any(one.catches(CancelRequested) for one in own) else Shield.CHILDREN
 
 
 def _has_passed_handler(error: BaseException) -> bool:

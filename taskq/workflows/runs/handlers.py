@@ -26,9 +26,13 @@ class Statement(NamedTuple):
 
     # Whether the place is in one of its handlers, and not in its body.
     is_handling: bool
-    # What each `except` catches. BaseException stands for a bare one, for `finally` and `with`, and
-    # for an expression that is more than names.
+    # What each `except` catches; `finally` and `with` have none. BaseException stands for a bare
+    # one, and for an expression that is more than names.
     clauses: list[Clause]
+
+    def catches(self, kind: type[BaseException]) -> bool:
+        """Whether one of its clauses does."""
+        return any(issubclass(kind, clause) for clause in self.clauses)
 
 
 def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
@@ -41,7 +45,7 @@ def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
         if not is_handling:
             offset = table.targets[offset]
         if (clauses := table.clauses.get(offset)) is not None:
-            yield Statement(is_handling, [_classes(frame, names) for names in clauses or [[]]])
+            yield Statement(is_handling, [_classes(frame, names) for names in clauses])
 
 
 def discards_result(frame: FrameType) -> bool:
@@ -62,11 +66,14 @@ class _Table:
             for offset in range(entry.start, entry.end, 2)
         }
         self.handlers = {one.offset for one in instructions if one.opname == "PUSH_EXC_INFO"}
-        # The clauses of each handler, by its clean-up.
-        self.clauses: dict[int, list[Names]] = {self.targets[one]: [] for one in self.handlers}
+        opnames = {one.offset: one.opname for one in instructions}
+        # The clauses of each handler, by its clean-up. A bare `except` drops the exception at once.
+        self.clauses: dict[int, list[Names]] = {
+            self.targets[one]: [[]] if opnames[one + 2] == "POP_TOP" else []
+            for one in self.handlers
+        }
         # The instructions of each `await` whose result is dropped.
         self.discarding: set[int] = set()
-        opnames = {one.offset: one.opname for one in instructions}
         names: Names = []
         for index, one in enumerate(instructions):
             if one.is_jump_target or one.offset in self.handlers:

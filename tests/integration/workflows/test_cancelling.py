@@ -142,6 +142,8 @@ CANCEL, TIMEOUT = "except taskq.CancelRequested", "except TimeoutError as error"
         (TIMEOUT, "pass", "except FAILURES", "CANCELLED outer"),
         ("except* TimeoutError", "pass", "except* (OSError, *FAILURES)", "CANCELLED outer"),
         (TIMEOUT, "raise", "except Exception", "CANCELLED inner outer"),
+        (TIMEOUT, "raise", "except", "CANCELLED inner outer"),
+        (TIMEOUT, "raise", "finally", "CANCELLED inner outer"),
         ("except Exception", "raise", "except (OSError, *FAILURES)", "CANCELLED inner outer"),
         (f"{CANCEL}: raise\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
         ("except KeyError: pass\n    except", "pass", CANCEL, "COMPLETED inner"),
@@ -159,7 +161,8 @@ def test_nested_handlers(app, broker, effects, call, inner, then, outer, outcome
     assert [state_of(handle), *effects] == outcome.split()
 
 
-def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, effects):
+@pytest.mark.parametrize("caught", [taskq.CancelRequested, Exception, BaseException])
+def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, effects, caught):
     ship = app.task(name="ship")(lambda: effects.append("ship"))
 
     @app.workflow(max_retries=0)
@@ -169,7 +172,7 @@ def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, 
                 taskq.step("express", lambda: 1 / 0)
             except taskq.StepFailed:
                 ship.options(delay=60).submit().result()
-        except taskq.CancelRequested:
+        except caught:
             taskq.step("refund", effects.append, "refund")
             raise
 
