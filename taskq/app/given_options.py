@@ -66,6 +66,7 @@ class GivenOptions:
         self._is_unique = any(given.get(name) is not None for name in _OF_UNIQUE)
         self.has_keys = self._is_unique or any(given.get(name) is not None for name in _OF_LANE)
         self.has_keys |= "until_end" in given
+        self.is_delayed = bool(given.get("delay") or given.get("run_at"))
         self.queue: str = given["queue"]
         self.headers: Mapping[str, str] = given.get("headers") or {}
         self.unique, self.lane = given.get("unique"), given.get("lane")

@@ -326,8 +326,8 @@ class _ChildSubmit:
     ) -> None:
         name = step_of(run, submission._name) if submission._step is None else submission._step
         stored = run.steps.use(name, CHILD)
-        is_plain_replay = stored is not None and run.conductor is None and not run.cancel.number
-        self._is_shielded = not is_plain_replay and run.cancel.spares(name, [submission._name])
+        child = submission._name, submission._settings.is_delayed
+        self._is_shielded = run.cancel.spares_children(name, [child])
         self._run, self._name, self._submission, self._kind = run, name, submission, kind
         self.handle: Any = None
         if stored is not None:

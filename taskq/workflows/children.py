@@ -209,7 +209,8 @@ class _Gathering:
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
         stored = run.steps.use(name, GATHER)
-        is_shielded = run.cancel.spares(name, {spec.name for spec in self.specs})
+        children = ((one.name, bool(one.delay or one.run_at or one.at)) for one in self.specs)
+        is_shielded = run.cancel.spares_children(name, children)
         count = len(self.specs)
         digests = [_digest_of(run, spec) for spec in self.specs] if count > 1 else []
         if stored is not None and (before := json.loads(stored.value or b"")["children"]) != count:

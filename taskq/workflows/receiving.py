@@ -120,9 +120,6 @@ class _NextSignal(Waitable):
         if run.exchange.page is None:  # a first run has read neither its signals nor the level
             run.exchange.is_behind = True
 
-    def shield(self, run: Run) -> Shield:
-        return Shield.ALL
-
     def decision(self, run: Run) -> Step | None:
         found = self._oldest(run)
         return run.history.steps.get(read_of(found[0])) if found else self._close(run)
@@ -204,6 +201,9 @@ class AnswerWait(Waitable):
         run.steps.use(timer, TIMER, True)
         self.name = self.place = timer
         self._signal, self.timer = signal, timer if has_timeout else ""
+
+    def is_covered(self, run: Run) -> bool:
+        return run.cancel.shield() >= Shield.STEPS
 
     def number(self, run: Run) -> int:
         stored = run.history.steps.get(self.name)

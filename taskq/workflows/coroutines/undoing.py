@@ -22,6 +22,7 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskq.messages.steps import SEPARATOR
 from taskq.workflows.coroutines.awaiting import is_awaited, is_in_group, watch_exception
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.runs.cancel import Shield
@@ -71,14 +72,10 @@ class Undoing:
 
     def holds_back_others(self, branch: Branch) -> bool:
         """Whether those that give way to a branch go on doing so, although nothing else can move.
-        Its handler may need them for what it awaits, but not for a plain child of its own."""
-        waitable, run = self._conductor.waitable_of(branch), self._run
-        return self.undoes(branch) or (
-            waitable is not None
-            and run.cancel.is_undo_among([waitable.name])
-            and waitable.shield(run) is Shield.CHILDREN
-            and waitable.open_children(run) > 0
-        )
+        Its handler may need them for what it awaits, but not for a prompt child of its own."""
+        waitable = self._conductor.waitable_of(branch)
+        child = waitable and waitable.name.partition(SEPARATOR)[0]
+        return child in self._run.cancel.prompt or self.undoes(branch)
 
     # --- the way of the cancel to the main task --------------------------------------------------
 

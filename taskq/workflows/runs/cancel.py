@@ -23,6 +23,7 @@ from enum import IntEnum
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Final
 
+from taskq import levels
 from taskq.errors import TaskCancelled
 from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.workflows.runs.errors import CancelRequested, causes, leaves
@@ -51,8 +52,8 @@ class Shield(IntEnum):
     NOTHING = 0
     EXPOSED = 1  # nothing either, but the errors of other branches treat the work as an undo
     STEPS = 2  # this and the next two are for `except` blocks; see `_shield_of_handler`
-    CHILDREN = 3  # also plain children
-    WORKFLOWS = 4  # also child workflows
+    PROMPT = 3  # also children that are neither delayed nor workflows
+    UNDO = 4  # all children, and waits for any child
     ALL = 5  # also sleeps and waits for signals, inside `taskq.shield()`
 
 
@@ -101,8 +102,8 @@ class Cancel:
         # The steps and children that may undo something, and those of them that are EXPOSED.
         self.undos: set[str] = set()
         self._exposed: set[str] = set()
-        # Those that are workflows, or a `gather` with one.
-        self._workflows: set[str] = set()
+        # The shielded children that are PROMPT. A wait for them is shielded anywhere.
+        self.prompt: set[str] = set()
         self._raised: list[CancelRequested] = []
         # The ids of those of which one must reach the main task.
         self._followed: set[int] = set()
@@ -125,7 +126,7 @@ class Cancel:
     def shield(self) -> Shield:
         """The shield of the caller."""
         caller = self.caller()
-        if caller.shield >= Shield.WORKFLOWS:
+        if caller.shield >= Shield.UNDO:
             return caller.shield
         error = sys.exception()
         if (error is not None and error is not self._outer) or caller.is_handling():
@@ -143,23 +144,34 @@ class Cancel:
         finally:
             caller.shield = before
 
-    def spares(self, name: str, tasks: Collection[str] = ()) -> bool:
-        """Whether the step `name`, which the caller begins or replays, is shielded. If it makes
-        children, they are of these `tasks`."""
+    def spares(self, name: str) -> bool:
+        """Whether the step `name`, which the caller begins or replays, is shielded."""
+        shield = self.shield()
+        return bool(shield) and self._note_undo(name, is_shielded=shield >= Shield.STEPS)
+
+    def spares_children(self, name: str, children: Iterable[tuple[str, bool]]) -> bool:
+        """The same if it makes children. For each: its task, and whether it is delayed."""
         if not (shield := self.shield()):
             return False
-        if any(map(self._run.definition.is_workflow, tasks)):
-            self._workflows.add(name)
-        if is_shielded := shield >= (self.shield_for([name]) if tasks else Shield.STEPS):
-            self.undos.add(name)
-        elif not self._raised:
-            self.undos.add(name)
-            self._exposed.add(name)
-        return is_shielded
+        is_workflow = self._run.definition.is_workflow
+        is_prompt = not any(is_delayed or is_workflow(task) for task, is_delayed in children)
+        if is_prompt and shield >= Shield.PROMPT:
+            self.prompt.add(name)
+        return self._note_undo(name, is_shielded=self.covers_children([name]))
 
-    def shield_for(self, names: Iterable[str]) -> Shield:
-        """The least shield that covers these children, and a wait for them."""
-        return Shield.CHILDREN if self._workflows.isdisjoint(names) else Shield.WORKFLOWS
+    def covers_children(self, names: Iterable[str]) -> bool:
+        """Whether these children are shielded, and the caller's wait for them. An older cluster
+        cancels every child that is made before the cancel is raised, so that must not wait."""
+        if self.due_number and self._run.lacks(levels.SHIELDED_CHILDREN):
+            return False
+        return self.prompt.issuperset(names) or self.shield() >= Shield.UNDO
+
+    def _note_undo(self, name: str, *, is_shielded: bool) -> bool:
+        if is_shielded or not self._raised:
+            self.undos.add(name)
+            if not is_shielded:
+                self._exposed.add(name)
+        return is_shielded
 
     @property
     def follows_lost_run(self) -> bool:
@@ -350,12 +362,12 @@ def _shield_of_handler(caller: Caller) -> Shield:
             break
         own += statements_around(frame, frame.f_lasti)
     if any(one.catches(CancelRequested) or not one.clauses for one in own if one.is_handling):
-        return Shield.WORKFLOWS
+        return Shield.UNDO
     for frame in caller.outer_frames():
         own += statements_around(frame, frame.f_lasti)
     if any(CancelRequested in clause for one in own for clause in one.clauses):
         return Shield.EXPOSED
-    return Shield.STEPS if any(one.catches(CancelRequested) for one in own) else Shield.CHILDREN
+    return Shield.STEPS if any(one.catches(CancelRequested) for one in own) else Shield.PROMPT
 
 
 def _has_passed_handler(error: BaseException) -> bool:

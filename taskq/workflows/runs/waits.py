@@ -51,13 +51,13 @@ class Waitable:
     # If it is the wait for the retry of a step, when that is due.
     due_wall_ms = 0
 
-    def shield(self, run: Run) -> Shield:
-        """The least shield that covers it."""
-        return run.cancel.shield_for([self.name])
+    def is_covered(self, run: Run) -> bool:
+        """Whether it is shielded if the caller begins it."""
+        return run.cancel.shield() is Shield.ALL
 
     def begin(self, run: Run) -> None:
         """The workflow's code begins to wait."""
-        self.is_shielded = run.cancel.shield() >= self.shield(run)
+        self.is_shielded = self.is_covered(run)
         if run.steps.awaited:
             stored, page = self.decision(run), run.exchange.page
             if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
@@ -128,9 +128,6 @@ class Sleep(_Timed):
             None if run.steps.use(name, TIMER) else _timer(run, name, until, "duration")
         )
 
-    def shield(self, run: Run) -> Shield:
-        return Shield.ALL
-
     def note(self, run: Run) -> str:
         return f"the end of the sleep {_quoted(self.name)}"
 
@@ -158,6 +155,9 @@ class Children(Waitable):
 
     def __init__(self, name: str, place: str, children: Sequence[str]) -> None:
         self.name, self.place, self._children = name, place, children
+
+    def is_covered(self, run: Run) -> bool:
+        return run.cancel.covers_children([self.name])
 
     def number(self, run: Run) -> int:
         last, find = 0, run.history.steps.get
@@ -208,8 +208,10 @@ class Choice(_Timed):
             if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
-    def shield(self, run: Run) -> Shield:
-        return run.cancel.shield_for(self._children) if self._signal is None else Shield.ALL
+    def is_covered(self, run: Run) -> bool:
+        if self._signal is None:
+            return run.cancel.covers_children(self._children)
+        return super().is_covered(run)
 
     def decision(self, run: Run) -> Step | None:
         return self._stored

@@ -12,6 +12,7 @@ import anyio
 import pytest
 
 import taskq
+from taskq.testing import Broker
 from taskq.workflows.coroutines import lookout, undoing
 from tests.integration.workflows.conftest import error_of, state_of
 
@@ -162,8 +163,8 @@ def test_nested_handlers(app, broker, effects, call, inner, then, outer, outcome
 
 
 @pytest.mark.parametrize("caught", [taskq.CancelRequested, Exception, BaseException])
-def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, effects, caught):
-    ship = app.task(name="ship")(lambda: effects.append("ship"))
+def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, work, effects, caught):
+    ship = app.task(name="ship", queue="carrier")(lambda: effects.append("ship"))
 
     @app.workflow(max_retries=0)
     def order():
@@ -171,13 +172,15 @@ def test_a_handler_of_the_cancel_stops_a_fallback_that_waits(app, broker, work, 
             try:
                 taskq.step("express", lambda: 1 / 0)
             except taskq.StepFailed:
-                ship.options(delay=60).submit().result()
+                ship.submit().result()
         except caught:
             taskq.step("refund", effects.append, "refund")
             raise
 
+    app.client.create_queue("carrier")
+    app.client.pause_queue("carrier")
     handle = cancel_while_suspended(order, work)
-    broker.advance(60)
+    app.client.resume_queue("carrier")
     work()
     assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
@@ -217,8 +220,56 @@ def test_a_child_workflow_is_an_undo_only_if_its_try_catches_the_cancel(
     assert [state_of(handle), *effects] == outcome.split()
 
 
+@pytest.mark.parametrize(("delay", "outcome"), [(None, "COMPLETED ship"), (60, "CANCELLED refund")])
+def test_a_fallback_that_is_awaited_later_ships_or_refunds(
+    app, broker, work, effects, delay, outcome
+):
+    ship = app.task(name="ship", queue="carrier")(lambda: effects.append("ship"))
+
+    @app.workflow(max_retries=0)
+    def order():
+        try:
+            taskq.step("express", lambda: 1 / 0)
+        except taskq.StepFailed:
+            parcel = ship.options(delay=delay).submit()
+        try:
+            parcel.result()
+        except taskq.CancelRequested:
+            taskq.step("refund", effects.append, "refund")
+            raise
+
+    app.client.create_queue("carrier")
+    app.client.pause_queue("carrier")
+    handle = cancel_while_suspended(order, work)
+    app.client.resume_queue("carrier")
+    broker.advance(60)
+    work()
+    assert [state_of(handle), *effects] == outcome.split()
+
+
+def test_a_cluster_that_shields_no_children_still_runs_the_undo(monkeypatch, effects):
+    monkeypatch.setattr("taskq.testing.engine.LEVEL_MAX", 3)
+    with Broker() as broker, taskq.App(broker.url) as app:
+        job = app.task(name="job")(lambda text: effects.append(text))  # noqa: PLW0108
+
+        @app.workflow(max_retries=0)
+        def order():
+            try:
+                with taskq.shield():
+                    job.options(step="ship", delay=60).submit("ship").result()
+            except (taskq.TaskCancelled, taskq.CancelRequested):
+                job.submit("refund").result()
+                raise
+
+        handle = cancel_while_suspended(order, lambda: broker.run(app))
+        assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+@pytest.mark.parametrize("caught", [TimeoutError, Exception])
 @pytest.mark.parametrize("reminds", [False, True])
-def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(app, broker, work, reminds):
+def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(
+    app, broker, work, reminds, caught
+):
     ship = app.task(name="ship")(lambda: None)
 
     @app.workflow(max_retries=0)
@@ -226,7 +277,7 @@ def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(app, broker,
         shipping = ship.options(delay=60).submit()
         try:
             shipping.result(timeout=5)
-        except TimeoutError:
+        except caught:
             if reminds:
                 taskq.step("remind", lambda: None)
             shipping.result()
