@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -202,9 +203,11 @@ def runs(pid: int) -> bool:
         return False
 
 
-def hosts_of(namespace: Path) -> list[Path]:
+def hosts_of(namespace: Path) -> list[Path | str]:
+    """With the link to them. /sys may show the links of another namespace than ours."""
     slot = namespace.name.partition("-")[0]
-    return [*NAMESPACES.glob(f"{slot}-*"), *Path("/sys/class/net").glob(slot)]
+    links = [name for _, name in socket.if_nameindex() if name == slot]
+    return [*NAMESPACES.glob(f"{slot}-*"), *links]
 
 
 def test_ctrl_c_leaves_nothing() -> None:
