@@ -48,6 +48,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
     def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
         self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
         self.shield = Shield.NOTHING if maker is None else conductor.run.cancel.shield()
+        self.is_born_shielded = self.shield is Shield.ALL
         # The future that it has yielded to its task; None while it runs.
         self.awaited: Any = None
         # None for the main branch.

@@ -64,8 +64,8 @@ class Undoing:
         if waitable is None or isinstance(waitable, Until):
             return False
         if branch.shield == Shield.ALL:
-            is_member = is_awaited(branch.task) or is_in_group(branch.task)
-            return not is_inside_shield and (is_member or branch.maker is None)  # not a listener
+            is_endless = not (waitable.timer or waitable.open_children(self._run))
+            return not (is_inside_shield or _is_listener(branch, is_endless))
         return cancel.is_raised and (
             cancel.is_undo_among([waitable.name]) or any(map(_is_cancel, branch.handled()))
         )
@@ -232,6 +232,15 @@ class Undoing:
 
 def _is_cancel(error: BaseException) -> bool:
     return any(isinstance(one, CancelRequested) for one in causes(error))
+
+
+def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
+    """Whether a branch under `taskq.shield()` only wants to outlive the cancel."""
+    if branch.maker is None:
+        return False
+    if is_wait_endless and branch.is_born_shielded and branch.maker.shield is not Shield.ALL:
+        return True
+    return not (is_awaited(branch.task) or is_in_group(branch.task))
 
 
 def _is_left_behind(branch: Branch) -> bool:

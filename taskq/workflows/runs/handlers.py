@@ -11,6 +11,7 @@ import dis
 from collections import ChainMap
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
@@ -19,6 +20,7 @@ Names = list[list[str]]
 Clause = tuple[type[BaseException], ...]
 
 _VARIABLES = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
+_IDLE = ("NOP", "NOT_TAKEN")
 
 
 class Statement(NamedTuple):
@@ -29,10 +31,12 @@ class Statement(NamedTuple):
     # What each `except` catches; `finally` and `with` have none. BaseException stands for a bare
     # one, and for an expression that is more than names.
     clauses: list[Clause]
+    # What it names only to `raise` it at once. That is not among the clauses.
+    passed: Clause
 
     def catches(self, kind: type[BaseException]) -> bool:
         """Whether one of its clauses does."""
-        return any(issubclass(kind, clause) for clause in self.clauses)
+        return kind not in self.passed and any(issubclass(kind, clause) for clause in self.clauses)
 
 
 def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
@@ -45,7 +49,8 @@ def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
         if not is_handling:
             offset = table.targets[offset]
         if (clauses := table.clauses.get(offset)) is not None:
-            yield Statement(is_handling, [_classes(frame, names) for names in clauses])
+            caught = [_classes(frame, names) or (BaseException,) for names in clauses]
+            yield Statement(is_handling, caught, _classes(frame, table.passed.get(offset, [])))
 
 
 def discards_result(frame: FrameType) -> bool:
@@ -72,6 +77,7 @@ class _Table:
             self.targets[one]: [[]] if opnames[one + 2] == "POP_TOP" else []
             for one in self.handlers
         }
+        self.passed: dict[int, Names] = {}
         # The instructions of each `await` whose result is dropped.
         self.discarding: set[int] = set()
         names: Names = []
@@ -85,9 +91,13 @@ class _Table:
                 names[-1].append(one.argval)
             elif one.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH"):
                 clauses = self.clauses[self.targets[one.offset]]
-                clauses.append(names)
+                rest = (later for later in instructions[index + 1 :] if later.opname not in _IDLE)
+                miss = next(later for later in rest if "JUMP" in later.opname)
+                if [later.opname for later in islice(rest, 2)] == ["POP_TOP", "RAISE_VARARGS"]:
+                    self.passed.setdefault(self.targets[one.offset], []).extend(names)
+                else:
+                    clauses.append(names)
                 names = []
-                miss = next(later for later in instructions[index:] if "JUMP" in later.opname)
                 if one.opname == "CHECK_EXC_MATCH" and opnames[miss.argval] == "POP_TOP":
                     clauses.append([])  # a bare `except` follows
             elif one.opname == "SEND":
@@ -109,5 +119,5 @@ def _classes(frame: FrameType, names: Names) -> Clause:
         found += value if isinstance(value, tuple) else [value]
     return tuple(
         one if isinstance(one, type) and issubclass(one, BaseException) else BaseException
-        for one in found or [None]
+        for one in found
     )

@@ -146,7 +146,9 @@ CANCEL, TIMEOUT = "except taskq.CancelRequested", "except TimeoutError as error"
         (TIMEOUT, "raise", "except", "CANCELLED inner outer"),
         (TIMEOUT, "raise", "finally", "CANCELLED inner outer"),
         ("except Exception", "raise", "except (OSError, *FAILURES)", "CANCELLED inner outer"),
-        (f"{CANCEL}: raise\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
+        (f"{CANCEL}: pass\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
+        (f"{CANCEL}: raise\n    except Exception", "pass", CANCEL, "CANCELLED outer"),
+        (f"{CANCEL}:\n        raise\n    except", "pass", CANCEL, "CANCELLED outer"),
         ("except KeyError: pass\n    except", "pass", CANCEL, "COMPLETED inner"),
         ("except type(Exception())", "pass", CANCEL, "COMPLETED inner"),
         ("except Exception", "raise", CANCEL, "DEAD inner"),
@@ -900,6 +902,21 @@ def test_a_shielded_listener_leaves_the_cancel_to_the_main_task(app, work):
             listener = asyncio.create_task(listen())
         await asyncio.gather(go.wait_async())
         listener.cancel()
+
+    assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
+
+
+@pytest.mark.parametrize("join", ["race", "gather", "group"])
+def test_a_shielded_listener_that_is_awaited_does_not_hold_the_cancel(app, work, join):
+    @app.workflow
+    async def order():
+        async with asyncio.TaskGroup() as group:
+            with taskq.shield():
+                listener = (group if join == "group" else asyncio).create_task(moved.wait_async())
+            tasks = [listener, asyncio.create_task(go.wait_async())]
+            if join == "race":
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.gather(*tasks)
 
     assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
 
