@@ -79,6 +79,11 @@ def is_awaited(task: asyncio.Task[Any] | None) -> bool:
     return _has_callback(task, ("gather.", "_wait.", "as_completed.", "_AsCompletedIterator."))
 
 
+def is_gathered(task: asyncio.Task[Any] | None) -> bool:
+    """Whether it is a member of a `gather` or a task group, which need all their members."""
+    return _has_callback(task, "gather.") or is_in_group(task)
+
+
 def _has_callback(future: Any, prefix: str | tuple[str, ...]) -> bool:
     callbacks = getattr(future, "_callbacks", None) or ()
     return any(getattr(one, "__qualname__", "").startswith(prefix) for one, _ in callbacks)

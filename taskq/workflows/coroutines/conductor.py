@@ -433,7 +433,9 @@ class Conductor:
         if (awaited := self.awaited_interruptions) and not 0 < number < min(awaited):
             return False
         if 0 < run.cancel.due_number < (number or LAST):
-            waiter = self._cancelled_waiter()
+            waiter, main = self._cancelled_waiter(), self.branches.get(self._main)
+            if waiter is None and main and self._lookout.cancel_at_lock(main):
+                return True
         if waiter is None and not number:
             return False
         waiter = waiter or heapq.heappop(self._ready)[2]

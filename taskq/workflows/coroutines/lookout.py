@@ -15,6 +15,7 @@ from taskq.workflows.runs.cancel import OUTSIDE, Shield
 from taskq.workflows.runs.errors import Suspended
 
 if TYPE_CHECKING:
+    from taskq.workflows.coroutines.branches import Branch
     from taskq.workflows.coroutines.conductor import Conductor
 
 # The time until the first look. Each further one comes after twice as long.
@@ -87,15 +88,28 @@ class Lookout:
     def cancel_outside(self) -> None:
         """No step runs, and no wait takes the cancel. Raises it in a branch that waits outside of
         taskq, unless that wait is short: the next step is a better place."""
-        cancel = self._run.cancel
-        if not (self.has_waited_long and cancel.ends_outside()):
-            return
-        for branch, kind in self._conductor.kinds_of_waits().items():
-            is_waiting = branch.awaited is not None and not branch.awaited.done()
-            is_shielded = branch.shield >= Shield.STEPS or branch.is_handling()
-            if kind is not WaitKind.KNOWN and is_waiting and not is_shielded:
-                with contextlib.suppress(Suspended):
-                    branch.interrupt(cancel.raised(OUTSIDE, OUTSIDE))
-                self.reset()
-                self._conductor.poke()
-                return
+        if self.has_waited_long and self._run.cancel.ends_outside():
+            for branch, kind in self._conductor.kinds_of_waits().items():
+                if kind is not WaitKind.KNOWN and self._cancel(branch):
+                    return
+
+    def cancel_at_lock(self, main: Branch) -> bool:
+        """No wait takes the cancel. If the main task waits for an event that only a shielded
+        listener can set, raises it there. Returns whether it has."""
+        others = (one for one in self._conductor.branches.values() if one is not main)
+        return (
+            all(one.shield is Shield.ALL and not one.step for one in others)
+            and self._conductor.kinds_of_waits()[main] is WaitKind.LOCK
+            and self._run.cancel.ends_outside()
+            and self._cancel(main)
+        )
+
+    def _cancel(self, branch: Branch) -> bool:
+        is_waiting = branch.awaited is not None and not branch.awaited.done()
+        if not is_waiting or branch.shield >= Shield.STEPS or branch.is_handling():
+            return False
+        with contextlib.suppress(Suspended):
+            branch.interrupt(self._run.cancel.raised(OUTSIDE, OUTSIDE))
+        self.reset()
+        self._conductor.poke()
+        return True

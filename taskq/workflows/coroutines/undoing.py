@@ -23,7 +23,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from taskq.messages.steps import SEPARATOR
-from taskq.workflows.coroutines.awaiting import is_awaited, is_in_group, watch_exception
+from taskq.workflows.coroutines.awaiting import (
+    is_awaited,
+    is_gathered,
+    is_in_group,
+    watch_exception,
+)
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.errors import CancelRequested, causes
@@ -67,15 +72,19 @@ class Undoing:
             is_endless = not (waitable.timer or waitable.open_children(self._run))
             return not (is_inside_shield or _is_listener(branch, is_endless))
         return cancel.is_raised and (
-            cancel.is_undo_among([waitable.name]) or any(map(_is_cancel, branch.handled()))
+            self._awaits_prompt_child(branch)
+            or (cancel.is_undo_among([waitable.name]) and _is_needed(branch))
+            or any(map(_is_cancel, branch.handled()))
         )
 
     def holds_back_others(self, branch: Branch) -> bool:
         """Whether those that give way to a branch go on doing so, although nothing else can move.
         Its handler may need them for what it awaits, but not for a prompt child of its own."""
+        return self._awaits_prompt_child(branch) or self.undoes(branch)
+
+    def _awaits_prompt_child(self, branch: Branch) -> bool:
         waitable = self._conductor.waitable_of(branch)
-        child = waitable and waitable.name.partition(SEPARATOR)[0]
-        return child in self._run.cancel.prompt or self.undoes(branch)
+        return (waitable and waitable.name.partition(SEPARATOR)[0]) in self._run.cancel.prompt
 
     # --- the way of the cancel to the main task --------------------------------------------------
 
@@ -232,6 +241,11 @@ class Undoing:
 
 def _is_cancel(error: BaseException) -> bool:
     return any(isinstance(one, CancelRequested) for one in causes(error))
+
+
+def _is_needed(branch: Branch) -> bool:
+    """Whether its maker waits for its end. One that races a deadline may never come to that."""
+    return branch.maker is None or branch.maker.awaited is branch.task or is_gathered(branch.task)
 
 
 def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:

@@ -20,6 +20,7 @@ import traceback
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from enum import IntEnum
+from itertools import dropwhile
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Final
 
@@ -353,8 +354,8 @@ def _shield_of_handler(caller: Caller) -> Shield:
 
     If its `try` catches the cancel, too, one that is raised in the handler would miss that clause.
     Otherwise the handler may as well be a fallback. If another `try` names CancelRequested, the
-    cancel goes there, as it would have a moment before the exception. If one catches it without
-    naming it, that may undo the work, so no child must outlast the cancel.
+    cancel goes there, as it would have a moment before the exception. If an outer one catches it
+    without naming it, that may undo the work, so no child must outlast the cancel.
     """
     own: list[Statement] = []
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
@@ -367,7 +368,8 @@ def _shield_of_handler(caller: Caller) -> Shield:
         own += statements_around(frame, frame.f_lasti)
     if any(CancelRequested in clause for one in own for clause in one.clauses):
         return Shield.EXPOSED
-    return Shield.STEPS if any(one.catches(CancelRequested) for one in own) else Shield.PROMPT
+    outer = dropwhile(lambda one: not one.is_handling, own)
+    return Shield.STEPS if any(one.catches(CancelRequested) for one in outer) else Shield.PROMPT
 
 
 def _has_passed_handler(error: BaseException) -> bool:

@@ -921,6 +921,79 @@ def test_a_shielded_listener_that_is_awaited_does_not_hold_the_cancel(app, work,
     assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
 
 
+def test_a_wait_for_the_event_of_a_shielded_listener_hears_a_cancel(
+    app, broker, work, effects, quick_looks
+):
+    @app.workflow
+    async def order():
+        async def listen():
+            await go.wait_async()
+            approved.set()
+
+        approved = asyncio.Event()
+        with taskq.shield():
+            listener = asyncio.create_task(listen())
+        try:
+            await approved.wait()
+        except taskq.CancelRequested:
+            await taskq.sleep_async("settle", 5)
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+        await listener
+        await taskq.step_async("ship", effects.append, "ship")
+
+    handle = cancel_while_suspended(order, work)
+    go.send(handle, "too late")
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+@pytest.mark.parametrize("secs", [0, 6])
+def test_an_undo_may_race_a_child_workflow(app, broker, work, effects, secs):
+    by_hand = app.workflow(name="by hand")(lambda: go.wait())  # noqa: PLW0108
+
+    async def take_back():
+        await (await by_hand.submit_async())
+
+    @app.workflow
+    async def order():
+        try:
+            await go.wait_async(timeout=5)
+        except Exception:
+            tasks = map(asyncio.create_task, [take_back(), taskq.sleep_async("deadline", 9)])
+            await asyncio.wait([*tasks], return_when=asyncio.FIRST_COMPLETED)
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+
+    handle = order.submit()
+    work()
+    broker.advance(secs)
+    handle.cancel()
+    work()
+    broker.advance(9)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_an_undo_may_ignore_the_errors_of_its_child(app, broker, work, effects):
+    refund = app.task(name="refund")(lambda: effects.append("refund"))
+
+    @app.workflow
+    def order():
+        try:
+            go.wait(timeout=5)
+        except TimeoutError:
+            try:
+                refund.submit().result()
+            except Exception:  # noqa: BLE001
+                effects.append("error")
+            raise
+
+    handle = time_out_and_cancel(order, broker, work)
+    assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
 def test_a_restart_hears_a_cancel_that_has_passed_a_shield(app, broker, work, effects):
     @app.workflow
     def subscription(month):
