@@ -109,6 +109,8 @@ class _NextSignal(Waitable):
 
     __slots__ = ("_armed", "_found", "_idle_ms", "_kinds", "timer")
 
+    is_listening = True
+
     def __init__(
         self, run: Run, kinds: Sequence[SignalKind], idle_ms: int | None, after: int
     ) -> None:

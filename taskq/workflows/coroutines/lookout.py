@@ -89,20 +89,24 @@ class Lookout:
         """No step runs, and no wait takes the cancel. Raises it in a branch that waits outside of
         taskq, unless that wait is short: the next step is a better place."""
         if self.has_waited_long and self._run.cancel.ends_outside():
-            for branch, kind in self._conductor.kinds_of_waits().items():
-                if kind is not WaitKind.KNOWN and self._cancel(branch):
+            kinds = self._conductor.kinds_of_waits()
+            # Branches may be left that only wait for each other.
+            is_stuck = not self._conductor.has_waits and set(kinds.values()) == {WaitKind.KNOWN}
+            for branch, kind in kinds.items():
+                if (is_stuck or kind is not WaitKind.KNOWN) and self._cancel(branch):
                     return
 
     def cancel_at_lock(self, main: Branch) -> bool:
-        """No wait takes the cancel. If the main task waits for an event that only a shielded
-        listener can set, raises it there. Returns whether it has."""
-        others = (one for one in self._conductor.branches.values() if one is not main)
-        return (
-            all(one.shield is Shield.ALL and not one.step for one in others)
-            and self._conductor.kinds_of_waits()[main] is WaitKind.LOCK
-            and self._run.cancel.ends_outside()
-            and self._cancel(main)
-        )
+        """No wait takes the cancel. If only shielded listeners could move the run, raises it in a
+        branch that waits for their event or queue. Returns whether it has."""
+        conductor = self._conductor
+        if main.shield or main.is_handling() or conductor.is_working:
+            return False
+        waitables = filter(None, map(conductor.waitable_of, conductor.branches.values()))
+        if not (all(one.is_listening for one in waitables) and self._run.cancel.ends_outside()):
+            return False
+        kinds = conductor.kinds_of_waits()
+        return any(kinds[one] is WaitKind.LOCK and self._cancel(one) for one in kinds)
 
     def _cancel(self, branch: Branch) -> bool:
         is_waiting = branch.awaited is not None and not branch.awaited.done()

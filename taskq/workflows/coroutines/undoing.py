@@ -69,7 +69,7 @@ class Undoing:
         if waitable is None or isinstance(waitable, Until):
             return False
         if branch.shield == Shield.ALL:
-            is_endless = not (waitable.timer or waitable.open_children(self._run))
+            is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))
         return cancel.is_raised and (
             self._awaits_prompt_child(branch)

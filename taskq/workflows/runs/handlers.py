@@ -93,7 +93,8 @@ class _Table:
                 clauses = self.clauses[self.targets[one.offset]]
                 rest = (later for later in instructions[index + 1 :] if later.opname not in _IDLE)
                 miss = next(later for later in rest if "JUMP" in later.opname)
-                if [later.opname for later in islice(rest, 2)] == ["POP_TOP", "RAISE_VARARGS"]:
+                _, first = islice(rest, 2)  # after the exception is dropped or named
+                if (first.opname, first.arg) == ("RAISE_VARARGS", 0):
                     self.passed.setdefault(self.targets[one.offset], []).extend(names)
                 else:
                     clauses.append(names)

@@ -50,6 +50,8 @@ class Waitable:
     timer = ""
     # If it is the wait for the retry of a step, when that is due.
     due_wall_ms = 0
+    # Whether it waits for a signal, and for no child.
+    is_listening = False
 
     def is_covered(self, run: Run) -> bool:
         """Whether it is shielded if the caller begins it."""
@@ -184,7 +186,7 @@ class Choice(_Timed):
     """Waits for the first of some children, a signal and a time-out, and stores which it was.
     Returns the kind of the winner, and the name of the child or the signal with its value."""
 
-    __slots__ = ("_children", "_kind", "_signal", "_stored")
+    __slots__ = ("_children", "_kind", "_signal", "_stored", "is_listening")
 
     def __init__(
         self,
@@ -202,6 +204,7 @@ class Choice(_Timed):
         if signal is not None:
             run.mailbox.check_open([signal])
             run.mailbox.listen(signal)
+        self.is_listening = not children
         self.timer, self._unstarted = "", None
         if timeout is not None:
             self.timer = name + TIMEOUT

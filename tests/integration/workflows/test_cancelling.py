@@ -148,7 +148,7 @@ CANCEL, TIMEOUT = "except taskq.CancelRequested", "except TimeoutError as error"
         ("except Exception", "raise", "except (OSError, *FAILURES)", "CANCELLED inner outer"),
         (f"{CANCEL}: pass\n    {TIMEOUT}", "pass", CANCEL, "COMPLETED inner"),
         (f"{CANCEL}: raise\n    except Exception", "pass", CANCEL, "CANCELLED outer"),
-        (f"{CANCEL}:\n        raise\n    except", "pass", CANCEL, "CANCELLED outer"),
+        (f"{CANCEL} as error:\n        raise\n    except", "pass", CANCEL, "CANCELLED outer"),
         ("except KeyError: pass\n    except", "pass", CANCEL, "COMPLETED inner"),
         ("except type(Exception())", "pass", CANCEL, "COMPLETED inner"),
         ("except Exception", "raise", CANCEL, "DEAD inner"),
@@ -921,8 +921,35 @@ def test_a_shielded_listener_that_is_awaited_does_not_hold_the_cancel(app, work,
     assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
 
 
+@pytest.mark.parametrize("join", ["gather", "as_completed"])
+def test_a_shielded_task_that_awaits_a_child_is_no_listener(app, broker, work, effects, join):
+    clear = app.task(name="clear")(lambda: None)
+
+    async def transfer():
+        await (await clear.options(delay=5).submit_async())
+        await taskq.step_async("credit", effects.append, "credit")
+
+    @app.workflow
+    async def order():
+        with taskq.shield():
+            task = asyncio.create_task(transfer())
+        try:
+            if join == "as_completed":
+                await next(asyncio.as_completed([task]))
+            await asyncio.gather(task, go.wait_async())
+        except taskq.CancelRequested:
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+
+    handle = cancel_while_suspended(order, work)
+    broker.advance(5)
+    work()
+    assert (state_of(handle), effects) == ("CANCELLED", ["credit", "refund"])
+
+
+@pytest.mark.parametrize("in_branch", [False, True])
 def test_a_wait_for_the_event_of_a_shielded_listener_hears_a_cancel(
-    app, broker, work, effects, quick_looks
+    app, broker, work, effects, in_branch
 ):
     @app.workflow
     async def order():
@@ -934,7 +961,7 @@ def test_a_wait_for_the_event_of_a_shielded_listener_hears_a_cancel(
         with taskq.shield():
             listener = asyncio.create_task(listen())
         try:
-            await approved.wait()
+            await (asyncio.gather(listener, approved.wait()) if in_branch else approved.wait())
         except taskq.CancelRequested:
             await taskq.sleep_async("settle", 5)
             await taskq.step_async("refund", effects.append, "refund")
@@ -974,6 +1001,16 @@ def test_an_undo_may_race_a_child_workflow(app, broker, work, effects, secs):
     broker.advance(9)
     work()
     assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
+
+
+def test_a_race_of_events_hears_the_cancel_that_ended_their_listener(app, work, quick_looks):
+    @app.workflow
+    async def order():
+        listener = asyncio.create_task(go.wait_async())
+        await asyncio.wait([asyncio.create_task(asyncio.Event().wait())])
+        await listener
+
+    assert state_of(cancel_while_suspended(order, work)) == "CANCELLED"
 
 
 def test_an_undo_may_ignore_the_errors_of_its_child(app, broker, work, effects):
