@@ -186,7 +186,7 @@ class CallReplay(Companion):
         has_passed_on = asker is not None and are_asked and all(are_asked)
         if results.approvals or has_passed_on:
             answers = await _answers_of_handlers(ctx, requests)
-            if not has_passed_on:
+            if asker is None or not has_passed_on:
                 answers.approvals |= results.approvals
                 return answers
             left = requests.remaining(results)
