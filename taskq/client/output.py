@@ -13,7 +13,7 @@ from uuid import UUID
 
 from taskq import sealed
 from taskq.client.calls.moment import Duration, seconds_of
-from taskq.client.core import Caller, Core, finish, for_caller, next_page
+from taskq.client.core import Caller, Core, finish, for_caller, next_page, request
 from taskq.client.timeouts import timed_out
 from taskq.messages.output import EntryKind, LogPage, OutputPage, ReadLog, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
@@ -131,10 +131,7 @@ class AsyncOutputStream:
         return self
 
     async def __anext__(self) -> Item:
-        return await self._next(self._core)
-
-    async def _next(self, core: Core) -> Item:
-        follower = self._follower
+        core, follower = self._core, self._follower
         while not (self._items or follower.is_over):
             rest = self._deadline - time.monotonic()
             if rest <= 0 and follower.is_current:
@@ -144,8 +141,8 @@ class AsyncOutputStream:
             if self._arrival is not None:
                 follower.task_id = await self._arrival(core)
             wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
-            request = follower.request(math.ceil(wait * 1000))
-            self._items += follower.take(await core.call(request, wait + core.channel.timeout))
+            read = follower.request(math.ceil(wait * 1000))
+            self._items += follower.take(await request(core, read, wait + core.channel.timeout))
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()
@@ -161,13 +158,15 @@ class OutputStream(AsyncOutputStream):
         return self
 
     def __next__(self) -> Item:
+        self._core = for_caller(self._core, Caller.THREAD)
         try:
-            return finish(self._next(for_caller(self._core, Caller.THREAD)))
+            return finish(super().__anext__())
         except StopAsyncIteration:
             raise StopIteration from None
 
     async def __anext__(self) -> Item:
-        return await self._next(for_caller(self._core, Caller.OTHER_LOOP))
+        self._core = for_caller(self._core, Caller.OTHER_LOOP)
+        return await super().__anext__()
 
 
 def plain_text(data: bytes, _content_type: str) -> str:
