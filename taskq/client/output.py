@@ -134,15 +134,16 @@ class AsyncOutputStream:
         core, follower = self._core, self._follower
         while not (self._items or follower.is_over):
             rest = self._deadline - time.monotonic()
-            if rest <= 0 and follower.is_current:
-                task_id = UUID(bytes=follower.task_id)
-                text = f"task {task_id} has not ended within {self._seconds:g} s"
-                raise await timed_out(core, task_id.bytes, self._seconds, text)
+            is_late = rest <= 0 and follower.is_current  # but the task may have ended since then
             if self._arrival is not None:
                 follower.task_id = await self._arrival(core)
             wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
             read = follower.request(math.ceil(wait * 1000))
             self._items += follower.take(await request(core, read, wait + core.channel.timeout))
+            if is_late and follower.state not in FINAL_STATES:
+                task_id = UUID(bytes=follower.task_id)
+                text = f"task {task_id} has not ended within {self._seconds:g} s"
+                raise await timed_out(core, task_id.bytes, self._seconds, text)
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()

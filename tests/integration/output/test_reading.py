@@ -81,6 +81,18 @@ def test_a_timeout_comes_after_what_was_written(task):
         next(stream)
 
 
+def test_a_slow_reader_gets_the_rest_of_a_task_that_has_ended(task):
+    task.write(b"a")
+    stream = task.handle.stream(timeout=0)
+    assert next(stream) == "a"
+    task.write(b"b")
+    with pytest.raises(TimeoutError):
+        next(stream)
+    task.write(b"c")
+    task.worker.complete(task.run)
+    assert list(stream) == ["b", "c"]
+
+
 async def test_coroutines_follow_a_running_task(task):
     app = taskq.App(task.broker.url)
     async with task.broker.async_client() as client:
