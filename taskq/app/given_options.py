@@ -19,7 +19,7 @@ from taskq.app.keys import (
 )
 from taskq.app.options import AppOptions, CallOptions, part_ms
 from taskq.client.keywords import options_of, unexpected
-from taskq.client.options import OPTION_OF_TERM, OPTIONS, without_aliases
+from taskq.client.options import DELAYS, OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
 from taskq.functions.interruption import SOFT_TIMEOUT_HEADER
 from taskq.limits import HIDE_ARGS_HEADER, MAX_RETRIES_DEFAULT
@@ -66,7 +66,7 @@ class GivenOptions:
         self._is_unique = any(given.get(name) is not None for name in _OF_UNIQUE)
         self.has_keys = self._is_unique or any(given.get(name) is not None for name in _OF_LANE)
         self.has_keys |= "until_end" in given
-        self.is_delayed = bool(given.get("delay") or given.get("run_at"))
+        self.is_delayed = any(map(given.get, DELAYS))
         self.queue: str = given["queue"]
         self.headers: Mapping[str, str] = given.get("headers") or {}
         self.unique, self.lane = given.get("unique"), given.get("lane")

@@ -141,6 +141,8 @@ class SubmitOptions(TaskOptions):
 # fmt: on
 
 
+# The options that put off the start of a task.
+DELAYS = ("delay", "run_at", "at", "debounce")
 OPTIONS = options_of(SubmitOptions)
 # Term -> the name of its option.
 OPTION_OF_TERM = {

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 from hashlib import blake2b
+from operator import attrgetter
 from typing import Any, Literal, TypeVar, overload
 from uuid import UUID
 from zlib import crc32
@@ -16,6 +17,7 @@ from taskq.client.core import Core, blocks
 from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle, Source, source_of
 from taskq.client.identifier import new_task_id
+from taskq.client.options import DELAYS
 from taskq.client.submission import TaskSpec
 from taskq.client.views import CancelStatus
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
@@ -209,7 +211,7 @@ class _Gathering:
                 problem = f"must be made by task.spec(...), not {type(spec).__name__}"
                 raise run.final(TypeError(f"specs: {problem}"))
         stored = run.steps.use(name, GATHER)
-        children = ((one.name, bool(one.delay or one.run_at or one.at)) for one in self.specs)
+        children = ((one.name, any(attrgetter(*DELAYS)(one))) for one in self.specs)
         is_shielded = run.cancel.spares_children(name, children)
         count = len(self.specs)
         digests = [_digest_of(run, spec) for spec in self.specs] if count > 1 else []

@@ -192,8 +192,8 @@ class InOrder(Waitable):
 class Until(InOrder):
     """A branch waits for other branches, until the condition `is_over` holds.
 
-    If it `is_firm`, it goes on as soon as that holds, and not before. Otherwise it goes on after
-    all results, and does so also without the condition once no other branch can move.
+    It then goes on before the next result, so at the same place in each run. Unless it `is_firm`,
+    it also goes on once no other branch can move.
     """
 
     __slots__ = ("is_firm", "is_over")

@@ -131,9 +131,9 @@ class Conductor:
         self._ready: list[tuple[int, int, Waiter]] = []
         # The `Exchange.version` for which `_ready` was built. After a read it is built anew.
         self._version = -1
-        # The waiters of each firm `Until`, by its condition: many may share one, which is then
+        # The waiters of each `Until`, by its condition: many may share one, which is then
         # tested once.
-        self._firm: dict[Callable[[], bool], list[Waiter]] = {}
+        self._untils: dict[Callable[[], bool], list[Waiter]] = {}
 
         # Whether a request is under way.
         self.is_asking = False
@@ -265,8 +265,8 @@ class Conductor:
         waiter = self.loop.create_future()
         self._waiting[waiter] = next(self._order), waitable
         self._push_if_ready(waiter)
-        if isinstance(waitable, Until) and waitable.is_firm and waitable.is_over:
-            self._firm.setdefault(waitable.is_over, []).append(waiter)
+        if isinstance(waitable, Until) and waitable.is_over:
+            self._untils.setdefault(waitable.is_over, []).append(waiter)
         self.poke()
         try:
             value, error = await waiter
@@ -380,15 +380,15 @@ class Conductor:
         run = self.run
         if run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
-        elif not (self._end_firm_waits() or self._hand_out() or self._block()):
+        elif not (self._end_untils() or self._hand_out() or self._block()):
             return
         self.poke()
 
-    def _end_firm_waits(self) -> bool:
-        """Ends each firm `Until` that is over. Returns whether any branch moves."""
+    def _end_untils(self) -> bool:
+        """Ends each `Until` that is over. Returns whether any branch moves."""
         count = len(self._waiting)
-        for is_over in [one for one in self._firm if one()]:
-            for waiter in self._firm.pop(is_over):
+        for is_over in [one for one in self._untils if one()]:
+            for waiter in self._untils.pop(is_over):
                 if not waiter.done():
                     del self._waiting[waiter]
                     waiter.set_result((None, None))
@@ -461,16 +461,12 @@ class Conductor:
         waitables = [waitable for waitable in waitables if not isinstance(waitable, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds
-        over = [one for one in untils if one.is_over and one.is_over()]
-        if is_idle and not over:  # a branch gives way to an undo for as long as that takes
-            branches = self.branches.values() if untils else ()
-            is_undoing = any(map(self.undoing.holds_back_others, branches))
-            over = [one for one in untils if not (one.is_over and is_undoing)][:1]
-        if over:
-            for until in over:
+        if is_idle and untils:  # a branch gives way to an undo for as long as that takes
+            is_undoing = any(map(self.undoing.holds_back_others, self.branches.values()))
+            if until := next((one for one in untils if not (one.is_over and is_undoing)), None):
                 until.release()
-            run.exchange.version += 1
-            return True
+                run.exchange.version += 1
+                return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
         if is_idle and (WaitKind.LOCK not in kinds or self._lookout.has_looked):
             if not run.cancel.forget_point():

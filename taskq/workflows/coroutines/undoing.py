@@ -4,7 +4,8 @@ asyncio lets the siblings of a task go on when that fails, and cuts them off whe
 Three rules prevent what would follow from that.
 
 - An undo waits for the steps that the other members of a failed `gather` have called.
-- These begin no further work while the exception is being handled, unless nothing else can move.
+- These begin no further work during the steps of that undo. After a cancel, they also wait for
+  the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
 
 A branch *undoes* while it is in a shielded step, or waits under `taskq.shield()` or in a handler of
@@ -29,17 +30,20 @@ from taskq.workflows.coroutines.awaiting import (
     is_in_group,
     watch_exception,
 )
-from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
+from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
 from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.errors import CancelRequested, causes
+from taskq.workflows.runs.history import LAST
 
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
 
-# How long an undo waits for a running step. That may be one which only the undo can end.
+# How long a branch waits for the running step of another. That step may be waiting for it.
 OVERTAKE_SECS = 15.0
 
 _log = logging.getLogger("taskq.worker")
+
+Makers = tuple[Branch, ...]
 
 
 class Undoing:
@@ -54,6 +58,8 @@ class Undoing:
         # What the branches wait for that hold an exception, by their maker and shield. Those of a
         # large `gather` share one condition.
         self._conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
+        # The same for the branches that pause for an undo.
+        self._pauses: dict[Makers, Callable[[], bool]] = {}
         # The maker of a branch that has ended with the cancel since the last result, and when.
         self._cancel_leaves: tuple[Branch | None, int] | None = None
         # The last branch outside of task groups that has ended with it, and whether it was awaited.
@@ -121,8 +127,28 @@ class Undoing:
         branch = current_branch.get()
         if is_shielded:
             await self._await_steps(branch)
-        elif _is_left_behind(branch) and not self._is_awaited(branch):
-            await self._conductor.wait(Until(lambda: not _is_left_behind(branch)))
+            return
+        makers = _failed_makers(branch)
+        if self._pauses_tasks(makers) and not self._is_awaited(branch):
+            is_over = partial(self._ends_pause, makers, self._run.host.clock() + self.wait_secs())
+            await self._conductor.wait(Until(self._pauses.setdefault(makers, is_over)))
+            if branch.step:
+                await self._conductor.wait(InOrder("", LAST))
+            if makers != _failed_makers(branch):
+                await self.give_way(is_shielded=False)
+
+    def _pauses_tasks(self, makers: Makers) -> bool:
+        if not any(one.leaving_count or one.is_handling() for one in makers):
+            return False
+        cancel, branches = self._run.cancel, self._conductor.branches.values()
+        steps = (one.step for one in branches if one.stepping is not Stepping.BACKING_OFF)
+        return cancel.is_raised or not cancel.undos.isdisjoint(steps)
+
+    def _ends_pause(self, makers: Makers, limit: float) -> bool:
+        is_late = self._conductor.is_working and self._run.host.clock() >= limit
+        if is_over := is_late or not self._pauses_tasks(makers):
+            self._pauses.pop(makers, None)
+        return is_over
 
     def _is_awaited(self, branch: Branch) -> bool:
         """Whether a branch is in a step that an undo waits for: one that was called before the
@@ -239,6 +265,11 @@ class Undoing:
             await conductor.wait(Until(is_over, is_firm=True))
 
 
+def _failed_makers(branch: Branch) -> Makers:
+    """Those of its makers whose `gather` has failed."""
+    return tuple(one.maker for one in branch.line() if one.maker and one.has_failed_sibling)
+
+
 def _is_cancel(error: BaseException) -> bool:
     return any(isinstance(one, CancelRequested) for one in causes(error))
 
@@ -255,13 +286,3 @@ def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
     if is_wait_endless and branch.is_born_shielded and branch.maker.shield is not Shield.ALL:
         return True
     return not (is_awaited(branch.task) or is_in_group(branch.task))
-
-
-def _is_left_behind(branch: Branch) -> bool:
-    """Whether the exception of a sibling of the branch, or of its makers, is being handled."""
-    return any(
-        one.maker
-        and one.has_failed_sibling
-        and (one.maker.leaving_count or one.maker.is_handling())
-        for one in branch.line()
-    )

@@ -287,25 +287,96 @@ def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(
     assert state_of(time_out_and_cancel(order, broker, work)) == "CANCELLED"
 
 
-def test_no_branch_goes_on_while_an_undo_awaits_its_child(app, work, effects):
-    mail = app.task(name="mail")(lambda: effects.append("mail"))
+@pytest.mark.parametrize("how", ["child", "shield", "retry", "step"])
+def test_the_handler_of_an_error_may_need_the_rest_of_its_gather(
+    app, broker, work, effects, monkeypatch, how
+):
+    if how == "step":
+        monkeypatch.setattr(undoing, "OVERTAKE_SECS", 0.05)
+    is_uploaded = threading.Event()
 
-    async def hotel():
-        await taskq.step_async("quote", asyncio.sleep, 0.02)
-        await taskq.step_async("book", effects.append, "book")
+    @app.task(backoff=5)
+    def mail():
+        assert is_uploaded.wait(30 if how == "step" else 0)
+        effects.append("mail")
+
+    async def export():
+        await taskq.step_async("render", asyncio.sleep, 0.02)
+        await taskq.step_async("upload", is_uploaded.set)
+
+    @app.workflow(max_retries=0)
+    async def report():
+        try:
+            await asyncio.gather(export(), taskq.step_async("push", lambda: 1 / 0))
+        except taskq.StepFailed:
+            if how in ("retry", "step"):
+                step = taskq.step_async.options(max_retries=int(how == "retry"), backoff=5)
+                return await step("mail", mail.function)
+            with taskq.shield() if how == "shield" else contextlib.nullcontext():
+                await (await mail.submit_async())
+
+    handle = report.submit()
+    work()
+    broker.advance(10)
+    work()
+    assert (state_of(handle), effects) == ("COMPLETED", ["mail"])
+
+
+@pytest.mark.parametrize("trouble", ["error", "cancel"])
+@pytest.mark.parametrize("is_in_handler", [True, False])
+def test_a_replay_ends_the_pause_of_a_branch_at_the_same_place(
+    app, broker, work, effects, trouble, is_in_handler
+):
+    book = app.task(name="book")(lambda: effects.append("book"))
 
     @app.workflow(max_retries=0)
     async def trip():
+        booked = []
+
+        async def hotel():
+            await taskq.step_async("quote", quote)
+            booked.append(await (await book.submit_async()))
+
+        async def count():
+            await taskq.sleep_async("settle", 60)
+            return len(booked)
+
+        await taskq.step_async("check", int)
         try:
-            await asyncio.gather(hotel(), taskq.step_async("flight", lambda: 1 / 0))
-        except taskq.StepFailed:
-            await taskq.step_async("undo", effects.append, "undo")
-            await (await mail.submit_async())
-            raise
+            await asyncio.gather(hotel(), flight())
+        except (taskq.StepFailed, taskq.CancelRequested):
+            await taskq.step_async("tell", int)
+            if is_in_handler:
+                return await count()
+        return await count()
+
+    async def quote():
+        if trouble == "cancel":
+            await asyncio.to_thread(handle.cancel)
+        await asyncio.sleep(0.02)
+
+    async def flight():
+        await (go.wait_async() if trouble == "cancel" else taskq.step_async("fly", lambda: 1 / 0))
 
     handle = trip.submit()
     work()
-    assert (state_of(handle), effects) == ("DEAD", ["undo", "mail"])
+    broker.advance(60)
+    work()
+    assert handle.result(timeout=0) == len(effects)
+
+
+@pytest.mark.parametrize("how", ["submit", "gather"])
+def test_a_cancel_stops_a_debounced_fallback(app, work, how):
+    publish = app.task(name="publish", unique=True, debounce=60)(lambda: None)
+
+    @app.workflow(max_retries=0)
+    def edit():
+        try:
+            taskq.step("push", lambda: 1 / 0)
+        except taskq.StepFailed:
+            publish.submit().result() if how == "submit" else taskq.gather("all", [publish.spec()])
+
+    assert state_of(cancel_while_suspended(edit, work)) == "CANCELLED"
 
 
 def test_an_undo_that_a_cancel_could_stop_still_comes_after_other_steps(app, work, effects):
@@ -596,6 +667,7 @@ def test_an_undo_comes_after_the_steps_of_other_branches(app, broker, effects, j
         try:
             await join(books(), other())
         except Exception:
+            await taskq.step_async("prepare", asyncio.sleep, 0.02)
             await taskq.step_async("undo", effects.append, "undo")
             if trouble == "cancel":
                 await (await undo.submit_async())
