@@ -320,6 +320,8 @@ class Faults:
         """Whether all others are whole; the disk counts as impaired from now on."""
         if self._over or set(self._impaired) - {one.name}:
             return False
+        if any(len(other.replica.members()) == 2 for other in self._machines if other.leads):
+            return False  # two removals have overlapped, and one member is no majority
         self._impaired[one.name] = self._applied_index()
         return True
 
