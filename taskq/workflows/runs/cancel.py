@@ -194,7 +194,9 @@ class Cancel:
         """The number at which the cancel is raised next; 0 if it is not due."""
         count, points = len(self._raised), self._history.cancel_points
         if count < len(points) and self.awaits_point:
-            return points[count].after or self.number
+            # From there on, it is ahead of younger results that the code asks for only now.
+            is_there = not count and self._run.steps.position >= points[0].after
+            return self.number if is_there else points[count].after or self.number
         if not count:
             return self.number
         return _AGAIN if self.is_lost else 0

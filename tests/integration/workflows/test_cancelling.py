@@ -365,6 +365,37 @@ def test_a_replay_ends_the_pause_of_a_branch_at_the_same_place(
     assert handle.result(timeout=0) == len(effects)
 
 
+def test_a_replay_keeps_a_late_cancel_ahead_of_a_younger_signal(app, broker, work, effects):
+    def pack():
+        handle.cancel()
+        go.send(handle, "signal")
+
+    @app.workflow
+    async def order():
+        seen = []
+
+        async def ship():
+            try:
+                await taskq.step_async("ship", int)
+            except taskq.CancelRequested:
+                seen.append("cancel")
+
+        async def listen():
+            seen.append(await go.wait_async())
+
+        await taskq.step_async("pack", pack)
+        await asyncio.gather(ship(), listen())
+        await taskq.step_async("note", effects.extend, seen)
+        await taskq.sleep_async("pause", 5)
+        return seen
+
+    handle = order.submit()
+    work()
+    broker.advance(5)
+    work()
+    assert handle.result(timeout=0) == effects == ["cancel", "signal"]
+
+
 @pytest.mark.parametrize("how", ["submit", "gather"])
 def test_a_cancel_stops_a_debounced_fallback(app, work, how):
     publish = app.task(name="publish", unique=True, debounce=60)(lambda: None)
