@@ -44,7 +44,7 @@ INTERVAL_POLICY = replace(POLICY, sync_interval_secs=0.1)
 RESERVE_BYTES = 100_000
 SETTINGS = Settings(lease_ms=2_000, max_batch_claim=4)
 # For one seed in four: a few workflows pass this limit, so that new ones are held.
-TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=3_000)
+TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=1_000)
 TRUST = Trust(bytes(32))
 PORT = 7000
 HAND_OVER_SECS = 5.0
