@@ -69,6 +69,11 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
     return _has_callback(future, "shield.")
 
 
+def is_made_by_gather(task: Any) -> bool:
+    """Whether `asyncio.gather` has made it of a coroutine, so that no other code has it."""
+    return not getattr(task, "_log_destroy_pending", True)
+
+
 def is_in_group(task: asyncio.Future[Any] | None) -> bool:
     """Whether a task group of asyncio or anyio waits for a task that has not ended."""
     return _has_callback(task, "TaskGroup.")

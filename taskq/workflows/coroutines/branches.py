@@ -147,9 +147,9 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
     @property
     def has_failed_sibling(self) -> bool:
         """Whether it is a member of a `gather` or the like, and a task of its maker has failed
-        since it was made."""
+        since it was made. That may be itself, whose own tasks go on."""
         is_earlier = self.maker is not None and self.made_at < self.maker.failed_at
-        return is_earlier and is_awaited(self.task)
+        return is_earlier and (self.has_failed or is_awaited(self.task))
 
     def line(self) -> Iterator[Branch]:
         """The branch, its maker, and so on."""

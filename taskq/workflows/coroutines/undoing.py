@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
+import math
 import time
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -28,6 +29,7 @@ from taskq.workflows.coroutines.awaiting import (
     is_awaited,
     is_gathered,
     is_in_group,
+    is_made_by_gather,
     watch_exception,
 )
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -60,6 +62,8 @@ class Undoing:
         self._conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
         # The same for the branches that pause for an undo.
         self._pauses: dict[Makers, Callable[[], bool]] = {}
+        # For each step of an undo, until when they pause while it runs.
+        self._limits: dict[str, float] = {}
         # The maker of a branch that has ended with the cancel since the last result, and when.
         self._cancel_leaves: tuple[Branch | None, int] | None = None
         # The last branch outside of task groups that has ended with it, and whether it was awaited.
@@ -127,28 +131,26 @@ class Undoing:
         branch = current_branch.get()
         if is_shielded:
             await self._await_steps(branch)
+            self._limits[branch.step] = self._run.host.clock() + self.wait_secs()
             return
         makers = _failed_makers(branch)
-        if self._pauses_tasks(makers) and not self._is_awaited(branch):
-            is_over = partial(self._ends_pause, makers, self._run.host.clock() + self.wait_secs())
-            await self._conductor.wait(Until(self._pauses.setdefault(makers, is_over)))
+        if not (self._may_go_on(makers) or self._is_awaited(branch)):
+            is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
+            await self._conductor.wait(Until(is_over))
             if branch.step:
                 await self._conductor.wait(InOrder("", LAST))
             if makers != _failed_makers(branch):
                 await self.give_way(is_shielded=False)
 
-    def _pauses_tasks(self, makers: Makers) -> bool:
+    def _may_go_on(self, makers: Makers) -> bool:
         if not any(one.leaving_count or one.is_handling() for one in makers):
-            return False
-        cancel, branches = self._run.cancel, self._conductor.branches.values()
+            return True
+        run, branches = self._run, self._conductor.branches.values()
+        now = run.host.clock()
+        if any(now >= self._limits.get(name, math.inf) for name in run.steps.running):
+            return True
         steps = (one.step for one in branches if one.stepping is not Stepping.BACKING_OFF)
-        return cancel.is_raised or not cancel.undos.isdisjoint(steps)
-
-    def _ends_pause(self, makers: Makers, limit: float) -> bool:
-        is_late = self._conductor.is_working and self._run.host.clock() >= limit
-        if is_over := is_late or not self._pauses_tasks(makers):
-            self._pauses.pop(makers, None)
-        return is_over
+        return not run.cancel.is_raised and run.cancel.undos.isdisjoint(steps)
 
     def _is_awaited(self, branch: Branch) -> bool:
         """Whether a branch is in a step that an undo waits for: one that was called before the
@@ -266,8 +268,11 @@ class Undoing:
 
 
 def _failed_makers(branch: Branch) -> Makers:
-    """Those of its makers whose `gather` has failed."""
-    return tuple(one.maker for one in branch.line() if one.maker and one.has_failed_sibling)
+    """The makers whose undo a branch pauses for. There are none if the code has created the task
+    itself: it can cancel that, or may still want its result."""
+    members = [one for one in branch.line() if one.has_failed_sibling]
+    is_abandoned = any(is_made_by_gather(one.task) for one in members)
+    return tuple(one.maker for one in members if one.maker and is_abandoned)
 
 
 def _is_cancel(error: BaseException) -> bool:

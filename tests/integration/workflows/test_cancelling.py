@@ -7,6 +7,7 @@ import contextlib
 import re
 import threading
 import time
+from functools import partial
 
 import anyio
 import pytest
@@ -365,6 +366,27 @@ def test_a_replay_ends_the_pause_of_a_branch_at_the_same_place(
     assert handle.result(timeout=0) == len(effects)
 
 
+def test_a_task_that_the_code_has_created_does_not_pause(app, broker, work, effects):
+    async def book():
+        await taskq.sleep_async("reserve", 5)
+        await taskq.step_async("confirm", effects.append, "confirm")
+
+    @app.workflow
+    async def order():
+        approval, booking = map(asyncio.create_task, (go.wait_async(), book()))
+        try:
+            await asyncio.gather(approval, booking)
+        except taskq.CancelRequested:
+            await taskq.sleep_async("settle", 60)
+            return booking.done()
+
+    handle = cancel_while_suspended(order, work)
+    for secs in (5, 60):
+        broker.advance(secs)
+        work()
+    assert (handle.result(timeout=0), effects) == (True, ["confirm"])
+
+
 def test_a_replay_keeps_a_late_cancel_ahead_of_a_younger_signal(app, broker, work, effects):
     def pack():
         handle.cancel()
@@ -665,7 +687,17 @@ async def nested(*work):
     await asyncio.gather(*map(inner, work))
 
 
-@pytest.mark.parametrize("join", [in_task_group, in_anyio, asyncio.gather, nested])
+async def gather_in(join, *work):
+    async def inner():
+        await asyncio.gather(*work)
+
+    await join(inner())
+
+
+INNER_GATHERS = [partial(gather_in, in_task_group), partial(gather_in, asyncio.gather)]
+
+
+@pytest.mark.parametrize("join", [in_task_group, in_anyio, asyncio.gather, nested, *INNER_GATHERS])
 @pytest.mark.parametrize("trouble", ["cancel", "error"])
 def test_an_undo_comes_after_the_steps_of_other_branches(app, broker, effects, join, trouble):
     is_booking, has_trouble = threading.Event(), threading.Event()
