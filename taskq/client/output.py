@@ -7,6 +7,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Protocol, Self
 from uuid import UUID
@@ -15,6 +16,7 @@ from taskq import sealed
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, finish, for_caller, next_page, request
 from taskq.client.timeouts import timed_out
+from taskq.errors import TaskqError
 from taskq.messages.output import EntryKind, LogPage, OutputPage, ReadLog, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
 
@@ -86,6 +88,8 @@ After = int | str | Again | Gap | None
 
 # How long one request waits at the node, unless there are many. After that the stream asks again.
 WAIT_SECONDS = 20.0
+# The time-out of the last request, after that of the stream.
+LATE_SECONDS = 2.0
 # Makes the text of a piece or line from its bytes and its task's content type. None: it is lost.
 Decode = Callable[[bytes, str], str | None]
 
@@ -134,16 +138,20 @@ class AsyncOutputStream:
         core, follower = self._core, self._follower
         while not (self._items or follower.is_over):
             rest = self._deadline - time.monotonic()
-            is_late = rest <= 0 and follower.is_current  # but the task may have ended since then
+            if rest <= 0 and follower.is_current:
+                with suppress(TaskqError):  # a slow reader may have missed the task's end
+                    page = await request(core, follower.request(0), LATE_SECONDS)
+                    self._items += follower.take(page)
+                if follower.state in FINAL_STATES:
+                    continue
+                task_id = UUID(bytes=follower.task_id)
+                text = f"task {task_id} has not ended within {self._seconds:g} s"
+                raise await timed_out(core, task_id.bytes, self._seconds, text)
             if self._arrival is not None:
                 follower.task_id = await self._arrival(core)
             wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
             read = follower.request(math.ceil(wait * 1000))
             self._items += follower.take(await request(core, read, wait + core.channel.timeout))
-            if is_late and follower.state not in FINAL_STATES:
-                task_id = UUID(bytes=follower.task_id)
-                text = f"task {task_id} has not ended within {self._seconds:g} s"
-                raise await timed_out(core, task_id.bytes, self._seconds, text)
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()
