@@ -129,7 +129,7 @@ class Submission(Generic[P, Result]):
         if (run := running_workflow()) is None:
             handle = await around_async(hooks, pending, self._send_async)
             return handle
-        await conductor_of("submit_async").give_way()
+        await conductor_of("submit_async").give_way(self._step or self._name)
         if (handle := (child := _ChildSubmit(run, self, AsyncHandle)).handle) is None:
 
             async def send(changed: PendingSubmit) -> Any:

@@ -193,7 +193,7 @@ async def gather_async(
 ) -> list[Any]:
     """`gather` for coroutines."""
     conductor = conductor_of("gather_async")
-    await conductor.give_way()
+    await conductor.give_way(name)
     gathering = _Gathering(conductor.run, name, specs, errors)
     return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
 

@@ -193,14 +193,19 @@ class Until(InOrder):
     """A branch waits for other branches, until the condition `is_over` holds.
 
     It then goes on before the next result, so at the same place in each run. Unless it `is_firm`,
-    it also goes on once no other branch can move.
+    it also goes on once no other branch can move. With a `number`, it goes on there at the latest.
     """
 
     __slots__ = ("is_firm", "is_over")
 
-    def __init__(self, is_over: Callable[[], bool] | None = None, *, is_firm: bool = False) -> None:
-        super().__init__("", 0)
+    def __init__(
+        self, is_over: Callable[[], bool] | None = None, number: int = 0, *, is_firm: bool = False
+    ) -> None:
+        super().__init__("", number)
         self.is_over, self.is_firm = is_over, is_firm
+
+    def end(self, run: Run, number: int) -> None:
+        """Its number is no result."""
 
     def release(self) -> None:
         """It goes on after all results."""

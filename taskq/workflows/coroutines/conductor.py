@@ -330,11 +330,13 @@ class Conductor:
                 self._lookout.reset()
             self.poke()
 
-    async def give_way(self) -> None:
-        """Returns when the caller may make children; see `undoing.py`."""
+    async def give_way(self, name: str) -> None:
+        """Returns when the caller may make the children of this step; see `undoing.py`."""
         await self.check()
         if not self.is_alone:
-            await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()))
+            stored = self.run.history.steps.get(name) if isinstance(name, str) else None
+            made = 0 if stored is None else stored.made
+            await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()), made=made)
 
     # --- deciding ---------------------------------------------------------------------------------
 
@@ -462,7 +464,8 @@ class Conductor:
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds
         if is_idle and untils:  # a branch gives way to an undo for as long as that takes
-            is_undoing = any(map(self.undoing.holds_back_others, self.branches.values()))
+            branches = self.branches.values() if waitables else ()  # else all wait for each other
+            is_undoing = any(map(self.undoing.holds_back_others, branches))
             if until := next((one for one in untils if not (one.is_over and is_undoing)), None):
                 until.release()
                 run.exchange.version += 1

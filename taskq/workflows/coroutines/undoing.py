@@ -8,8 +8,8 @@ Three rules prevent what would follow from that.
   the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
 
-A branch *undoes* while it is in a shielded step, or waits under `taskq.shield()` or in a handler of
-the cancel. A wait in any other handler may be a fallback that takes days.
+A branch *undoes* under `taskq.shield()`. After a cancel, it also does while it is in a shielded
+step, or waits in a handler of the cancel. Any other handler may be a fallback that must be stopped.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import asyncio
 import itertools
 import logging
 import math
+import sys
 import time
 from collections.abc import Callable, Coroutine
 from contextvars import Context
@@ -74,7 +75,7 @@ class Undoing:
         does not count: its error may be what ends that wait."""
         cancel = self._run.cancel
         if branch.step:
-            return branch.step in cancel.undos
+            return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
         waitable = self._conductor.waitable_of(branch)
         if waitable is None or isinstance(waitable, Until):
             return False
@@ -126,21 +127,23 @@ class Undoing:
 
     # --- before a step or child -------------------------------------------------------------------
 
-    async def give_way(self, *, is_shielded: bool) -> None:
-        """Returns when the caller may begin work."""
+    async def give_way(self, *, is_shielded: bool, made: int = 0) -> None:
+        """Returns when the caller may begin work. If an earlier run has `made` it at this number,
+        that is before any younger result."""
         branch = current_branch.get()
         if is_shielded:
-            await self._await_steps(branch)
+            await self._await_steps(branch, made)
             self._limits[branch.step] = self._run.host.clock() + self.wait_secs()
             return
         makers = _failed_makers(branch)
         if not (self._may_go_on(makers) or self._is_awaited(branch)):
             is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
-            await self._conductor.wait(Until(is_over))
+            branch.called_at = sys.maxsize  # a further failure must not make the undo wait for it
+            await self._conductor.wait(Until(is_over, made))
             if branch.step:
                 await self._conductor.wait(InOrder("", LAST))
             if makers != _failed_makers(branch):
-                await self.give_way(is_shielded=False)
+                await self.give_way(is_shielded=False, made=made)
 
     def _may_go_on(self, makers: Makers) -> bool:
         if not any(one.leaving_count or one.is_handling() for one in makers):
@@ -161,7 +164,7 @@ class Undoing:
         is_early = any(branch.called_at < maker.failed_at for maker in makers)
         return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
-    async def _await_steps(self, undo: Branch) -> None:
+    async def _await_steps(self, undo: Branch, made: int) -> None:
         handlers = {
             one for one in undo.line() if one.failed_at and (one is undo or one.is_handling())
         }
@@ -187,7 +190,7 @@ class Undoing:
         if not is_over():
             timer = loop.call_later(secs, self._conductor.poke, context=Context())
             try:
-                await self._conductor.wait(Until(is_over, is_firm=True))
+                await self._conductor.wait(Until(is_over, made, is_firm=True))
             finally:
                 timer.cancel()
 

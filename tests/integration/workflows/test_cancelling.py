@@ -799,6 +799,77 @@ def test_no_retry_of_another_branch_comes_after_the_undo(app, broker, work, effe
     assert effects == ["charge"] * (1 if trouble == "cancel" else 2) + ["refund"]
 
 
+async def fail_after(secs):
+    await asyncio.sleep(secs)
+    raise taskq.NoRetry
+
+
+@pytest.mark.parametrize("join", [in_task_group, in_anyio])
+def test_an_error_stops_a_fallback_in_its_task_group(app, work, effects, join):
+    async def deliver():
+        try:
+            await go.wait_async(timeout=0)
+        except Exception:  # noqa: BLE001
+            await taskq.step_async("find a carrier", asyncio.sleep, 5)
+            await taskq.step_async("ship", effects.append, "ship")
+
+    @app.workflow
+    async def order():
+        await join(deliver(), taskq.step_async("check", fail_after, 0.1))
+
+    handle = order.submit()
+    work()
+    assert (state_of(handle), effects) == ("DEAD", [])
+
+
+def test_a_second_failure_does_not_make_the_undo_wait_for_a_paused_step(app, work, effects):
+    async def hotel():
+        await taskq.step_async("quote", asyncio.sleep, 0.02)
+        await taskq.step_async("book", effects.append, "book")
+
+    @app.workflow
+    async def trip():
+        try:
+            await asyncio.gather(hotel(), taskq.step_async("fly", fail_after, 0))
+        except taskq.StepFailed:
+            await asyncio.gather(taskq.step_async("mail", fail_after, 0.05), return_exceptions=True)
+            await taskq.step_async("refund", effects.append, "refund")
+            raise
+
+    handle = trip.submit()
+    work()
+    assert (state_of(handle), effects[-1:]) == ("DEAD", ["refund"])
+
+
+def test_a_replayed_child_of_a_handler_waits_for_no_younger_step(app, broker, work, effects):
+    alert = app.task(name="alert")(lambda: None)
+
+    @app.workflow
+    async def order():
+        seen = []
+
+        async def quote():
+            await taskq.step_async("log in", asyncio.sleep, 0.02)
+            await taskq.step_async("quote", asyncio.sleep, 0.02)
+            seen.append("quote")
+
+        try:
+            await asyncio.gather(quote(), taskq.step_async("check", fail_after, 0))
+        except taskq.StepFailed:
+            await taskq.step_async("log", int)
+            await alert.submit_async()
+            seen.append("alert")
+        effects.append(seen[0])
+        await taskq.sleep_async("pause", 5)
+
+    order.submit()
+    work()
+    broker.advance(5)
+    work()
+    assert len(effects) > 1
+    assert set(effects) == {"alert"}
+
+
 async def in_body(saga, other):
     async with asyncio.TaskGroup() as group:
         listener = group.create_task(other)
@@ -845,8 +916,9 @@ def test_an_error_in_one_branch_lets_another_finish_its_undo(app, broker, work, 
             await go.wait_async(name=name, timeout=5)
         except TimeoutError:
             await taskq.sleep_async(f"both have failed, {name}", 0)
-            await taskq.step_async.options(backoff=delay)(f"refund {name}", refund, name)
-            await taskq.step_async(f"mail {name}", effects.append, f"mail {name}")
+            with taskq.shield():
+                await taskq.step_async.options(backoff=delay)(f"refund {name}", refund, name)
+                await taskq.step_async(f"mail {name}", effects.append, f"mail {name}")
             raise
 
     @app.workflow
