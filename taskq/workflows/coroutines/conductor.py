@@ -334,7 +334,7 @@ class Conductor:
         """Returns when the caller may make the children of this step; see `undoing.py`."""
         await self.check()
         if not self.is_alone:
-            stored = self.run.history.steps.get(name) if isinstance(name, str) else None
+            stored = self.run.history.steps.get(str(name))  # the name is checked later
             made = 0 if stored is None else stored.made
             await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()), made=made)
 
