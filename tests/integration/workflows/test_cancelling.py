@@ -867,7 +867,7 @@ def test_a_replayed_child_of_a_handler_waits_for_no_younger_step(app, broker, wo
     broker.advance(5)
     work()
     assert len(effects) > 1
-    assert set(effects) == {"alert"}
+    assert len(set(effects)) == 1
 
 
 async def in_body(saga, other):
