@@ -28,6 +28,7 @@ from tests.integration.gateway.page.orders import working
 from tests.integration.gateway.rest_node import REST
 from tests.integration.gateway.rest_run import Run
 from tests.integration.gateway.test_callers import auth, bearer
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -158,6 +159,8 @@ def test_a_worker_key_is_enough_to_start_ask_and_set_values(site):
 def test_a_viewer_gets_neither_hidden_values_nor_answers(site):
     cart = site.shop.cart.options(hide_args=True).submit(uuid4().hex)
     assert (added.ask(cart, 4, key="key", timeout=30), stage.get(cart)) == (4, "open")
+    local = ReadValues(cart.id.bytes, "stage", stale=True)  # a follower applies a little later
+    until(lambda: not code_of(site.producer, local) and site.producer.call(local).values)
     for key in ("viewer", "onlooker"):
         viewer = getattr(site, key)
         for how in ({}, {"wait_ms": 20}, {"stale": True}):
