@@ -151,6 +151,7 @@ async def run_soak(
             soak.peak = await load.peak()
             soak.rate = soak.rate or soak.part * soak.peak
             load.rate = soak.rate
+            await load.catch_up(DRAIN_SECS)
             load.latencies.clear()
             on_peak()
             soak.started = time.monotonic()

@@ -163,6 +163,22 @@ class SoakLoad:
         await asyncio.sleep(PEAK_SECS)
         return (self.account.done() - before) / (time.monotonic() - begun)
 
+    async def catch_up(self, timeout_secs: float) -> None:
+        """Waits until the backlog that `peak` has left is done, while submits go on at the rate.
+        Raises TimeoutError.
+
+        On a slow machine that backlog equals an outage of 40 s. Restarts and snapshots would take
+        the processor time that it needs, and it would grow for the rest of the run.
+        """
+        limit = time.monotonic() + timeout_secs
+        while (count := self._unfinished_count()) > (self.rate or 0):
+            if time.monotonic() > limit:
+                raise TimeoutError(f"{count:,} tasks still wait, before the first fault")
+            await asyncio.sleep(0.5)
+
+    def _unfinished_count(self) -> int:
+        return len(self.account.completions) - self.account.done()
+
     async def _submit(self) -> None:
         due = time.monotonic()
         owed = 0.0
@@ -172,8 +188,7 @@ class SoakLoad:
             bursts = 1 + max(0, int((time.monotonic() - due) / BURST_SECS))
             due += bursts * BURST_SECS
             if self.rate is None:
-                on_their_way = len(self.account.completions) - self.account.done()
-                count = room = max(0, PEAK_COUNT - on_their_way)
+                count = room = max(0, PEAK_COUNT - self._unfinished_count())
             else:
                 owed += self.rate * bursts * BURST_SECS
                 count = int(owed)
