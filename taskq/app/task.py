@@ -108,7 +108,9 @@ class Submission(Generic[P, Result]):
         hooks = self._app.hooks.around_submit
         if (run := running_workflow()) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
-        elif (handle := (child := _ChildSubmit(run, self, Handle)).handle) is None:
+        elif (
+            handle := (child := _ChildSubmit(run, self._step_in(run), self, Handle)).handle
+        ) is None:
             with _outside_workflow(run):
                 send = functools.partial(self._send_child, child)
                 handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
@@ -129,14 +131,16 @@ class Submission(Generic[P, Result]):
         if (run := running_workflow()) is None:
             handle = await around_async(hooks, pending, self._send_async)
             return handle
-        await conductor_of("submit_async").give_way(self._step or self._name)
-        if (handle := (child := _ChildSubmit(run, self, AsyncHandle)).handle) is None:
+        conductor, name = conductor_of("submit_async"), self._step_in(run)
+        note = await conductor.give_way(name)
+        if (handle := (child := _ChildSubmit(run, name, self, AsyncHandle)).handle) is None:
 
             async def send(changed: PendingSubmit) -> Any:
                 return self._send_child(child, changed)
 
             with _outside_workflow(run):
                 handle = await around_async(hooks, pending, send)
+            await conductor.go_on_at(note)
         return handle
 
     @overload
@@ -220,6 +224,9 @@ class Submission(Generic[P, Result]):
 
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)
+
+    def _step_in(self, run: Run) -> str:
+        return step_of(run, self._name) if self._step is None else self._step
 
     def _send_child(self, child: _ChildSubmit, pending: PendingSubmit) -> Any:
         return child.send(self._spec(pending))
@@ -322,9 +329,12 @@ class _ChildSubmit:
     __slots__ = ("_is_shielded", "_kind", "_name", "_run", "_submission", "handle")
 
     def __init__(
-        self, run: Run, submission: Submission[..., Any], kind: type[Handle | AsyncHandle]
+        self,
+        run: Run,
+        name: str,
+        submission: Submission[..., Any],
+        kind: type[Handle | AsyncHandle],
     ) -> None:
-        name = step_of(run, submission._name) if submission._step is None else submission._step
         stored = run.steps.use(name, CHILD)
         child = submission._name, submission._settings.is_delayed
         self._is_shielded = run.cancel.spares_children(name, [child])

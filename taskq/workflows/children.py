@@ -193,8 +193,9 @@ async def gather_async(
 ) -> list[Any]:
     """`gather` for coroutines."""
     conductor = conductor_of("gather_async")
-    await conductor.give_way(name)
+    note = await conductor.give_way(name)
     gathering = _Gathering(conductor.run, name, specs, errors)
+    await conductor.go_on_at(note)
     return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
 
 

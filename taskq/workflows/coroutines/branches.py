@@ -193,7 +193,7 @@ class Until(InOrder):
     """A branch waits for other branches, until the condition `is_over` holds.
 
     It then goes on before the next result, so at the same place in each run. Unless it `is_firm`,
-    it also goes on once no other branch can move. With a `number`, it goes on there at the latest.
+    it also goes on once no other branch can move. With a `number` instead, it goes on there.
     """
 
     __slots__ = ("is_firm", "is_over")

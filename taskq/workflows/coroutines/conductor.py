@@ -68,13 +68,14 @@ from typing import Any, cast
 from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
+from taskq.messages.steps import StepResult
 from taskq.warning import warn_once
 from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait, timers_of
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.coroutines.lookout import Lookout
 from taskq.workflows.coroutines.undoing import Undoing
 from taskq.workflows.runs.errors import CancelRequested, Suspended
-from taskq.workflows.runs.history import LAST
+from taskq.workflows.runs.history import LAST, NOTE, note_of
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
@@ -330,13 +331,36 @@ class Conductor:
                 self._lookout.reset()
             self.poke()
 
-    async def give_way(self, name: str) -> None:
-        """Returns when the caller may make the children of this step; see `undoing.py`."""
+    async def give_way(self, name: str) -> str:
+        """Waits until the caller may make the children of this step; see `undoing.py`.
+
+        A replay cannot work out how long that took. So if it has waited, it stores a note, and in
+        every run the code goes on at that note's number. Returns the note for `go_on_at`: children
+        are sent with it, so that a cancel which the run has not heard of yet stops them.
+        """
         await self.check()
-        if not self.is_alone:
-            stored = self.run.history.steps.get(str(name))  # the name is checked later
-            made = 0 if stored is None else stored.made
-            await self.undoing.give_way(is_shielded=bool(self.run.cancel.shield()), made=made)
+        run = self.run
+        if self.is_alone:
+            return ""
+        run.steps.check_name(name)
+        note = note_of(name, "paused")
+        if stored := run.history.steps.get(note):
+            await self.wait(Until(number=stored.made))
+        elif name not in run.history.steps and await self.undoing.give_way(
+            is_shielded=bool(run.cancel.shield())
+        ):
+            run.exchange.store(StepResult(note, NOTE))
+            if not run.cancel.number:
+                return note
+            await self.go_on_at(note)  # the code may go on with the cancel, and without children
+        return ""
+
+    async def go_on_at(self, note: str) -> None:
+        """Waits for the turn of the note from `give_way`, if any."""
+        if note:
+            self.run.exchange.wants_flush = True
+            await self.exchange()
+            await self.wait(Until(number=self.run.exchange.numbers[note]))
 
     # --- deciding ---------------------------------------------------------------------------------
 

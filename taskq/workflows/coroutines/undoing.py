@@ -127,23 +127,24 @@ class Undoing:
 
     # --- before a step or child -------------------------------------------------------------------
 
-    async def give_way(self, *, is_shielded: bool, made: int = 0) -> None:
-        """Returns when the caller may begin work. If an earlier run has `made` it at this number,
-        that is before any younger result."""
+    async def give_way(self, *, is_shielded: bool) -> bool:
+        """Waits until the caller may begin work. Returns whether it had to."""
         branch = current_branch.get()
         if is_shielded:
-            await self._await_steps(branch, made)
+            has_waited = await self._await_steps(branch)
             self._limits[branch.step] = self._run.host.clock() + self.wait_secs()
-            return
+            return has_waited
         makers = _failed_makers(branch)
-        if not (self._may_go_on(makers) or self._is_awaited(branch)):
-            is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
-            branch.called_at = sys.maxsize  # a further failure must not make the undo wait for it
-            await self._conductor.wait(Until(is_over, made))
-            if branch.step:
-                await self._conductor.wait(InOrder("", LAST))
-            if makers != _failed_makers(branch):
-                await self.give_way(is_shielded=False, made=made)
+        if self._may_go_on(makers) or self._is_awaited(branch):
+            return False
+        is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
+        branch.called_at = sys.maxsize  # a further failure must not make the undo wait for it
+        await self._conductor.wait(Until(is_over))
+        if branch.step:
+            await self._conductor.wait(InOrder("", LAST))
+        if makers != _failed_makers(branch):
+            await self.give_way(is_shielded=False)
+        return True
 
     def _may_go_on(self, makers: Makers) -> bool:
         if not any(one.leaving_count or one.is_handling() for one in makers):
@@ -164,12 +165,12 @@ class Undoing:
         is_early = any(branch.called_at < maker.failed_at for maker in makers)
         return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
-    async def _await_steps(self, undo: Branch, made: int) -> None:
+    async def _await_steps(self, undo: Branch) -> bool:
         handlers = {
             one for one in undo.line() if one.failed_at and (one is undo or one.is_handling())
         }
         if not handlers:
-            return
+            return False
         run, undos = self._run, self._run.cancel.undos
         steps = [
             (branch, branch.step)
@@ -187,12 +188,14 @@ class Undoing:
                 steps.pop()
             return not steps
 
-        if not is_over():
-            timer = loop.call_later(secs, self._conductor.poke, context=Context())
-            try:
-                await self._conductor.wait(Until(is_over, made, is_firm=True))
-            finally:
-                timer.cancel()
+        if is_over():
+            return False
+        timer = loop.call_later(secs, self._conductor.poke, context=Context())
+        try:
+            await self._conductor.wait(Until(is_over, is_firm=True))
+        finally:
+            timer.cancel()
+        return True
 
     def _is_interrupted(self, branch: Branch) -> bool:
         """An error concerns the other members of a `gather`; a cancel also background tasks."""

@@ -8,6 +8,7 @@ import re
 import threading
 import time
 from functools import partial
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -868,6 +869,74 @@ def test_a_replayed_child_of_a_handler_waits_for_no_younger_step(app, broker, wo
     work()
     assert len(effects) > 1
     assert len(set(effects)) == 1
+
+
+@pytest.mark.parametrize("has_waited", [True, False])
+def test_a_replayed_submit_waits_only_if_the_first_did(app, broker, work, effects, has_waited):
+    """In version 0.3.0, no submit waits."""
+    alert = app.task(name="alert")(lambda: None)
+
+    @app.workflow
+    async def order():
+        seen = []
+
+        async def quote():
+            await taskq.step_async("quote", asyncio.sleep, 0.05)
+            seen.append("quote")
+
+        try:
+            await asyncio.gather(quote(), taskq.step_async("check", fail_after, 0))
+        except taskq.StepFailed:
+            await alert.submit_async()
+            seen.append("alert")
+        effects.append(seen[0])
+        await taskq.sleep_async("pause", 5)
+
+    order.submit()
+    with pytest.MonkeyPatch.context() as patch:
+        if not has_waited:
+            patch.setattr(undoing.Undoing, "give_way", AsyncMock(return_value=False))
+        work()
+    broker.advance(5)
+    work()
+    assert len(effects) > 1
+    assert len(set(effects)) == 1
+
+
+def test_a_replay_raises_the_cancel_where_a_paused_submit_got_it(app, broker, effects):
+    book, tries = app.task(name="book")(lambda: None), []
+
+    @app.workflow
+    async def trip():
+        seen, has_failed = [], asyncio.Event()
+
+        def refund():
+            tries.append("refund")
+            if len(tries) == 1:
+                raise ConnectionError
+
+        async def hotel():
+            await has_failed.wait()
+            try:
+                await book.submit_async()
+            except taskq.CancelRequested:
+                seen.append("cancel")
+
+        try:
+            await asyncio.gather(hotel(), taskq.step_async("fly", fail_after, 0))
+        except taskq.StepFailed:
+            has_failed.set()
+            await taskq.step_async("a user cancels", lambda: bool(handle.cancel()))
+            await taskq.step_async.options(backoff=60)("refund", refund)
+            seen.append("refund")
+        effects.append(seen[0])
+        await taskq.sleep_async("pause", 5)
+
+    handle = trip.submit()
+    for _ in range(3):
+        broker.run(app)
+        broker.advance(600)
+    assert effects == ["cancel", "cancel"]
 
 
 async def in_body(saga, other):
