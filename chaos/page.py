@@ -85,7 +85,7 @@ def page(found: Mapping[str, str]) -> str:
     commits = ", ".join(dict.fromkeys(row["commit"] for row in runs))
     parts = [
         [f"# Results of fault injection: taskq {versions}"],
-        _verdict(rows["chaos"], rows["soak"][-1:], rows["sim"]),
+        _verdict(rows["chaos"], rows["soak"], rows["sim"]),
         [
             f"Clients and nodes shared {_machine(runs)}. Code: {commits}. Generated from"
             " `results/`; [README](README.md) has the method."
@@ -105,12 +105,13 @@ def _verdict(rounds: Sequence[Row], soaks: Sequence[Row], seeds: Sequence[Row]) 
     workflows = _sum(rounds, "workflows") + sum(map(workflow_count, soaks))
     lost, doubled = (_sum([*rounds, *soaks], name) for name in ("lost", "doubled"))
     broken = sum(bool(row["rules"]) for row in rounds)
+    broken_soaks = sum(bool(row["violations"]) for row in soaks)
     return [
         f"**{strikes:,} faults struck running clusters that handled {tasks:,} tasks and"
         f" {workflows:,} workflows: {lost or 'no'} acknowledged tasks were lost,"
         f" {doubled or 'none'} completed twice.**",
-        f"A check failed in {broken} of {len(rounds)} rounds and in {_broken_count(seeds)} of"
-        f" {_sum(seeds, 'run'):,} simulated clusters.",
+        f"A check failed in {broken} of {len(rounds)} rounds, in {broken_soaks} of {len(soaks)}"
+        f" soaks and in {_broken_count(seeds)} of {_sum(seeds, 'run'):,} simulated clusters.",
     ]
 
 
