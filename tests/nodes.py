@@ -70,7 +70,7 @@ def outcome(
     """Runs `tq-broker` with arguments that make it end by itself. Returns the exit code and what
     it said, which must not be a traceback."""
     done = warm.run(
-        "cluster.node",
+        "cluster",
         *arguments,
         environment=clean_environment(env),
         folder=folder,

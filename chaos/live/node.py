@@ -30,7 +30,7 @@ class NodeDied(Exception):
 
 
 class LiveNode:
-    """`python -m cluster.node` on `home`/data and a fixed port of `host`, an address of this
+    """`python -m cluster` on `home`/data and a fixed port of `host`, an address of this
     machine. It does not run until `spawn`, and logs to `home`/node.log.
 
     `settings` is `{"group.key": value}`; the folder and the ports are added. `module` may be one
@@ -50,7 +50,7 @@ class LiveNode:
         *,
         host: str = "127.0.0.1",
         port: int | None = None,
-        module: str = "cluster.node",
+        module: str = "cluster",
         prefix: Sequence[str] = (),
         environment: Mapping[str, str] | None = None,
         output: int | None = None,

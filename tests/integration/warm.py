@@ -33,7 +33,7 @@ ROOT = Path(__file__).parents[2]
 REQUEST_SIZE_MAX = 1 << 20
 # Of prctl: whether orphans below this process become its children.
 SET_CHILD_SUBREAPER = 36
-FORKED_MODULES = ("cluster.node", "taskq.cli")
+FORKED_MODULES = ("cluster", "taskq.cli")
 # An interpreter reads these at its start, so another value needs a new one.
 READ_AT_START = ("LD_PRELOAD", "PYTHONPATH", "TASKQ_BUILD")
 _OURS = {name: os.environ.get(name) for name in READ_AT_START}
@@ -174,6 +174,6 @@ if __name__ == "__main__":
     gc.collect()
     gc.freeze()
     module, *sys.argv[1:] = serve(socket.socket(fileno=int(sys.argv[1])))
-    if module == "cluster.node":
+    if module == "cluster":
         main()
     runpy.run_module(module, run_name="__main__", alter_sys=True)

@@ -41,7 +41,7 @@ def answers_signals(pid: int) -> bool:
 
 def spawned(home: Path) -> LiveNode:
     """A node that has just begun to import its parts."""
-    node = LiveNode(home, module="cluster")
+    node = LiveNode(home)
     node.spawn()
     while not answers_signals(node.pid):
         time.sleep(POLL_SECS)
