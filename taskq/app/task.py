@@ -131,8 +131,8 @@ class Submission(Generic[P, Result]):
         if (run := running_workflow()) is None:
             handle = await around_async(hooks, pending, self._send_async)
             return handle
-        conductor, name = conductor_of("submit_async"), self._step_in(run)
-        note = await conductor.give_way(name)
+        pauses, name = conductor_of("submit_async").pauses, self._step_in(run)
+        await pauses.before_children(name)
         if (handle := (child := _ChildSubmit(run, name, self, AsyncHandle)).handle) is None:
 
             async def send(changed: PendingSubmit) -> Any:
@@ -140,7 +140,7 @@ class Submission(Generic[P, Result]):
 
             with _outside_workflow(run):
                 handle = await around_async(hooks, pending, send)
-            await conductor.go_on_at(note)
+            await pauses.after_children(name)
         return handle
 
     @overload

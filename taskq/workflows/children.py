@@ -193,9 +193,9 @@ async def gather_async(
 ) -> list[Any]:
     """`gather` for coroutines."""
     conductor = conductor_of("gather_async")
-    note = await conductor.give_way(name)
+    await conductor.pauses.before_children(name)
     gathering = _Gathering(conductor.run, name, specs, errors)
-    await conductor.go_on_at(note)
+    await conductor.pauses.after_children(name)
     return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
 
 

@@ -56,6 +56,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.has_begun = self.has_failed = False
         # The step that it has called, if any, and when.
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
+        # Whether it pauses at a submit in a handler or under a shield.
+        self.submits_undo = False
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
         # The signals that its maker had yet to answer when it was made.

@@ -68,14 +68,14 @@ from typing import Any, cast
 from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
-from taskq.messages.steps import StepResult
 from taskq.warning import warn_once
 from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait, timers_of
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.coroutines.lookout import Lookout
+from taskq.workflows.coroutines.pauses import Pauses
 from taskq.workflows.coroutines.undoing import Undoing
 from taskq.workflows.runs.errors import CancelRequested, Suspended
-from taskq.workflows.runs.history import LAST, NOTE, note_of
+from taskq.workflows.runs.history import LAST
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
@@ -154,7 +154,7 @@ class Conductor:
         # For each timer of the code and each branch, the seconds that its replayed steps once took.
         self.replayed_secs: defaultdict[Any, dict[Branch, float]] = defaultdict(dict)
 
-        self.undoing = Undoing(self)
+        self.undoing, self.pauses = Undoing(self), Pauses(self)
         self._lookout = Lookout(self)
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
@@ -330,37 +330,6 @@ class Conductor:
             if not self._waiting:
                 self._lookout.reset()
             self.poke()
-
-    async def give_way(self, name: str) -> str:
-        """Waits until the caller may make the children of this step; see `undoing.py`.
-
-        A replay cannot work out how long that took. So if it has waited, it stores a note, and in
-        every run the code goes on at that note's number. Returns the note for `go_on_at`: children
-        are sent with it, so that a cancel which the run has not heard of yet stops them.
-        """
-        await self.check()
-        run = self.run
-        if self.is_alone:
-            return ""
-        run.steps.check_name(name)
-        note = note_of(name, "paused")
-        if stored := run.history.steps.get(note):
-            await self.wait(Until(number=stored.made))
-        elif name not in run.history.steps and await self.undoing.give_way(
-            is_shielded=bool(run.cancel.shield())
-        ):
-            run.exchange.store(StepResult(note, NOTE))
-            if not run.cancel.number:
-                return note
-            await self.go_on_at(note)  # the code may go on with the cancel, and without children
-        return ""
-
-    async def go_on_at(self, note: str) -> None:
-        """Waits for the turn of the note from `give_way`, if any."""
-        if note:
-            self.run.exchange.wants_flush = True
-            await self.exchange()
-            await self.wait(Until(number=self.run.exchange.numbers[note]))
 
     # --- deciding ---------------------------------------------------------------------------------
 

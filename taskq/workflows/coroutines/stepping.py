@@ -64,6 +64,9 @@ async def step_in_branch(
             if stored is None or interruption is not None:
                 await _repeat_interruption(conductor, name)
             await conductor.wait(InOrder(name, stored.number))
+    except asyncio.CancelledError:
+        await _after_thread(conductor, name)
+        raise
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
     return step_value(run, stored, schema)
@@ -183,7 +186,21 @@ async def _in_thread(
             timer.cancel()
     if not outcomes:
         conductor.undoing.overtake(attempts.name)
+    if cancelled and conductor.run.steps.has_had_branches:
+        conductor.pauses.note(attempts.name)
     return outcomes[0] if outcomes else CallOutcome(error=cancelled), cancelled
+
+
+async def _after_thread(conductor: Conductor, name: str) -> None:
+    """If a cancelled step has waited for its thread, every run goes on at the same place."""
+    while conductor.pauses.is_noted(name) and not conductor.is_stopping:
+        try:
+            with _without_anyio():
+                await conductor.pauses.go_on(name)
+                return
+        except asyncio.CancelledError as error:
+            if isinstance(error, SoftTimeout):
+                raise
 
 
 def _without_anyio() -> AbstractContextManager[Any]:

@@ -8,8 +8,9 @@ Three rules prevent what would follow from that.
   the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
 
-A branch *undoes* under `taskq.shield()`. After a cancel, it also does while it is in a shielded
-step, or waits in a handler of the cancel. Any other handler may be a fallback that must be stopped.
+A branch *undoes* under `taskq.shield()`, and while the first rule delays its submit. After a
+cancel, it also does while it is in a shielded step, or waits in a handler of the cancel. Any other
+handler may be a fallback that must be stopped.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Undoing:
             return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
         waitable = self._conductor.waitable_of(branch)
         if waitable is None or isinstance(waitable, Until):
-            return False
+            return branch.submits_undo
         if branch.shield == Shield.ALL:
             is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))

@@ -939,6 +939,61 @@ def test_a_replay_raises_the_cancel_where_a_paused_submit_got_it(app, broker, ef
     assert effects == ["cancel", "cancel"]
 
 
+@pytest.mark.parametrize("join", [asyncio.gather, in_task_group, in_anyio])
+def test_another_error_does_not_drop_a_refund_that_waits_for_a_step(app, broker, effects, join):
+    refund = app.task(name="refund")(lambda: effects.append("refund"))
+
+    @app.workflow(max_retries=0)
+    async def order():
+        is_undoing = asyncio.Event()
+
+        async def pay():
+            try:
+                await asyncio.gather(
+                    taskq.step_async("pack", is_undoing.wait),
+                    taskq.step_async("label", fail_after, 0),
+                )
+            except taskq.StepFailed:
+                is_undoing.set()
+                await refund.submit_async()
+
+        async def check():
+            await is_undoing.wait()
+            raise taskq.NoRetry
+
+        await join(pay(), check())
+
+    handle = order.submit()
+    broker.run(app)
+    assert (state_of(handle), effects) == ("DEAD", ["refund"])
+
+
+@pytest.mark.parametrize("join", [in_task_group, in_anyio])
+def test_a_replay_leaves_a_task_group_where_its_thread_ended(app, broker, effects, join):
+    quoted = threading.Event()
+
+    async def quote():
+        await taskq.step_async("quote", asyncio.sleep, 0.05)
+        quoted.set()
+
+    @app.workflow
+    async def order():
+        other = asyncio.create_task(quote())
+        try:
+            await join(
+                taskq.step_async("terms", quoted.wait, 10), taskq.step_async("check", fail_after, 0)
+            )
+        except* taskq.StepFailed:
+            effects.append(other.done())
+        await taskq.sleep_async("pause", 5)
+
+    order.submit()
+    broker.run(app)
+    broker.advance(5)
+    broker.run(app)
+    assert effects == [True, True]
+
+
 async def in_body(saga, other):
     async with asyncio.TaskGroup() as group:
         listener = group.create_task(other)
