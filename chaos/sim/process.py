@@ -20,6 +20,7 @@ from chaos.sim.lines import Bag, NodeEnd
 from chaos.sim.network import SimNetwork
 from chaos.sim.node_loop import NodeLoop
 from chaos.sim.server import serve
+from chaos.sim.world import World
 from cluster.monitors.duties import standard_duties
 from cluster.monitors.runner import Runner
 from cluster.replication.core import DiskPolicy
@@ -48,6 +49,11 @@ TIGHT_SETTINGS = replace(SETTINGS, steps_size_max=1_000)
 TRUST = Trust(bytes(32))
 PORT = 7000
 HAND_OVER_SECS = 5.0
+
+
+def is_tight(world: World) -> bool:
+    """Whether the nodes of this seed have `TIGHT_SETTINGS`."""
+    return world.generator("limits").random() < 0.25
 
 
 @dataclass
@@ -114,7 +120,7 @@ class Process:
             directory,
             INTERVAL_POLICY if machine.lazy else POLICY,
             DiskSpace(directory.free_bytes, RESERVE_BYTES),
-            TIGHT_SETTINGS if machine.world.generator("limits").random() < 0.25 else SETTINGS,
+            TIGHT_SETTINGS if is_tight(machine.world) else SETTINGS,
             compact_secs=None,
             group=GroupSettings(machine.name, machine.members, machine.name, PORT, TRUST),
             environment=self.environment(),

@@ -52,14 +52,14 @@ class Load:
         worker = AccountedWorker(self._app, self._account, ask, chance)
         await worker.work(lambda: not self._is_drained)
 
-    async def produce(self, ask: Ask, chance: random.Random) -> None:
+    async def produce(self, ask: Ask, chance: random.Random, delay_ms: int = 0) -> None:
         """Submits workflows."""
         while self._goes_on:
             name, label, block = programs.draw(chance, f"w{len(self._roots)}")
             task_id, payload = chance.randbytes(16), json.dumps({"args": [label, block, []]})
             self._roots[task_id] = label
             task = SubmitTask(task_id, QUEUE, name, payload.encode(), max_retries=RETRIES)
-            await ask(task._replace(backoff_ms=50))
+            await ask(task._replace(backoff_ms=50, delay_ms=delay_ms))
             await asyncio.sleep(chance.uniform(0, 2 * SUBMIT_SECS))
         self._is_producing = False
 

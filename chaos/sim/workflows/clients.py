@@ -15,6 +15,7 @@ from chaos.output_load import OutputLoad
 from chaos.sim.caller import TIMEOUT_SECS, Caller
 from chaos.sim.clients import Actor, Crowd
 from chaos.sim.lines import LOST, NOT_SENT
+from chaos.sim.process import is_tight
 from chaos.sim.world import World
 from chaos.workflows.account import Account
 from chaos.workflows.load import Load
@@ -93,7 +94,9 @@ class WorkflowActors(Crowd):
 
     def _actors(self) -> list[Actor]:
         load = self._load
-        lives: list[Life] = [load.produce, load.operate, *[load.work] * WORKER_COUNT]
+        # A full cluster refuses new workflows. It holds only those that it has accepted before.
+        produce = partial(load.produce, delay_ms=5_000 if is_tight(self._world) else 0)
+        lives: list[Life] = [produce, load.operate, *[load.work] * WORKER_COUNT]
         lives += [self._output.read, self._output.work, _cap, *self._carts.lives]
         return [partial(_live, life) for life in lives]
 
