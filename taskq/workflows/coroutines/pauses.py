@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from taskq.levels import SHIELDED_CHILDREN
 from taskq.messages.steps import StepResult
 from taskq.workflows.coroutines.branches import Until, current_branch
 from taskq.workflows.runs.history import NOTE, note_of
@@ -49,10 +50,11 @@ class Pauses:
             await conductor.wait(Until(number=stored.made))
 
     async def before_children(self, name: str) -> None:
-        """Waits until the caller may make the children of this step; see `undoing.py`."""
+        """Waits until the caller may make the children of this step; see `undoing.py`. It does not
+        wait on an older cluster, where a cancel that comes meanwhile would drop an undo."""
         conductor, run = self._conductor, self._run
         await conductor.check()
-        if conductor.is_alone:
+        if conductor.is_alone or run.lacks(SHIELDED_CHILDREN):
             return
         run.steps.check_name(name)
         branch = current_branch.get()

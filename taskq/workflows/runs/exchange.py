@@ -120,11 +120,10 @@ class Exchange:
     def announce(self) -> None:
         """Before a step: makes sure that the cluster knows the task's name as that of a workflow.
         If the first step is lost, a cancel would otherwise end the task without its undo."""
-        if not self.has_begun:
-            context, announced = self._run.context, self._run.host.announced
-            if (context.queue, context.name) not in announced:
-                announced.add((context.queue, context.name))
-                self._is_announcing = self.wants_read = True  # the read tells the feature level
+        run = self._run
+        is_known = self.has_begun or (run.context.queue, run.context.name) in run.host.announced
+        if not (is_known or run.lacks(WORKFLOW_ANNOUNCED)):
+            self._is_announcing = self.wants_read = True  # the read tells the feature level
 
     def wait_in_place(self) -> None:
         """The run waits, and keeps its lease. A cancel becomes a result only once the task has
@@ -188,6 +187,7 @@ class Exchange:
         if self._is_announcing:
             self._is_announcing = False
             if self.page is not None and self.page.level >= WORKFLOW_ANNOUNCED:
+                self._run.host.announced.add((self._run.context.queue, self._run.context.name))
                 return PutSteps(task_id, token, [_ANNOUNCEMENT])
         return None
 

@@ -272,7 +272,7 @@ def _entry(step: StepStatus) -> Entry:
     elif kind == CANCEL_POINT:
         name, kind, state, text = name.rpartition(SEPARATOR)[0], CANCEL, "raised", "CancelRequested"
     elif kind == INTERRUPTION:
-        name, kind, state = name.rpartition(SEPARATOR)[0], STEP, "interrupted"
+        name, kind, state, text = name.rpartition(SEPARATOR)[0], STEP, "interrupted", ""
     elif kind == CANCEL:
         name, state = "cancel", "requested"
     elif kind == GATHER:

@@ -269,6 +269,27 @@ def test_a_cluster_that_shields_no_children_still_runs_the_undo(monkeypatch, eff
         assert (state_of(handle), effects) == ("CANCELLED", ["refund"])
 
 
+def test_a_cluster_that_shields_no_children_gets_a_refund_at_once(monkeypatch, effects):
+    monkeypatch.setattr("taskq.testing.engine.LEVEL_MAX", 3)
+    with Broker() as broker, taskq.App(broker.url) as app:
+        refund = app.task(name="refund")(lambda: None)
+
+        @app.workflow
+        async def order():
+            has_failed = asyncio.Event()
+            pack = asyncio.create_task(taskq.step_async("pack", has_failed.wait))
+            try:
+                await asyncio.gather(pack, taskq.step_async("label", fail_after, 0))
+            except taskq.StepFailed:
+                has_failed.set()
+                await refund.submit_async()
+                effects.append(pack.done())
+
+        order.submit(), order.submit()
+        broker.run(app)
+        assert effects == [False, False]
+
+
 @pytest.mark.parametrize("caught", [TimeoutError, Exception])
 @pytest.mark.parametrize("reminds", [False, True])
 def test_a_handler_that_waits_again_for_its_child_ends_as_cancelled(
