@@ -181,7 +181,7 @@ class Conductor:
             self._warn_of_steps(error)
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
-            if self.branches:
+            if self.branches or self.is_working:
                 self.poke()
                 await self._unwound.wait()  # steps that have begun may end first
             if self.branches:

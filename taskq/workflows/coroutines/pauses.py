@@ -1,9 +1,8 @@
 """Gives a number to the waits that a replay cannot repeat.
 
-A submit may wait for the steps of other branches, and a step that the code has cancelled waits for
-its thread. Other branches get results meanwhile. In a replay no step runs, so that wait would end
-sooner, and the code could take another way. The run therefore stores a note when such a *pause*
-ends, and in every run the branch goes on at the number of that note.
+A submit may wait for steps that are running, and other branches get results meanwhile. In a replay
+no step runs, so that wait would end sooner, and the code could take another way. The run therefore
+stores a note when such a *pause* ends, and in every run the branch goes on at that note's number.
 """
 
 from __future__ import annotations
@@ -29,16 +28,7 @@ class Pauses:
         # Those that this run has noted, until their branches go on.
         self._new: set[str] = set()
 
-    def note(self, name: str) -> None:
-        """A pause has ended. Its branch calls `go_on` before the workflow's code runs again."""
-        self._run.exchange.store(StepResult(note_of(name, _PAUSED), NOTE))
-        self._new.add(name)
-
-    def is_noted(self, name: str) -> bool:
-        """Whether this run or an earlier one has paused at the step."""
-        return name in self._new or note_of(name, _PAUSED) in self._run.history.steps
-
-    async def go_on(self, name: str) -> None:
+    async def _go_on(self, name: str) -> None:
         """Waits for the turn of the step's note, if it has one."""
         conductor, exchange, note = self._conductor, self._run.exchange, note_of(name, _PAUSED)
         if name in self._new:
@@ -54,18 +44,19 @@ class Pauses:
         wait on an older cluster, where a cancel that comes meanwhile would drop an undo."""
         conductor, run = self._conductor, self._run
         await conductor.check()
-        if conductor.is_alone or run.lacks(SHIELDED_CHILDREN):
+        if (conductor.is_alone and not conductor.undoing.lingering) or run.lacks(SHIELDED_CHILDREN):
             return
         run.steps.check_name(name)
-        branch = current_branch.get()
+        branch, note = current_branch.get(), note_of(name, _PAUSED)
         branch.submits_undo = bool(run.cancel.shield())
         try:
-            if name in run.history.steps or self.is_noted(name):
-                await self.go_on(name)
+            if name in run.history.steps or note in run.history.steps:
+                await self._go_on(name)
             elif await conductor.undoing.give_way(is_shielded=branch.submits_undo):
-                self.note(name)
+                run.exchange.store(StepResult(note, NOTE))
+                self._new.add(name)
                 if run.cancel.number:  # the code may go on with that, and make no children
-                    await self.go_on(name)
+                    await self._go_on(name)
         finally:
             branch.submits_undo = False
 
@@ -76,6 +67,6 @@ class Pauses:
             branch = current_branch.get()
             branch.submits_undo = bool(self._run.cancel.shield())
             try:
-                await self.go_on(name)
+                await self._go_on(name)
             finally:
                 branch.submits_undo = False

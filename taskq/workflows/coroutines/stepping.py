@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import copy_context
+from contextlib import ExitStack, suppress
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NoReturn
 
@@ -30,6 +29,7 @@ from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branc
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
 from taskq.workflows.coroutines.lookout import POLL_SECS_MAX, POLL_SECS_MIN
 from taskq.workflows.runs.attempts import Attempts, StepOptions
+from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP
 from taskq.workflows.runs.results import schema_of_step, step_value
 from taskq.workflows.runs.values import UNSET
@@ -64,9 +64,6 @@ async def step_in_branch(
             if stored is None or interruption is not None:
                 await _repeat_interruption(conductor, name)
             await conductor.wait(InOrder(name, stored.number))
-    except asyncio.CancelledError:
-        await _after_thread(conductor, name)
-        raise
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
     return step_value(run, stored, schema)
@@ -104,7 +101,7 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
         is_shielded, branch.stepping = True, Stepping.BEGUN
     is_due = cancel.ends(name, 0, is_shielded=True)  # an earlier run has raised it here
     while True:
-        if is_due or not conductor.is_alone:
+        if is_due or not conductor.is_alone or conductor.undoing.lingering:
             await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))  # raises the cancel
             if is_undo or not is_shielded:
                 await conductor.undoing.give_way(is_shielded=is_undo)
@@ -121,7 +118,7 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
 async def _attempt(
     conductor: Conductor, attempts: Attempts, function: Function, args: Any, kwargs: Any
 ) -> None:
-    limit_ms, cancelled = attempts.options.timeout, None
+    limit_ms = attempts.options.timeout
     with conductor.working():
         with attempts:
             if is_coroutine(getattr(function, "function", function)):  # a task has one
@@ -129,16 +126,11 @@ async def _attempt(
             else:
                 call = partial(function, *args, **kwargs)
                 call = partial(_within, limit_ms, call) if limit_ms else call
-                outcome, cancelled = await _in_thread(conductor, attempts, call)
-                if cancelled and (outcome.error or inspect.isawaitable(outcome.value)):
-                    raise cancelled
-                value = outcome.unwrap()
+                value = await _in_thread(conductor, attempts, call)
             attempts.value = await awaited_within(value, limit_ms)
         if attempts.error is not None:
             await conductor.answers()
         attempts.store()
-    if cancelled:  # the work is done, and no retry of the run will repeat it
-        raise cancelled
 
 
 def _within(limit_ms: int, call: Callable[[], Any]) -> Any:
@@ -154,59 +146,49 @@ async def awaited_within(value: Any, limit_ms: int | None) -> Any:
     return value
 
 
-async def _in_thread(
-    conductor: Conductor, attempts: Attempts, call: Callable[[], Any]
-) -> tuple[CallOutcome, asyncio.CancelledError | None]:
-    """How a call in a thread has ended, and the error if the workflow's own code has cancelled it
-    meanwhile. A thread cannot be stopped, so what follows a cancel waits for it a while."""
-    loop, ended, outcomes = conductor.loop, asyncio.Event(), []
+async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[], Any]) -> Any:
+    """Returns or raises what a call in a thread does."""
+    loop = conductor.loop
+    ended: asyncio.Future[CallOutcome] = loop.create_future()
 
     def work() -> None:
-        outcomes.append(capture(call))
+        outcome = capture(call)
         capture(close_connections)
         with suppress(RuntimeError):  # the loop was closed
-            loop.call_soon_threadsafe(ended.set)
+            loop.call_soon_threadsafe(ended.set_result, outcome)
 
     # Not of a pool: its size would limit how many steps run at a time.
     threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
-    cancelled, timer = None, None
     try:
-        while not ended.is_set():
-            try:
-                with _without_anyio() if cancelled else nullcontext():
-                    await ended.wait()
-            except asyncio.CancelledError as error:
-                if conductor.is_stopping or isinstance(error, SoftTimeout):
-                    raise
-                attempts.interrupt()
-                cancelled = error
-                timer = timer or loop.call_later(conductor.undoing.wait_secs(), ended.set)
-    finally:
-        if timer is not None:
-            timer.cancel()
-    if not outcomes:
-        conductor.undoing.overtake(attempts.name)
-    if cancelled and conductor.run.steps.has_had_branches:
-        conductor.pauses.note(attempts.name)
-    return outcomes[0] if outcomes else CallOutcome(error=cancelled), cancelled
+        await asyncio.wait([ended])
+    except asyncio.CancelledError as error:
+        if not (conductor.is_stopping or isinstance(error, SoftTimeout)):
+            _linger(conductor, attempts, ended)
+        raise
+    return ended.result().unwrap()
 
 
-async def _after_thread(conductor: Conductor, name: str) -> None:
-    """If a cancelled step has waited for its thread, every run goes on at the same place."""
-    while conductor.pauses.is_noted(name) and not conductor.is_stopping:
-        try:
-            with _without_anyio():
-                await conductor.pauses.go_on(name)
+def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[CallOutcome]) -> None:
+    """The code has cancelled a step, whose thread cannot be stopped. The code goes on at once, as
+    it will in a replay. Its undo and the end of the run wait for the thread a while."""
+    undoing, working = conductor.undoing, ExitStack()
+    working.enter_context(conductor.working())
+    undoing.lingering[attempts.name] = current_branch.get()
+
+    def end(_: object = None) -> None:
+        timer.cancel()
+        with working, suppress(Suspended):
+            if undoing.lingering.pop(attempts.name, None) is None or conductor.is_stopping:
                 return
-        except asyncio.CancelledError as error:
-            if isinstance(error, SoftTimeout):
-                raise
+            if not ended.done():
+                undoing.overtake(attempts.name)
+                return
+            attempts.value, error = ended.result()
+            if error is None and not inspect.isawaitable(attempts.value):
+                attempts.store()  # the work is done, and no retry of the run will repeat it
 
-
-def _without_anyio() -> AbstractContextManager[Any]:
-    """A cancelled scope of anyio would cancel the caller again in each round of the loop."""
-    anyio = sys.modules.get("anyio")
-    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+    timer = conductor.loop.call_later(undoing.wait_secs(), end, context=Context())
+    ended.add_done_callback(end)
 
 
 # --- replaying an interruption --------------------------------------------------------------------

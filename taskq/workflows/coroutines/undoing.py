@@ -3,7 +3,8 @@
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
 Three rules prevent what would follow from that.
 
-- An undo waits for the steps that the other members of a failed `gather` have called.
+- An undo waits for the steps that the other members of a failed `gather` have called, and for the
+  threads of cancelled steps.
 - These begin no further work during the steps of that undo. After a cancel, they also wait for
   the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
@@ -57,6 +58,8 @@ class Undoing:
         self._conductor, self._run = conductor, conductor.run
         # Orders the making of branches, and their failures.
         self.clock = itertools.count(1)
+        # The cancelled steps whose threads still run, with their branches.
+        self.lingering: dict[str, Branch] = {}
         # The steps that an undo has waited for in vain.
         self._overtaken: set[str] = set()
         # What the branches wait for that hold an exception, by their maker and shield. Those of a
@@ -167,10 +170,10 @@ class Undoing:
         return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
-        handlers = {
-            one for one in undo.line() if one.failed_at and (one is undo or one.is_handling())
-        }
-        if not handlers:
+        handlers = {one for one in undo.line() if one is undo or one.is_handling()}
+        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
+        handlers = {one for one in handlers if one.failed_at}
+        if not (handlers or threads):
             return False
         run, undos = self._run, self._run.cancel.undos
         steps = [
@@ -187,7 +190,7 @@ class Undoing:
         def is_over() -> bool:
             while steps and self._is_over(*steps[-1], limit):
                 steps.pop()
-            return not steps
+            return not steps and (threads.isdisjoint(self.lingering) or run.host.clock() >= limit)
 
         if is_over():
             return False

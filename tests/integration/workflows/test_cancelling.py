@@ -990,29 +990,26 @@ def test_another_error_does_not_drop_a_refund_that_waits_for_a_step(app, broker,
 
 
 @pytest.mark.parametrize("join", [in_task_group, in_anyio])
-def test_a_replay_leaves_a_task_group_where_its_thread_ended(app, broker, effects, join):
-    quoted = threading.Event()
+def test_every_run_leaves_a_task_group_before_its_thread_ends(app, broker, effects, join):
+    stop = threading.Event()
 
-    async def quote():
-        await taskq.step_async("quote", asyncio.sleep, 0.05)
-        quoted.set()
+    def charge():
+        effects.append(f"stopped: {stop.wait(10)}")
 
     @app.workflow
     async def order():
-        other = asyncio.create_task(quote())
         try:
-            await join(
-                taskq.step_async("terms", quoted.wait, 10), taskq.step_async("check", fail_after, 0)
-            )
+            await join(taskq.step_async("charge", charge), taskq.step_async("check", fail_after, 0))
         except* taskq.StepFailed:
-            effects.append(other.done())
+            threading.Timer(0.05, stop.set).start()
+            await taskq.step_async("refund", effects.append, "refund")
         await taskq.sleep_async("pause", 5)
 
     order.submit()
     broker.run(app)
     broker.advance(5)
     broker.run(app)
-    assert effects == [True, True]
+    assert effects == ["stopped: True", "refund"]
 
 
 async def in_body(saga, other):
