@@ -108,9 +108,9 @@ class Submission(Generic[P, Result]):
         hooks = self._app.hooks.around_submit
         if (run := running_workflow()) is None:
             handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
-        elif (
-            handle := (child := _ChildSubmit(run, self._step_in(run), self, Handle)).handle
-        ) is None:
+            return handle
+        child = _ChildSubmit(run, self._step_in(run), self, Handle)
+        if (handle := child.handle) is None:
             with _outside_workflow(run):
                 send = functools.partial(self._send_child, child)
                 handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)

@@ -5,8 +5,8 @@ Three rules prevent what would follow from that.
 
 - An undo waits for the steps that the other members of a failed `gather` have called, and for the
   threads of cancelled steps.
-- These begin no further work during the steps of that undo. After a cancel, they also wait for
-  the rest of its handler; after an error, that may need them, or expect them to finish.
+- Those members begin no further work during the steps of that undo. After a cancel, they also wait
+  for the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
 
 A branch *undoes* under `taskq.shield()`, and while the first rule delays its submit. After a
