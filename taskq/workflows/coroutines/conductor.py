@@ -196,7 +196,9 @@ class Conductor:
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         await self.exchange()
         value = await function()
-        return await value if type(value) is CoroutineType else value
+        value = await value if type(value) is CoroutineType else value
+        await self.pauses.finish()
+        return value
 
     # --- for the code of the workflow -------------------------------------------------------------
 
