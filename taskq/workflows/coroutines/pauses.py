@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from taskq.functions.interruption import SoftTimeout
 from taskq.levels import SHIELDED_CHILDREN
 from taskq.messages.steps import StepResult
-from taskq.workflows.coroutines.branches import Until, current_branch
+from taskq.workflows.coroutines.branches import Branch, Until, current_branch
+from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.history import NOTE, note_of
 
 if TYPE_CHECKING:
@@ -32,6 +32,8 @@ class Pauses:
         self._conductor, self._run = conductor, conductor.run
         # Those that this run has noted, until their branches go on.
         self._new: set[str] = set()
+        # The number of the last note at which a branch has gone on.
+        self.position = 0
 
     async def _go_on(self, name: str) -> None:
         """Waits for the turn of the step's note, if it has one."""
@@ -39,13 +41,18 @@ class Pauses:
         if name in self._new:
             exchange.wants_flush = True
             await conductor.exchange()
-            await conductor.wait(Until(number=exchange.numbers[note]))
-            self._new.discard(name)
+            number = exchange.numbers[note]
         elif stored := self._run.history.steps.get(note):
-            await conductor.wait(Until(number=stored.made))
+            number = stored.made
+        else:
+            return
+        await conductor.wait(Until(number=number))
+        self._new.discard(name)
+        self.position = max(self.position, number)
 
     def _note(self, name: str) -> None:
-        if not (name in self._new or self._is_stored(name)):
+        is_sent = note_of(name, _PAUSED) in self._run.exchange.numbers
+        if not (is_sent or name in self._new or self._is_stored(name)):
             self._run.exchange.store(StepResult(note_of(name, _PAUSED), NOTE))
             self._new.add(name)
 
@@ -53,23 +60,29 @@ class Pauses:
         steps = self._run.history.steps
         return name in steps or note_of(name, _PAUSED) in steps
 
-    async def _pause(self, name: str, *, is_undo: bool) -> asyncio.CancelledError | None:
+    async def _pause(self, name: str, branch: Branch) -> asyncio.CancelledError | None:
         """If the workflow's code cancels an undo meanwhile, returns that exception. The undo has
         been asked for, so only its wait ends."""
-        conductor, run = self._conductor, self._run
+        undoing, run = self._conductor.undoing, self._run
+        is_new, was_raised = name not in run.history.steps, run.cancel.is_raised
+        if is_new:
+            run.steps.keep_interruptions(name)
         try:
             if self._is_stored(name):
                 await self._go_on(name)
-            elif await conductor.undoing.give_way(is_shielded=is_undo):
+            elif await undoing.give_way(is_shielded=bool(branch.delayed)):
                 self._note(name)
                 if run.cancel.number:  # the code may go on with that, and make no children
                     await self._go_on(name)
+            is_overtaken = branch.delayed and run.cancel.is_raised and not was_raised
+            if is_new and is_overtaken and not undoing.is_delayed(branch):
+                await undoing.give_way(is_shielded=False)  # a fallback, to the undo of the cancel
         except asyncio.CancelledError as error:
-            is_ending = run.is_halted or conductor.is_stopping or isinstance(error, SoftTimeout)
-            if is_ending or not is_undo:
-                raise
-            self._note(name)
-            return error
+            if undoing.is_from_code(error):
+                self._note(name)
+                if undoing.is_delayed(branch):
+                    return error
+            raise
         return None
 
     async def submit(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
@@ -80,12 +93,11 @@ class Pauses:
         if (conductor.is_alone and not conductor.undoing.lingering) or run.lacks(SHIELDED_CHILDREN):
             return await make()
         run.steps.check_name(name)
-        branch, error_count = current_branch.get(), run.error_count
-        branch.submits_undo = bool(run.cancel.shield())
+        branch = current_branch.get()
+        branch.delayed = run.cancel.shield()
         try:
-            interruption = await self._pause(name, is_undo=branch.submits_undo)
-            with run.called_earlier(error_count):
-                made = await make()
+            interruption = await self._pause(name, branch)
+            made = await make()
             if interruption is not None:
                 raise interruption
             # The children are sent with the note, so that a cancel stops them even if the run has
@@ -93,14 +105,15 @@ class Pauses:
             if name in self._new:
                 await self._go_on(name)
         finally:
-            branch.submits_undo = False
+            branch.delayed = Shield.NOTHING
         return made
 
     async def finish(self) -> None:
-        """The function has returned. Waits for the undos that other branches are submitting."""
+        """The function has returned. Waits for the delayed undos of other branches."""
+        conductor = self._conductor
 
         def is_over() -> bool:
-            return not any(one.submits_undo for one in self._conductor.branches.values())
+            return not any(map(conductor.undoing.is_delayed, conductor.branches.values()))
 
         if not (self._run.is_halted or is_over()):
-            await self._conductor.wait(Until(is_over, is_firm=True))
+            await conductor.wait(Until(is_over, is_firm=True))

@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from enum import Enum, auto
-from itertools import islice
 from typing import Any, Protocol, TypeVar
 
 from taskq.client.current_run import current_workflow
@@ -193,19 +192,10 @@ class Run:
             self._raised_at.setdefault(names[0], len(self.steps.used))
         return error
 
-    @property
-    def error_count(self) -> int:
-        """How many stored errors the code has got."""
-        return len(self._raised_at)
-
-    @contextmanager
-    def called_earlier(self, error_count: int) -> Iterator[None]:
-        """For steps that the code has called at this `error_count`. They do not follow from later
-        errors, so they do not keep a redrive from repeating the steps of those."""
-        later = list(islice(reversed(self._raised_at), self.error_count - error_count))
-        step_count = self.step_count
-        yield
-        for name in later:
+    def postpone(self, error: BaseException, step_count: int) -> None:
+        """An exception was held back since that `step_count`. The steps since then do not follow
+        from it, so they do not keep a redrive from repeating the one that has failed."""
+        for name in {names[0] for names in self._holders_of(error) if names}:
             self._raised_at[name] += self.step_count - step_count
 
     def is_final(self, error: BaseException) -> bool:

@@ -1067,6 +1067,7 @@ def test_a_redrive_repeats_a_step_that_failed_while_a_submit_waited(app, broker)
             except taskq.StepFailed:
                 is_waiting.set()
                 await fallback.submit_async()
+                await fallback.options(step="notice").submit_async()
 
         async def label():
             await is_waiting.wait()
