@@ -165,7 +165,7 @@ def postpone(loop: Any, times: dict[Any, float]) -> None:
     for timer, when in times.items():
         timer._when = max(timer._when, when)
     if times:
-        heapq.heapify(loop._scheduled)
+        heapq.heapify(getattr(loop, "_scheduled", []))
 
 
 def fire(loop: asyncio.AbstractEventLoop, timer: Any) -> None:
