@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import heapq
 import sys
 from collections.abc import Callable, Container
 from contextvars import Context
@@ -158,14 +157,6 @@ def timers_of(loop: Any, is_own: Callable[[Context], bool]) -> list[Any]:
     """The loop's timers whose context `is_own`, the next first; none if it is not asyncio's own."""
     timers = getattr(loop, "_scheduled", ())
     return sorted(one for one in timers if not one.cancelled() and is_own(one._context))
-
-
-def postpone(loop: Any, times: dict[Any, float]) -> None:
-    """Lets each of these timers fire no sooner than at its time."""
-    for timer, when in times.items():
-        timer._when = max(timer._when, when)
-    if times:
-        heapq.heapify(getattr(loop, "_scheduled", []))
 
 
 def fire(loop: asyncio.AbstractEventLoop, timer: Any) -> None:

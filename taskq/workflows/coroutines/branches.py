@@ -1,4 +1,4 @@
-"""A branch: one asyncio task of a workflow's run. And the waits that only branches have.
+"""A branch: one asyncio task of a workflow's run. And the two waits that only branches have.
 
 The function of the workflow runs in the *main* branch. Each task that a branch creates is a further
 one, and that branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees each time
@@ -9,20 +9,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Iterator
-from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
-from taskq.client.current_run import current_workflow
 from taskq.messages.steps import Step
 from taskq.workflows.coroutines.awaiting import (
     chain_of,
     frames_of,
     handled_by,
     is_awaited,
-    is_in_group,
     kept_results,
     timers_of,
 )
@@ -59,12 +56,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.has_begun = self.has_failed = False
         # The step that it has called, if any, and when.
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
-        # The shield of its submit that may pause, or of its step that has waited for others.
-        self.delayed = Shield.NOTHING
-        # What has cancelled that step meanwhile. It is raised when the step has ended.
-        self.deferred: asyncio.CancelledError | None = None
-        # Those of its tasks, and of theirs, that are running a step which is no undo.
-        self.at_work: set[Branch] = set()
+        # Whether it pauses at a submit in a handler or under a shield.
+        self.submits_undo = False
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
         # The signals that its maker had yet to answer when it was made.
@@ -148,35 +141,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         """See `Caller`. It counts as a failure of the branch's tasks."""
         self.failed_at = next(self._conductor.undoing.clock)
 
-    @contextmanager
-    def working(self) -> Iterator[None]:
-        """Meanwhile the function of its step runs."""
-        is_undo = self.step in self._conductor.run.cancel.undos
-        makers = [] if is_undo or self.maker is None else list(self.maker.line())
-        for maker in makers:
-            maker.at_work.add(self)
-        try:
-            yield
-        finally:
-            for maker in makers:
-                maker.at_work.remove(self)
-
     def timers(self) -> list[Any]:
-        """The loop's timers that it or one of its makers has set outside of steps, the next
-        first."""
+        """The loop's timers that it or one of its makers has set, the next first."""
         line: set[Branch | None] = set(self.line())
-        return timers_of(
-            self._conductor.loop,
-            lambda one: one.get(current_branch) in line and one.get(current_workflow) is not None,
-        )
-
-    @property
-    def is_cancelled(self) -> bool:
-        """Whether its task has been cancelled, or that of a maker which waited for it."""
-        if self.task is None or self.maker is None:
-            return False
-        is_part = is_awaited(self.task) or is_in_group(self.task)
-        return bool(self.task.cancelling()) or (is_part and self.maker.is_cancelled)
+        return timers_of(self._conductor.loop, lambda one: one.get(current_branch) in line)
 
     @property
     def has_failed_sibling(self) -> bool:
@@ -221,20 +189,6 @@ class InOrder(Waitable):
 
     def number(self, run: Run) -> int:
         return self._number
-
-
-class Interruption(InOrder):
-    """A branch waits for the place between two results at which its step was once interrupted."""
-
-    __slots__ = ("rank",)
-
-    def __init__(self, run: Run, name: str) -> None:
-        super().__init__(name, run.history.interrupted_after[name] + 1)
-        self.rank = run.history.interruptions[name].made - LAST
-
-    def end(self, run: Run, number: int) -> None:
-        """Its number is that of the next result."""
-        super().end(run, 0)
 
 
 class Until(InOrder):

@@ -196,9 +196,7 @@ class Conductor:
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         await self.exchange()
         value = await function()
-        value = await value if type(value) is CoroutineType else value
-        await self.pauses.finish()
-        return value
+        return await value if type(value) is CoroutineType else value
 
     # --- for the code of the workflow -------------------------------------------------------------
 
@@ -253,12 +251,6 @@ class Conductor:
         """Whether a branch waits for a result."""
         return bool(self._waiting)
 
-    @property
-    def position(self) -> int:
-        """The highest number that has been handed out."""
-        cancel = self.run.cancel
-        return max(self.run.steps.position, self.pauses.position, cancel.is_raised * cancel.number)
-
     def waitable_of(self, branch: Branch) -> Waitable | None:
         """What a branch waits for in taskq."""
         found = self._waiting.get(branch.awaited)
@@ -272,7 +264,7 @@ class Conductor:
             return waitable.end(run, number)
         await self.check()
         waiter = self.loop.create_future()
-        self._waiting[waiter] = waitable.rank or next(self._order), waitable
+        self._waiting[waiter] = next(self._order), waitable
         self._push_if_ready(waiter)
         if isinstance(waitable, Until) and waitable.is_over:
             self._untils.setdefault(waitable.is_over, []).append(waiter)

@@ -25,11 +25,10 @@ from taskq.functions.hooks.django import close_connections
 from taskq.functions.interruption import SoftTimeout, ThreadInterruption, await_within, call_within
 from taskq.messages.steps import Step
 from taskq.workflows.coroutines.awaiting import fire
-from taskq.workflows.coroutines.branches import InOrder, Interruption, Stepping, current_branch
+from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branch
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
 from taskq.workflows.coroutines.lookout import POLL_SECS_MAX, POLL_SECS_MIN
 from taskq.workflows.runs.attempts import Attempts, StepOptions
-from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP
 from taskq.workflows.runs.results import schema_of_step, step_value
@@ -65,11 +64,8 @@ async def step_in_branch(
             if stored is None or interruption is not None:
                 await _repeat_interruption(conductor, name)
             await conductor.wait(InOrder(name, stored.number))
-        if branch.deferred is not None:
-            raise branch.deferred
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
-        branch.delayed, branch.deferred = Shield.NOTHING, None
     return step_value(run, stored, schema)
 
 
@@ -93,7 +89,7 @@ async def _new_step(
                 return stored
     except asyncio.CancelledError:
         if not conductor.is_stopping:
-            attempts.interrupt(conductor.position)
+            attempts.interrupt()
         raise
 
 
@@ -124,7 +120,7 @@ async def _attempt(
 ) -> None:
     limit_ms = attempts.options.timeout
     with conductor.working():
-        with current_branch.get().working(), attempts:
+        with attempts:
             if is_coroutine(getattr(function, "function", function)):  # a task has one
                 value = function(*args, **kwargs)
             else:
@@ -202,7 +198,7 @@ async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     """An earlier run has cancelled a step, and gone on without it. So does this one: at the same
     point, or by the same time-out, whose timer need not wait for its time."""
     interruption = conductor.run.history.interruptions[name]
-    await conductor.wait(place := Interruption(conductor.run, name))
+    await conductor.wait(InOrder(name, interruption.made))
     # A time-out has ended the step if it had at most as much time left as the step then took.
     # Of nested ones, it was the one that comes closest.
     loop, branch, secs = conductor.loop, current_branch.get(), _secs_of(interruption)
@@ -210,7 +206,7 @@ async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
         fire(loop, max(due, key=left.__getitem__))
     _pass_time(conductor, interruption)
-    conductor.awaited_interruptions.add(number := place.number(conductor.run))
+    conductor.awaited_interruptions.add(interruption.made)
     try:
         with conductor.working():
             await asyncio.sleep(secs + POLL_SECS_MAX)
@@ -220,7 +216,7 @@ async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
                 if any(one.when() == timer.when() for one in branch.timers()):  # anyio's is back
                     await asyncio.sleep(timer.when() - loop.time() + POLL_SECS_MAX)
     finally:
-        conductor.awaited_interruptions.remove(number)
+        conductor.awaited_interruptions.remove(interruption.made)
     error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
     raise conductor.run.final(error, (interruption.name,))
 

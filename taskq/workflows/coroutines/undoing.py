@@ -3,8 +3,8 @@
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
 Three rules prevent what would follow from that.
 
-- An undo waits for the steps that the other members of a failed `gather` have called, and for
-  cancelled steps that still run.
+- An undo waits for the steps that the other members of a failed `gather` have called, and for the
+  threads of cancelled steps.
 - Those members begin no further work during the steps of that undo. After a cancel, they also wait
   for the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
@@ -27,14 +27,12 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from taskq.functions.interruption import SoftTimeout
 from taskq.messages.steps import SEPARATOR
 from taskq.workflows.coroutines.awaiting import (
     is_awaited,
     is_gathered,
     is_in_group,
     is_made_by_gather,
-    postpone,
     watch_exception,
 )
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -84,7 +82,7 @@ class Undoing:
             return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
         waitable = self._conductor.waitable_of(branch)
         if waitable is None or isinstance(waitable, Until):
-            return self.is_delayed(branch)
+            return branch.submits_undo
         if branch.shield == Shield.ALL:
             is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))
@@ -93,16 +91,6 @@ class Undoing:
             or (cancel.is_undo_among([waitable.name]) and _is_needed(branch))
             or any(map(_is_cancel, branch.handled()))
         )
-
-    def is_delayed(self, branch: Branch) -> bool:
-        """Whether a branch has asked for an undo that the first rule may have kept from beginning.
-        Neither the end of the function nor the cancel of its asyncio task drops that."""
-        return branch.delayed >= (Shield.PROMPT if self._run.cancel.is_raised else Shield.EXPOSED)
-
-    def is_from_code(self, error: asyncio.CancelledError) -> bool:
-        """Whether the workflow's own code has cancelled the caller."""
-        is_ending = self._run.is_halted or self._conductor.is_stopping
-        return not (is_ending or isinstance(error, SoftTimeout))
 
     def holds_back_others(self, branch: Branch) -> bool:
         """Whether those that give way to a branch go on doing so, although nothing else can move.
@@ -182,10 +170,10 @@ class Undoing:
         return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
-        handlers = {undo, *(one for one in undo.line() if one.shield or one.is_handling())}
-        cancelled = self._cancelled_steps(handlers)
+        handlers = {one for one in undo.line() if one is undo or one.is_handling()}
+        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
         handlers = {one for one in handlers if one.failed_at}
-        if not (handlers or cancelled):
+        if not (handlers or threads):
             return False
         run, undos = self._run, self._run.cancel.undos
         steps = [
@@ -194,50 +182,24 @@ class Undoing:
             if self._is_awaited(branch) and branch.step not in undos
             if any(one.maker in handlers and self._is_interrupted(one) for one in branch.line())
         ]
-        # A time-out around the undo lends at most half of its time, and gets that back.
-        loop = self._conductor.loop
-        left = {one: one.when() - loop.time() for one in undo.timers()}
-        secs = min([self.wait_secs(), *(one / 2 for one in left.values())])
+        # A time-out around the undo keeps half of its time.
+        loop, timers = self._conductor.loop, undo.timers()
+        secs = min([self.wait_secs(), *((one.when() - loop.time()) / 2 for one in timers)])
         limit = run.host.clock() + secs
 
         def is_over() -> bool:
             while steps and self._is_over(*steps[-1], limit):
                 steps.pop()
-            is_running = any(map(self._is_running, cancelled))
-            return not steps and (not is_running or run.host.clock() >= limit)
+            return not steps and (threads.isdisjoint(self.lingering) or run.host.clock() >= limit)
 
         if is_over():
             return False
         timer = loop.call_later(secs, self._conductor.poke, context=Context())
         try:
-            await self._delay(undo, is_over)
+            await self._conductor.wait(Until(is_over, is_firm=True))
         finally:
             timer.cancel()
-        postpone(loop, {one: loop.time() + rest for one, rest in left.items()})
-        for name in filter(self._is_running, sorted(cancelled)):
-            self.overtake(name)
         return True
-
-    async def _delay(self, undo: Branch, is_over: Callable[[], bool]) -> None:
-        """A step that is cancelled meanwhile still runs, unless it may be a fallback."""
-        if undo.step and (shield := self._run.cancel.shield()) >= Shield.UNDO:
-            undo.delayed = shield
-        try:
-            await self._conductor.wait(Until(is_over, is_firm=True))
-        except asyncio.CancelledError as error:
-            if not (undo.step and undo.delayed and self.is_from_code(error)):
-                raise
-            undo.deferred = error
-            await self._conductor.wait(Until(is_over, is_firm=True))
-
-    def _cancelled_steps(self, handlers: set[Branch]) -> set[str]:
-        """The cancelled steps of these branches and their tasks that still run."""
-        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
-        others = {one.step for top in handlers for one in top.at_work if one.is_cancelled}
-        return threads | (others - self._overtaken)
-
-    def _is_running(self, name: str) -> bool:
-        return name in self.lingering or name in self._run.steps.running
 
     def _is_interrupted(self, branch: Branch) -> bool:
         """An error concerns the other members of a `gather`; a cancel also background tasks."""
@@ -257,10 +219,9 @@ class Undoing:
 
     def overtake(self, name: str) -> None:
         """The run goes on, although this step has not ended."""
-        if name not in self._overtaken:
-            self._overtaken.add(name)
-            text = "Task %s %s goes on, although its step %r is still running."
-            _log.warning(text, self._run.context.name, self._run.context.id, name)
+        self._overtaken.add(name)
+        text = "Task %s %s goes on, although its step %r is still running."
+        _log.warning(text, self._run.context.name, self._run.context.id, name)
 
     # --- at the end of a branch -------------------------------------------------------------------
 
@@ -285,7 +246,7 @@ class Undoing:
         self, maker: Branch, error: Exception, is_over: Callable[[], bool]
     ) -> NoReturn:
         cancel = self._run.cancel
-        is_cancel, step_count = cancel.is_in(error), self._run.step_count
+        is_cancel = cancel.is_in(error)
         maker.leaving_count += 1
         cancel.held_count += is_cancel
         try:
@@ -296,7 +257,6 @@ class Undoing:
         finally:
             maker.leaving_count -= 1
             cancel.held_count -= is_cancel
-        self._run.postpone(error, step_count)
         raise error
 
     async def spare_group(self) -> None:

@@ -169,9 +169,9 @@ class Attempts:
             exchange.wants_read = exchange.wants_read or exchange.page is None
         return True
 
-    def interrupt(self, after: int) -> None:
-        """The workflow's own code has cancelled the step, `after` the result with that number."""
-        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000), after)
+    def interrupt(self) -> None:
+        """The workflow's own code has cancelled the step."""
+        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000))
 
     def _is_own(self, error: BaseException) -> bool:
         """Whether the function has failed. Other exceptions stop the run, or a forked process."""

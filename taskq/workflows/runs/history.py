@@ -119,8 +119,6 @@ class History:
         self.patches: dict[str, Step] = {}
         # The notes of steps that the code has cancelled, by the names of those steps.
         self.interruptions: dict[str, Step] = {}
-        # For such a step, the number of the last result that the code had got by then.
-        self.interrupted_after: dict[str, int] = {}
         # For such a step, the new step with which the code went on, if its note names one.
         self.successors: dict[str, str] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
@@ -178,8 +176,7 @@ class History:
         elif step.kind == INTERRUPTION:
             interrupted = step.name.rpartition(SEPARATOR)[0]
             self.interruptions[interrupted] = step
-            self.interrupted_after[interrupted], successor = json.loads(step.value or b"")
-            if successor:
+            if successor := json.loads(step.value or b'""'):
                 self.successors[interrupted] = successor
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()

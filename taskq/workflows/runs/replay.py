@@ -100,7 +100,7 @@ class RunSteps:
         # The errors of attempts whose retries have timers.
         self.failures: list[BaseException] = []
         # Of steps that the code has cancelled. They count only if it goes on.
-        self._interruptions: list[tuple[StepResult, int]] = []
+        self._interruptions: list[StepResult] = []
         self._interrupted: set[str] = set()
         self._has_new_children = False
 
@@ -235,23 +235,23 @@ class RunSteps:
 
     # --- interruptions ----------------------------------------------------------------------------
 
-    def interrupt(self, name: str, duration_ms: int, after: int) -> None:
-        """The workflow's own code has cancelled a step, `after` the result with that number. If the
-        function then fails, the next run may make the step again."""
+    def interrupt(self, name: str, duration_ms: int) -> None:
+        """The workflow's own code has cancelled a step. If the function then fails, the next run
+        may make the step again."""
         if name not in self._interrupted:
             self._interrupted.add(name)
             note = name + INTERRUPTED_SUFFIX
-            self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms), after)
+            self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
 
-    def note_if_going_on(self, note: StepResult, after: int = 0) -> None:
+    def note_if_going_on(self, note: StepResult) -> None:
         """Stores a note with the code's next new step or its suspension."""
-        self._interruptions.append((note, after))
+        self._interruptions.append(note)
 
     def keep_interruptions(self, following: str = "") -> None:
         """The code has gone on without these steps, perhaps with the step `following`. So must
         every later run."""
-        for note, after in self._interruptions:
-            self._run.exchange.store(note._replace(value=json.dumps([after, following]).encode()))
+        for note in self._interruptions:
+            self._run.exchange.store(note._replace(value=json.dumps(following).encode()))
         self._interruptions.clear()
 
     # --- values -----------------------------------------------------------------------------------

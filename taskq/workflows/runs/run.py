@@ -192,12 +192,6 @@ class Run:
             self._raised_at.setdefault(names[0], len(self.steps.used))
         return error
 
-    def postpone(self, error: BaseException, step_count: int) -> None:
-        """An exception was held back since that `step_count`. The steps since then do not follow
-        from it, so they do not keep a redrive from repeating the one that has failed."""
-        for name in {names[0] for names in self._holders_of(error) if names}:
-            self._raised_at[name] += self.step_count - step_count
-
     def is_final(self, error: BaseException) -> bool:
         """Whether an exception, or one in a group, was marked by `final`."""
         return any(id(leaf) in self._final for leaf in leaves(error))
@@ -298,7 +292,7 @@ class Run:
             self.report = self.exchange.wait(cancelled=True)
         else:
             held = self._holders_of(error)
-            last = [one for one in held if one and self._raised_at[one[0]] >= len(self.steps.used)]
+            last = [one for one in held if one and self._raised_at[one[0]] == len(self.steps.used)]
             for name in dict.fromkeys(name for names in last for name in names):
                 self.exchange.pending.add_drop(name)
 
