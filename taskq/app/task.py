@@ -127,20 +127,21 @@ class Submission(Generic[P, Result]):
     async def submit_async(self, /, *args: Any, **kwargs: Any) -> AsyncHandle:
         """`submit` for asyncio code."""
         hooks, pending = self._app.hooks.around_submit, PendingSubmit(self, args, kwargs)
-        handle: AsyncHandle
         if (run := running_workflow()) is None:
-            handle = await around_async(hooks, pending, self._send_async)
+            handle: AsyncHandle = await around_async(hooks, pending, self._send_async)
             return handle
         pauses, name = conductor_of("submit_async").pauses, self._step_in(run)
-        await pauses.before_children(name)
+        return await pauses.submit(name, lambda: self._child_async(run, name, pending))
+
+    async def _child_async(self, run: Run, name: str, pending: PendingSubmit) -> AsyncHandle:
+        handle: AsyncHandle
         if (handle := (child := _ChildSubmit(run, name, self, AsyncHandle)).handle) is None:
 
             async def send(changed: PendingSubmit) -> Any:
                 return self._send_child(child, changed)
 
             with _outside_workflow(run):
-                handle = await around_async(hooks, pending, send)
-            await pauses.after_children(name)
+                handle = await around_async(self._app.hooks.around_submit, pending, send)
         return handle
 
     @overload

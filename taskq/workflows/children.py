@@ -193,9 +193,11 @@ async def gather_async(
 ) -> list[Any]:
     """`gather` for coroutines."""
     conductor = conductor_of("gather_async")
-    await conductor.pauses.before_children(name)
-    gathering = _Gathering(conductor.run, name, specs, errors)
-    await conductor.pauses.after_children(name)
+
+    async def make() -> _Gathering:
+        return _Gathering(conductor.run, name, specs, errors)
+
+    gathering = await conductor.pauses.submit(name, make)
     return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
 
 

@@ -7,10 +7,10 @@ import asyncio
 import gc
 import sys
 from collections.abc import Callable, Container
-from contextvars import Context
 from enum import Enum, auto
+from functools import partial
 from types import AsyncGeneratorType, FrameType
-from typing import Any
+from typing import Any, cast
 
 from taskq.workflows.runs.handlers import discards_result
 
@@ -153,14 +153,15 @@ def handled_by(coroutine: Any) -> BaseException | None:
     return last if isinstance(last, BaseException) else None
 
 
-def timers_of(loop: Any, is_own: Callable[[Context], bool]) -> list[Any]:
-    """The loop's timers whose context `is_own`, the next first; none if it is not asyncio's own."""
-    timers = getattr(loop, "_scheduled", ())
-    return sorted(one for one in timers if not one.cancelled() and is_own(one._context))
+def is_of_sleep(call: partial[Any]) -> bool:
+    """Whether it is the callback of the timer of `asyncio.sleep`."""
+    return getattr(call.func, "__name__", "") == "_set_result_unless_cancelled"
 
 
-def fire(loop: asyncio.AbstractEventLoop, timer: Any) -> None:
-    """Calls a timer without waiting for its time."""
-    if not timer.cancelled():
-        loop.call_soon(timer._callback, *timer._args, context=timer._context)
-        timer.cancel()
+def expire(call: partial[Any]) -> None:
+    """Calls the callback of a timer. That of anyio would do nothing before its time."""
+    if getattr(call.func, "__qualname__", "") == "CancelScope._timeout":
+        scope = cast("Any", call.func).__self__
+        scope.deadline = min(scope.deadline, asyncio.get_running_loop().time())
+    else:
+        call()

@@ -1,4 +1,4 @@
-"""A branch: one asyncio task of a workflow's run. And the two waits that only branches have.
+"""A branch: one asyncio task of a workflow's run. And the waits that only branches have.
 
 The function of the workflow runs in the *main* branch. Each task that a branch creates is a further
 one, and that branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees each time
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
 from types import FrameType
@@ -20,16 +21,17 @@ from taskq.workflows.coroutines.awaiting import (
     frames_of,
     handled_by,
     is_awaited,
+    is_in_group,
     kept_results,
-    timers_of,
 )
 from taskq.workflows.runs.cancel import Caller, Shield
-from taskq.workflows.runs.history import LAST
+from taskq.workflows.runs.history import LAST, Interrupted
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.waits import Waitable
 
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
+    from taskq.workflows.coroutines.timers import Timer
 
 current_branch: ContextVar[Branch] = ContextVar("taskq_current_branch")
 
@@ -56,8 +58,13 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.has_begun = self.has_failed = False
         # The step that it has called, if any, and when.
         self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
-        # Whether it pauses at a submit in a handler or under a shield.
-        self.submits_undo = False
+        # The shield of its submit that may pause.
+        self.delayed = Shield.NOTHING
+        # The timers that it has set outside of steps, and those that have cancelled its step.
+        self.own_timers: list[Timer] = []
+        self.timed_out: Interrupted | None = None
+        # Those of its tasks, and of theirs, that are running a step which is no undo.
+        self.at_work: set[Branch] = set()
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
         # The signals that its maker had yet to answer when it was made.
@@ -81,6 +88,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         if self._instead is not None and not self._conductor.is_stopping:
             error, self._instead = self._instead, None
         self.is_handling()  # until it waits again, `sys.exception()` misses the outer handlers
+        if self.step:
+            self.timed_out = self._conductor.timers.cause_for(self) or self.timed_out
         return self._resume(self.coroutine.throw, error)
 
     def interrupt(self, error: BaseException) -> None:
@@ -141,10 +150,30 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         """See `Caller`. It counts as a failure of the branch's tasks."""
         self.failed_at = next(self._conductor.undoing.clock)
 
-    def timers(self) -> list[Any]:
-        """The loop's timers that it or one of its makers has set, the next first."""
-        line: set[Branch | None] = set(self.line())
-        return timers_of(self._conductor.loop, lambda one: one.get(current_branch) in line)
+    @contextmanager
+    def working(self) -> Iterator[None]:
+        """Meanwhile the function of its step runs."""
+        is_undo = self.step in self._conductor.run.cancel.undos
+        makers = [] if is_undo or self.maker is None else list(self.maker.line())
+        for maker in makers:
+            maker.at_work.add(self)
+        try:
+            yield
+        finally:
+            for maker in makers:
+                maker.at_work.remove(self)
+
+    def timers(self) -> list[Timer]:
+        """The pending timers that it or one of its makers has set."""
+        return [timer for one in self.line() for timer in one.own_timers if timer.is_pending]
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether its task has been cancelled, or that of a maker which waited for it."""
+        if self.task is None or self.maker is None:
+            return False
+        is_part = is_awaited(self.task) or is_in_group(self.task)
+        return bool(self.task.cancelling()) or (is_part and self.maker.is_cancelled)
 
     @property
     def has_failed_sibling(self) -> bool:
@@ -189,6 +218,20 @@ class InOrder(Waitable):
 
     def number(self, run: Run) -> int:
         return self._number
+
+
+class Interruption(InOrder):
+    """A branch waits for the place between two results at which its step was once interrupted."""
+
+    __slots__ = ("rank",)
+
+    def __init__(self, run: Run, name: str) -> None:
+        super().__init__(name, run.history.interrupted[name].after + 1)
+        self.rank = run.history.interruptions[name].made - LAST
+
+    def end(self, run: Run, number: int) -> None:
+        """Its number is that of the next result."""
+        super().end(run, 0)
 
 
 class Until(InOrder):

@@ -60,8 +60,8 @@ import contextlib
 import heapq
 import itertools
 import logging
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextvars import Context, copy_context
 from functools import partial
 from types import CoroutineType
 from typing import Any, cast
@@ -69,10 +69,11 @@ from weakref import WeakSet
 
 from taskq.client.current_run import current_workflow
 from taskq.warning import warn_once
-from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait, timers_of
+from taskq.workflows.coroutines.awaiting import WaitKind, kind_of_wait
 from taskq.workflows.coroutines.branches import Branch, Stepping, Until, current_branch
 from taskq.workflows.coroutines.lookout import Lookout
 from taskq.workflows.coroutines.pauses import Pauses
+from taskq.workflows.coroutines.timers import Timers
 from taskq.workflows.coroutines.undoing import Undoing
 from taskq.workflows.runs.errors import CancelRequested, Suspended
 from taskq.workflows.runs.history import LAST
@@ -151,10 +152,8 @@ class Conductor:
         # The numbers of the stored interruptions that the code has yet to repeat; see
         # `stepping.py`. Later results are held back until it has.
         self.awaited_interruptions: set[int] = set()
-        # For each timer of the code and each branch, the seconds that its replayed steps once took.
-        self.replayed_secs: defaultdict[Any, dict[Branch, float]] = defaultdict(dict)
 
-        self.undoing, self.pauses = Undoing(self), Pauses(self)
+        self.undoing, self.pauses, self.timers = Undoing(self), Pauses(self), Timers(self)
         self._lookout = Lookout(self)
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
@@ -196,7 +195,9 @@ class Conductor:
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
         await self.exchange()
         value = await function()
-        return await value if type(value) is CoroutineType else value
+        value = await value if type(value) is CoroutineType else value
+        await self.pauses.finish()
+        return value
 
     # --- for the code of the workflow -------------------------------------------------------------
 
@@ -251,6 +252,12 @@ class Conductor:
         """Whether a branch waits for a result."""
         return bool(self._waiting)
 
+    @property
+    def position(self) -> int:
+        """The highest number that has been handed out."""
+        cancel = self.run.cancel
+        return max(self.run.steps.position, self.pauses.position, cancel.is_raised * cancel.number)
+
     def waitable_of(self, branch: Branch) -> Waitable | None:
         """What a branch waits for in taskq."""
         found = self._waiting.get(branch.awaited)
@@ -264,7 +271,7 @@ class Conductor:
             return waitable.end(run, number)
         await self.check()
         waiter = self.loop.create_future()
-        self._waiting[waiter] = next(self._order), waitable
+        self._waiting[waiter] = waitable.rank or next(self._order), waitable
         self._push_if_ready(waiter)
         if isinstance(waitable, Until) and waitable.is_over:
             self._untils.setdefault(waitable.is_over, []).append(waiter)
@@ -436,6 +443,7 @@ class Conductor:
         waiter = waiter or heapq.heappop(self._ready)[2]
         waitable = self._waiting.pop(waiter)[1]
         self._lookout.reset()
+        self.timers.forget()
         try:
             waiter.set_result((waitable.end(run, number), None))
         except Exception as error:  # noqa: BLE001 - raised in its branch
@@ -504,7 +512,7 @@ class Conductor:
 
     def _warn_of_timers(self) -> None:
         run = self.run
-        if not run.is_direct and timers_of(self.loop, lambda one: one.get(current_workflow) is run):
+        if not run.is_direct and self.timers.pending():
             text = (
                 f"The workflow {run.context.name} is suspended within a time-out of asyncio, which "
                 "begins anew at each wake and may never end. Pass timeout= to the wait or the step."
@@ -547,13 +555,14 @@ class Conductor:
 
 
 def _watch(loop: asyncio.AbstractEventLoop) -> None:
-    """From now on, runs hear of the tasks that their code makes on this loop. asyncio cannot
-    tell which tasks a coroutine has made, so the loop gets a task factory. Other tasks stay as they
-    are."""
+    """From now on, runs hear of the tasks and timers that their code makes on this loop. asyncio
+    cannot tell which ones a coroutine has made, so the loop gets a task factory and another
+    `call_at`. Other tasks and timers stay as they are."""
     if loop in _watched:
         return
     _watched.add(loop)
     make: Any = loop.get_task_factory() or _new_task
+    schedule = loop.call_at
 
     def factory(own: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> Any:
         run = running_workflow()
@@ -562,7 +571,17 @@ def _watch(loop: asyncio.AbstractEventLoop) -> None:
             return make(own, coroutine, **options)
         return conductor.branch(coroutine, lambda branch: make(own, branch, **options))
 
+    def call_at(when: float, callback: Any, *args: Any, context: Context | None = None) -> Any:
+        context = copy_context() if context is None else context
+        run, branch = cast("Run | None", context.get(current_workflow)), context.get(current_branch)
+        conductor = None if run is None else conductor_for(run)
+        if branch is None or conductor is None or conductor.loop is not loop:
+            return schedule(when, callback, *args, context=context)
+        return conductor.timers.add(branch, when, partial(callback, *args), context)
+
     loop.set_task_factory(factory)
+    if isinstance(loop, asyncio.BaseEventLoop):  # its `call_later` calls `call_at`
+        vars(loop)["call_at"] = call_at
 
 
 def _new_task(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:

@@ -7,17 +7,22 @@ stores a note when such a *pause* ends, and in every run the branch goes on at t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from taskq.levels import SHIELDED_CHILDREN
 from taskq.messages.steps import StepResult
-from taskq.workflows.coroutines.branches import Until, current_branch
+from taskq.workflows.coroutines.branches import Branch, Until, current_branch
+from taskq.workflows.runs.cancel import Shield
 from taskq.workflows.runs.history import NOTE, note_of
 
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
 
 _PAUSED = "paused"
+
+T = TypeVar("T")
 
 
 class Pauses:
@@ -27,6 +32,8 @@ class Pauses:
         self._conductor, self._run = conductor, conductor.run
         # Those that this run has noted, until their branches go on.
         self._new: set[str] = set()
+        # The number of the last note at which a branch has gone on.
+        self.position = 0
 
     async def _go_on(self, name: str) -> None:
         """Waits for the turn of the step's note, if it has one."""
@@ -34,39 +41,80 @@ class Pauses:
         if name in self._new:
             exchange.wants_flush = True
             await conductor.exchange()
-            await conductor.wait(Until(number=exchange.numbers[note]))
-            self._new.discard(name)
+            number = exchange.numbers[note]
         elif stored := self._run.history.steps.get(note):
-            await conductor.wait(Until(number=stored.made))
+            number = stored.made
+        else:
+            return
+        await conductor.wait(Until(number=number))
+        self._new.discard(name)
+        self.position = max(self.position, number)
 
-    async def before_children(self, name: str) -> None:
-        """Waits until the caller may make the children of this step; see `undoing.py`. It does not
-        wait on an older cluster, where a cancel that comes meanwhile would drop an undo."""
+    def _note(self, name: str) -> None:
+        is_sent = note_of(name, _PAUSED) in self._run.exchange.numbers
+        if not (is_sent or name in self._new or self._is_stored(name)):
+            self._run.exchange.store(StepResult(note_of(name, _PAUSED), NOTE))
+            self._new.add(name)
+
+    def _is_stored(self, name: str) -> bool:
+        steps = self._run.history.steps
+        return name in steps or note_of(name, _PAUSED) in steps
+
+    async def _pause(self, name: str, branch: Branch) -> asyncio.CancelledError | None:
+        """If the workflow's code cancels an undo meanwhile, returns that exception. The undo has
+        been asked for, so only its wait ends."""
+        undoing, run = self._conductor.undoing, self._run
+        is_new, was_raised = name not in run.history.steps, run.cancel.is_raised
+        if is_new:
+            run.steps.keep_interruptions(name)
+        try:
+            if self._is_stored(name):
+                await self._go_on(name)
+            elif await undoing.give_way(is_shielded=bool(branch.delayed)):
+                self._note(name)
+                if run.cancel.number:  # the code may go on with that, and make no children
+                    await self._go_on(name)
+            is_overtaken = branch.delayed and run.cancel.is_raised and not was_raised
+            if is_new and is_overtaken and not undoing.is_delayed(branch):
+                await undoing.give_way(is_shielded=False)  # a fallback, to the undo of the cancel
+        except asyncio.CancelledError as error:
+            if undoing.is_from_code(error):
+                self._note(name)
+                if undoing.is_delayed(branch):
+                    return error
+            raise
+        return None
+
+    async def submit(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
+        """Awaits `make` once the caller may make the children of this step; see `undoing.py`. It
+        does not pause on an older cluster, where a cancel meanwhile would drop an undo."""
         conductor, run = self._conductor, self._run
         await conductor.check()
         if (conductor.is_alone and not conductor.undoing.lingering) or run.lacks(SHIELDED_CHILDREN):
-            return
+            return await make()
         run.steps.check_name(name)
-        branch, note = current_branch.get(), note_of(name, _PAUSED)
-        branch.submits_undo = bool(run.cancel.shield())
+        branch, error_count = current_branch.get(), run.error_count
+        branch.delayed = run.cancel.shield()
         try:
-            if name in run.history.steps or note in run.history.steps:
+            interruption = await self._pause(name, branch)
+            with run.called_earlier(error_count):
+                made = await make()
+            if interruption is not None:
+                raise interruption
+            # The children are sent with the note, so that a cancel stops them even if the run has
+            # not heard of it yet.
+            if name in self._new:
                 await self._go_on(name)
-            elif await conductor.undoing.give_way(is_shielded=branch.submits_undo):
-                run.exchange.store(StepResult(note, NOTE))
-                self._new.add(name)
-                if run.cancel.number:  # the code may go on with that, and make no children
-                    await self._go_on(name)
         finally:
-            branch.submits_undo = False
+            branch.delayed = Shield.NOTHING
+        return made
 
-    async def after_children(self, name: str) -> None:
-        """They are sent with the note, so that a cancel which the run has not heard of yet stops
-        them."""
-        if name in self._new:
-            branch = current_branch.get()
-            branch.submits_undo = bool(self._run.cancel.shield())
-            try:
-                await self._go_on(name)
-            finally:
-                branch.submits_undo = False
+    async def finish(self) -> None:
+        """The function has returned. Waits for the delayed undos of other branches."""
+        conductor = self._conductor
+
+        def is_over() -> bool:
+            return not any(map(conductor.undoing.is_delayed, conductor.branches.values()))
+
+        if not (self._run.is_halted or is_over()):
+            await conductor.wait(Until(is_over, is_firm=True))

@@ -24,13 +24,13 @@ from taskq.functions.hooks.around import CallOutcome, capture, is_coroutine
 from taskq.functions.hooks.django import close_connections
 from taskq.functions.interruption import SoftTimeout, ThreadInterruption, await_within, call_within
 from taskq.messages.steps import Step
-from taskq.workflows.coroutines.awaiting import fire
-from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branch
+from taskq.workflows.coroutines.awaiting import is_of_sleep
+from taskq.workflows.coroutines.branches import InOrder, Interruption, Stepping, current_branch
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
-from taskq.workflows.coroutines.lookout import POLL_SECS_MAX, POLL_SECS_MIN
+from taskq.workflows.coroutines.lookout import POLL_SECS_MAX
 from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.errors import Suspended
-from taskq.workflows.runs.history import LAST, STEP
+from taskq.workflows.runs.history import LAST, STEP, Interrupted
 from taskq.workflows.runs.results import schema_of_step, step_value
 from taskq.workflows.runs.values import UNSET
 
@@ -48,11 +48,8 @@ async def step_in_branch(
     stored, schema = run.steps.use(name, STEP), schema_of_step(run, function, returns)
     is_shielded = run.cancel.spares(name)
     interruption = run.history.interruptions.get(name)
-    if stored is not None and interruption is None:
-        if run.history.interruptions:
-            _pass_time(conductor, stored)
-        if conductor.is_alone:
-            return step_value(run, stored, schema)
+    if stored is not None and interruption is None and conductor.is_alone:
+        return step_value(run, stored, schema)
     branch = current_branch.get()
     branch.step, branch.called_at = name, next(conductor.undoing.clock)
     try:
@@ -66,6 +63,7 @@ async def step_in_branch(
             await conductor.wait(InOrder(name, stored.number))
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
+        branch.timed_out = None
     return step_value(run, stored, schema)
 
 
@@ -89,7 +87,11 @@ async def _new_step(
                 return stored
     except asyncio.CancelledError:
         if not conductor.is_stopping:
-            attempts.interrupt()
+            branch = current_branch.get()
+            attempts.interrupt(
+                (branch.timed_out or Interrupted())._replace(after=conductor.position)
+            )
+            conductor.undoing.interrupted(branch)
         raise
 
 
@@ -105,6 +107,8 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
             await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))  # raises the cancel
             if is_undo or not is_shielded:
                 await conductor.undoing.give_way(is_shielded=is_undo)
+            if is_undo and name not in cancel.undos:  # the cancel has come, and it is a fallback
+                await conductor.undoing.give_way(is_shielded=False)
         run.steps.keep_interruptions()
         run.prepare_step()
         await conductor.exchange()
@@ -120,7 +124,7 @@ async def _attempt(
 ) -> None:
     limit_ms = attempts.options.timeout
     with conductor.working():
-        with attempts:
+        with current_branch.get().working(), attempts:
             if is_coroutine(getattr(function, "function", function)):  # a task has one
                 value = function(*args, **kwargs)
             else:
@@ -197,42 +201,32 @@ def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[Call
 async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     """An earlier run has cancelled a step, and gone on without it. So does this one: at the same
     point, or by the same time-out, whose timer need not wait for its time."""
-    interruption = conductor.run.history.interruptions[name]
-    await conductor.wait(InOrder(name, interruption.made))
-    # A time-out has ended the step if it had at most as much time left as the step then took.
-    # Of nested ones, it was the one that comes closest.
-    loop, branch, secs = conductor.loop, current_branch.get(), _secs_of(interruption)
-    left = {one: one.when() - loop.time() - _spent(conductor, one) for one in branch.timers()}
-    if due := [one for one in left if left[one] <= secs + POLL_SECS_MIN]:
-        fire(loop, max(due, key=left.__getitem__))
-    _pass_time(conductor, interruption)
-    conductor.awaited_interruptions.add(interruption.made)
+    run, timers, branch = conductor.run, conductor.timers, current_branch.get()
+    note, stored = run.history.interruptions[name], run.history.interrupted[name]
+    with timers.expecting(branch, stored):
+        await conductor.wait(place := Interruption(run, name))
+        timers.repeat(stored)
+    conductor.awaited_interruptions.add(number := place.number(run))
     try:
         with conductor.working():
-            await asyncio.sleep(secs + POLL_SECS_MAX)
-            for timer in branch.timers()[:1]:  # it had passed more of its time than is known
-                fire(loop, timer)
-                await asyncio.sleep(POLL_SECS_MAX)
-                if any(one.when() == timer.when() for one in branch.timers()):  # anyio's is back
-                    await asyncio.sleep(timer.when() - loop.time() + POLL_SECS_MAX)
+            await _sleep((note.ended_wall_ms - note.made_wall_ms) / 1000)
+            # The note does not name a timer that led to the cancel by way of other work.
+            if sleeps := [one.when for one in timers.pending() if is_of_sleep(one.call)]:
+                await _sleep(max(sleeps) - conductor.loop.time())
+            if around := branch.timers():
+                timers.fire([min(around, key=lambda one: one.when)])
+                await _sleep(0)
     finally:
-        conductor.awaited_interruptions.remove(interruption.made)
+        conductor.awaited_interruptions.remove(number)
     error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
-    raise conductor.run.final(error, (interruption.name,))
+    raise run.final(error, (note.name,))
 
 
-def _pass_time(conductor: Conductor, step: Step) -> None:
-    """The caller replays a step, which has used some of the time of its time-outs."""
-    branch = current_branch.get()
-    for timer in branch.timers():
-        spent = conductor.replayed_secs[timer]
-        spent[branch] = spent.get(branch, 0) + _secs_of(step)
-
-
-def _spent(conductor: Conductor, timer: Any) -> float:
-    """At least so much of a timer's time had passed: branches may have run side by side."""
-    return max(conductor.replayed_secs[timer].values(), default=0)
-
-
-def _secs_of(step: Step) -> float:
-    return (step.ended_wall_ms - step.made_wall_ms) / 1000
+async def _sleep(secs: float) -> None:
+    """Sleeps a little longer than that, with a timer that belongs to no branch."""
+    loop, over = asyncio.get_running_loop(), asyncio.Event()
+    timer = loop.call_later(secs + POLL_SECS_MAX, over.set, context=Context())
+    try:
+        await over.wait()
+    finally:
+        timer.cancel()

@@ -3,8 +3,8 @@
 asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
 Three rules prevent what would follow from that.
 
-- An undo waits for the steps that the other members of a failed `gather` have called, and for the
-  threads of cancelled steps.
+- An undo waits for the steps that the other members of a failed `gather` have called, and for
+  cancelled steps that still run.
 - Those members begin no further work during the steps of that undo. After a cancel, they also wait
   for the rest of its handler; after an error, that may need them, or expect them to finish.
 - An exception leaves a branch only when none of its siblings undoes.
@@ -27,12 +27,14 @@ from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from taskq.functions.interruption import SoftTimeout
 from taskq.messages.steps import SEPARATOR
 from taskq.workflows.coroutines.awaiting import (
     is_awaited,
     is_gathered,
     is_in_group,
     is_made_by_gather,
+    is_of_sleep,
     watch_exception,
 )
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -82,7 +84,7 @@ class Undoing:
             return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
         waitable = self._conductor.waitable_of(branch)
         if waitable is None or isinstance(waitable, Until):
-            return branch.submits_undo
+            return self.is_delayed(branch)
         if branch.shield == Shield.ALL:
             is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))
@@ -91,6 +93,16 @@ class Undoing:
             or (cancel.is_undo_among([waitable.name]) and _is_needed(branch))
             or any(map(_is_cancel, branch.handled()))
         )
+
+    def is_delayed(self, branch: Branch) -> bool:
+        """Whether a branch has submitted an undo that the first rule may have kept from beginning.
+        Neither the end of the function nor the cancel of its asyncio task drops that."""
+        return branch.delayed >= (Shield.PROMPT if self._run.cancel.is_raised else Shield.EXPOSED)
+
+    def is_from_code(self, error: asyncio.CancelledError) -> bool:
+        """Whether the workflow's own code has cancelled the caller."""
+        is_ending = self._run.is_halted or self._conductor.is_stopping
+        return not (is_ending or isinstance(error, SoftTimeout))
 
     def holds_back_others(self, branch: Branch) -> bool:
         """Whether those that give way to a branch go on doing so, although nothing else can move.
@@ -170,10 +182,10 @@ class Undoing:
         return is_early or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
-        handlers = {one for one in undo.line() if one is undo or one.is_handling()}
-        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
+        handlers = {undo, *(one for one in undo.line() if one.shield or one.is_handling())}
+        cancelled = self._cancelled_steps(handlers)
         handlers = {one for one in handlers if one.failed_at}
-        if not (handlers or threads):
+        if not (handlers or cancelled):
             return False
         run, undos = self._run, self._run.cancel.undos
         steps = [
@@ -182,15 +194,17 @@ class Undoing:
             if self._is_awaited(branch) and branch.step not in undos
             if any(one.maker in handlers and self._is_interrupted(one) for one in branch.line())
         ]
-        # A time-out around the undo keeps half of its time.
-        loop, timers = self._conductor.loop, undo.timers()
-        secs = min([self.wait_secs(), *((one.when() - loop.time()) / 2 for one in timers)])
+        # A time-out around the undo lends at most half of its time, and gets that back.
+        loop = self._conductor.loop
+        left = {one: one.when - loop.time() for one in undo.timers() if not is_of_sleep(one.call)}
+        secs = min([self.wait_secs(), *(one / 2 for one in left.values())])
         limit = run.host.clock() + secs
 
         def is_over() -> bool:
             while steps and self._is_over(*steps[-1], limit):
                 steps.pop()
-            return not steps and (threads.isdisjoint(self.lingering) or run.host.clock() >= limit)
+            is_running = any(map(self._is_running, cancelled))
+            return not steps and (not is_running or run.host.clock() >= limit)
 
         if is_over():
             return False
@@ -199,7 +213,20 @@ class Undoing:
             await self._conductor.wait(Until(is_over, is_firm=True))
         finally:
             timer.cancel()
+        for one, rest in left.items():
+            one.when = max(one.when, loop.time() + rest)
+        for name in filter(self._is_running, sorted(cancelled)):
+            self.overtake(name)
         return True
+
+    def _cancelled_steps(self, handlers: set[Branch]) -> set[str]:
+        """The cancelled steps of these branches and their tasks that still run."""
+        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
+        others = {one.step for top in handlers for one in top.at_work if one.is_cancelled}
+        return threads | (others - self._overtaken)
+
+    def _is_running(self, name: str) -> bool:
+        return name in self.lingering or name in self._run.steps.running
 
     def _is_interrupted(self, branch: Branch) -> bool:
         """An error concerns the other members of a `gather`; a cancel also background tasks."""
@@ -219,9 +246,20 @@ class Undoing:
 
     def overtake(self, name: str) -> None:
         """The run goes on, although this step has not ended."""
-        self._overtaken.add(name)
-        text = "Task %s %s goes on, although its step %r is still running."
-        _log.warning(text, self._run.context.name, self._run.context.id, name)
+        if name not in self._overtaken:
+            self._overtaken.add(name)
+            text = "Task %s %s goes on, although its step %r is still running."
+            _log.warning(text, self._run.context.name, self._run.context.id, name)
+
+    def interrupted(self, branch: Branch) -> None:
+        """The workflow's own code has cancelled the step of a branch."""
+        run = self._run
+        if branch.step in run.cancel.undos and branch.stepping is Stepping.NOT_BEGUN:
+            text = (
+                "Task %s %s has cancelled its step %r before it began. If that is an undo, move it "
+                "to the main asyncio task."
+            )
+            _log.warning(text, run.context.name, run.context.id, branch.step)
 
     # --- at the end of a branch -------------------------------------------------------------------
 

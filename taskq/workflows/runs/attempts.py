@@ -28,7 +28,7 @@ from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_del
 from taskq.messages.steps import STEP_COUNT_MAX, Step, StepResult, Timer
 from taskq.telemetry.points import stepping
 from taskq.text.duration import duration_text
-from taskq.workflows.runs.history import OK, retry_timer
+from taskq.workflows.runs.history import OK, Interrupted, retry_timer
 from taskq.workflows.runs.replay import RunningStep
 from taskq.workflows.runs.results import failure_of, success_of
 from taskq.workflows.runs.run import Run, RunPhase
@@ -169,9 +169,9 @@ class Attempts:
             exchange.wants_read = exchange.wants_read or exchange.page is None
         return True
 
-    def interrupt(self) -> None:
+    def interrupt(self, how: Interrupted) -> None:
         """The workflow's own code has cancelled the step."""
-        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000))
+        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000), how)
 
     def _is_own(self, error: BaseException) -> bool:
         """Whether the function has failed. Other exceptions stop the run, or a forked process."""

@@ -327,8 +327,8 @@ class Cancel:
             return True
         if self.is_undo_among(failed) or any(map(self._is_error_of_handler, errors)):
             return False
-        if errors and self.held_count:
-            return True
+        if error is not None and self.held_count:
+            return not any(map(_has_passed_handler, [error, *errors]))
         if not self.due_number:
             return False
         if error is None:  # new code may lack the place at which an earlier run began to undo

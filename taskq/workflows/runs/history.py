@@ -91,6 +91,30 @@ class CancelPoint(NamedTuple):
     after: int
 
 
+class TimerMark(NamedTuple):
+    """By what a later run knows a timer of the event loop; see `coroutines/timers.py`."""
+
+    # Its place in its batch.
+    order: int
+    length_ms: int
+    # 1 if the main task has set it, 2 if a task that this has made, and so on.
+    depth: int
+    # How many timers that task had then.
+    nesting: int
+
+
+class Interrupted(NamedTuple):
+    """The value of the note about a step that the workflow's own code has cancelled."""
+
+    # The number of the last result that the code had got.
+    after: int = 0
+    # The new step with which it went on, if that is known.
+    following: str = ""
+    # The timers around the step that had just fired, and their batch.
+    batch: int = 0
+    timers: Sequence[TimerMark] = ()
+
+
 class History:
     """All that has happened up to the number `last`, and nothing later."""
 
@@ -119,8 +143,8 @@ class History:
         self.patches: dict[str, Step] = {}
         # The notes of steps that the code has cancelled, by the names of those steps.
         self.interruptions: dict[str, Step] = {}
-        # For such a step, the new step with which the code went on, if its note names one.
-        self.successors: dict[str, str] = {}
+        # The values of those notes.
+        self.interrupted: dict[str, Interrupted] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
@@ -176,8 +200,9 @@ class History:
         elif step.kind == INTERRUPTION:
             interrupted = step.name.rpartition(SEPARATOR)[0]
             self.interruptions[interrupted] = step
-            if successor := json.loads(step.value or b'""'):
-                self.successors[interrupted] = successor
+            after, following, batch, timers = json.loads(step.value or b"")
+            marks = [TimerMark(*one) for one in timers]
+            self.interrupted[interrupted] = Interrupted(after, following, batch, marks)
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()
             self.winners[step.name] = kind, source

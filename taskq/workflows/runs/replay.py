@@ -38,6 +38,7 @@ from taskq.workflows.runs.history import (
     PATCHED,
     STEP,
     UNTYPED_STEP,
+    Interrupted,
     as_in_code,
 )
 from taskq.workflows.runs.values import Schema, problem_of
@@ -100,7 +101,7 @@ class RunSteps:
         # The errors of attempts whose retries have timers.
         self.failures: list[BaseException] = []
         # Of steps that the code has cancelled. They count only if it goes on.
-        self._interruptions: list[StepResult] = []
+        self._interruptions: list[tuple[StepResult, Interrupted | None]] = []
         self._interrupted: set[str] = set()
         self._has_new_children = False
 
@@ -189,7 +190,7 @@ class RunSteps:
     def check_way(self, name: str) -> None:
         """Before the new step `name` has effects: halts the run if an earlier one has taken another
         way here, whose steps may do the same work under other names."""
-        for step, following in self._history.successors.items():
+        for step, (_, following, _, _) in self._history.interrupted.items():
             is_missed = following in self._history.steps and following not in self.used
             if is_missed and step in self.used and step not in self._interrupted:
                 text = (
@@ -235,23 +236,24 @@ class RunSteps:
 
     # --- interruptions ----------------------------------------------------------------------------
 
-    def interrupt(self, name: str, duration_ms: int) -> None:
+    def interrupt(self, name: str, duration_ms: int, how: Interrupted) -> None:
         """The workflow's own code has cancelled a step. If the function then fails, the next run
         may make the step again."""
         if name not in self._interrupted:
             self._interrupted.add(name)
             note = name + INTERRUPTED_SUFFIX
-            self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms))
+            self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms), how)
 
-    def note_if_going_on(self, note: StepResult) -> None:
+    def note_if_going_on(self, note: StepResult, how: Interrupted | None = None) -> None:
         """Stores a note with the code's next new step or its suspension."""
-        self._interruptions.append(note)
+        self._interruptions.append((note, how))
 
     def keep_interruptions(self, following: str = "") -> None:
         """The code has gone on without these steps, perhaps with the step `following`. So must
         every later run."""
-        for note in self._interruptions:
-            self._run.exchange.store(note._replace(value=json.dumps(following).encode()))
+        for note, how in self._interruptions:
+            value = json.dumps(how and how._replace(following=following)).encode()
+            self._run.exchange.store(note._replace(value=value))
         self._interruptions.clear()
 
     # --- values -----------------------------------------------------------------------------------

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from enum import Enum, auto
+from itertools import islice
 from typing import Any, Protocol, TypeVar
 
 from taskq.client.current_run import current_workflow
@@ -192,6 +193,21 @@ class Run:
             self._raised_at.setdefault(names[0], len(self.steps.used))
         return error
 
+    @property
+    def error_count(self) -> int:
+        """How many stored errors the code has got."""
+        return len(self._raised_at)
+
+    @contextmanager
+    def called_earlier(self, error_count: int) -> Iterator[None]:
+        """For steps that the code has called at this `error_count`. They do not follow from later
+        errors, so they do not keep a redrive from repeating the steps of those."""
+        later = list(islice(reversed(self._raised_at), self.error_count - error_count))
+        step_count = self.step_count
+        yield
+        for name in later:
+            self._raised_at[name] += self.step_count - step_count
+
     def is_final(self, error: BaseException) -> bool:
         """Whether an exception, or one in a group, was marked by `final`."""
         return any(id(leaf) in self._final for leaf in leaves(error))
@@ -292,7 +308,7 @@ class Run:
             self.report = self.exchange.wait(cancelled=True)
         else:
             held = self._holders_of(error)
-            last = [one for one in held if one and self._raised_at[one[0]] == len(self.steps.used)]
+            last = [one for one in held if one and self._raised_at[one[0]] >= len(self.steps.used)]
             for name in dict.fromkeys(name for names in last for name in names):
                 self.exchange.pending.add_drop(name)
 

@@ -52,6 +52,8 @@ class Waitable:
     due_wall_ms = 0
     # Whether it waits for a signal, and for no child.
     is_listening = False
+    # Of the waits with one number, the lowest rank ends first. 0: in the order of their beginning.
+    rank = 0
 
     def is_covered(self, run: Run) -> bool:
         """Whether it is shielded if the caller begins it."""

@@ -1012,6 +1012,80 @@ def test_every_run_leaves_a_task_group_before_its_thread_ends(app, broker, effec
     assert effects == ["stopped: True", "refund"]
 
 
+@pytest.mark.parametrize("how", ["child", "gather"])
+@pytest.mark.parametrize("end", ["return", "cancel", "cancel and sleep"])
+def test_a_refund_that_waits_for_a_step_outlives_its_task(app, broker, effects, how, end):
+    refund = app.task(name="refund")(lambda: effects.append("refund"))
+    cancelled = []
+
+    @app.workflow(max_retries=0)
+    async def order():
+        is_undoing, is_late = asyncio.Event(), asyncio.Event()
+
+        async def pay():
+            try:
+                await asyncio.gather(
+                    taskq.step_async("pack", is_late.wait), taskq.step_async("label", fail_after, 0)
+                )
+            except taskq.StepFailed:
+                is_undoing.set()
+                if how == "child":
+                    await refund.submit_async()
+                else:
+                    await taskq.gather_async("refunds", [refund.spec()])
+
+        task = asyncio.create_task(pay())
+        await is_undoing.wait()
+        await taskq.step_async("deadline", int)
+        is_late.set()
+        if "cancel" in end:
+            cancelled.append(task.cancel())
+        if "sleep" in end:
+            await taskq.sleep_async("pause", 5)
+
+    handle = order.submit()
+    broker.run(app)
+    broker.advance(5)
+    broker.run(app)
+    assert (state_of(handle), effects) == ("COMPLETED", ["refund"])
+    assert all(cancelled)
+
+
+def test_a_redrive_repeats_a_step_that_failed_while_a_submit_waited(app, broker):
+    fallback, labels = app.task(name="fallback")(lambda: None), []
+
+    @app.workflow(max_retries=0)
+    async def order():
+        is_waiting, has_label = asyncio.Event(), asyncio.Event()
+
+        async def quote():
+            try:
+                await asyncio.gather(
+                    taskq.step_async("terms", has_label.wait),
+                    taskq.step_async("quote", fail_after, 0),
+                )
+            except taskq.StepFailed:
+                is_waiting.set()
+                await fallback.submit_async()
+
+        async def label():
+            await is_waiting.wait()
+            try:
+                await taskq.step_async("label", labels.pop)
+            finally:
+                has_label.set()
+
+        await asyncio.gather(quote(), label())
+
+    handle = order.submit()
+    broker.run(app)
+    assert state_of(handle) == "DEAD"
+    labels.append("label")
+    app.client.redrive([handle.id])
+    broker.run(app)
+    assert state_of(handle) == "COMPLETED"
+
+
 async def in_body(saga, other):
     async with asyncio.TaskGroup() as group:
         listener = group.create_task(other)

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 import taskq
-from taskq.workflows.coroutines import awaiting, stepping
+from taskq.workflows.coroutines import stepping
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -207,32 +207,33 @@ def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work,
     assert len(tried) <= 1  # on a busy machine it may not have begun
 
 
-def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch):
-    fired = []
-    monkeypatch.setattr(stepping, "fire", lambda *both: fired.append(awaiting.fire(*both)))
+@pytest.mark.parametrize("limit", [by_wait_for, by_timeout_of_group, by_wait, by_anyio])
+def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch, limit):
+    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 600)
+    lengths = iter([0.1, 600])
 
     @app.workflow
     async def order():
-        async with asyncio.timeout(600):
-            await by_wait_for(taskq.step_async("first", asyncio.sleep, 600), 0.1)
+        await limit(taskq.step_async("first", asyncio.sleep, 600), next(lengths))
         await go.wait_async()
 
-    monkeypatch.setattr(stepping, "POLL_SECS_MIN", 60)  # a busy machine begins the step late
     handle = order.submit()
     broker.run(app)
     go.send(handle, "now")
     broker.run(app)
-    assert (state_of(handle), len(fired)) == ("COMPLETED", 1)
+    assert state_of(handle) == "COMPLETED"
 
 
-@pytest.mark.parametrize("limit", [by_wait, by_anyio])
-def test_a_replay_ends_a_time_out_that_seems_not_to_have_passed(app, broker, monkeypatch, limit):
-    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 0.05)
-    monkeypatch.setattr(stepping, "_secs_of", lambda _: 0)
+def test_a_replay_ends_a_time_out_that_cancelled_a_step_later(app, broker, monkeypatch):
+    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 0.1)
+    lengths = iter([0.1, 600])
 
     @app.workflow
     async def order():
-        await limit(taskq.step_async("first", asyncio.sleep, 600), 0.4)
+        first = asyncio.create_task(taskq.step_async("first", asyncio.sleep, 600))
+        await asyncio.wait([first], timeout=next(lengths))
+        await taskq.step_async("report", int)
+        first.cancel()
         await go.wait_async()
 
     handle = order.submit()

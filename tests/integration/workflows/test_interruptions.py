@@ -1,0 +1,337 @@
+"""Steps that the workflow's own code cancels: undos wait for them (W1), and replays agree (W4)."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from contextlib import nullcontext
+from contextvars import copy_context
+from functools import partial
+
+import anyio
+import pytest
+
+import taskq
+from taskq.workflows.coroutines.branches import current_branch
+from tests.integration.workflows.conftest import state_of
+
+
+class Bank:
+    """Its charge runs in a thread, and ends a moment after `answer` is set."""
+
+    def __init__(self, app):
+        self.effects, self.answer = [], threading.Event()
+        self.child = app.task(name="refund")(lambda: self.effects.append("refund"))
+
+    def _charge(self, begun=int):
+        begun()
+        self.answer.wait(10)
+        time.sleep(0.05)
+        self.effects.append("charge")
+
+    async def charge(self):
+        await taskq.step_async("charge", self._charge)
+
+    async def charge_in_vain(self):
+        """Times out as soon as the charge has begun."""
+        loop = asyncio.get_running_loop()
+        async with asyncio.timeout(60) as limit:
+
+            def expire():
+                limit.reschedule(loop.time() + 0.05)
+
+            begun = partial(loop.call_soon_threadsafe, expire, context=copy_context())
+            await taskq.step_async("charge", self._charge, begun)
+
+    async def refund(self, how="step"):
+        if how == "child":
+            await self.child.submit_async()
+        else:
+            await taskq.step_async("refund", self.effects.append, "refund")
+
+
+@pytest.fixture
+def bank(app):
+    return Bank(app)
+
+
+@pytest.fixture
+def play(app, broker):
+    """Runs a function as a workflow, replays it, and returns the last state."""
+
+    def play(function):
+        @app.workflow(max_retries=0)
+        async def order():
+            await function()
+            await taskq.sleep_async("pause", 5)
+
+        handle = order.submit()
+        broker.run(app)
+        broker.advance(5)
+        broker.run(app)
+        return state_of(handle)
+
+    return play
+
+
+@pytest.mark.parametrize("undo", ["step", "child", None])
+def test_a_replay_has_the_time_out_before_a_later_result(bank, play, undo):
+    seen = []
+
+    async def order():
+        is_late = asyncio.Event()
+
+        async def pay():
+            try:
+                await bank.charge_in_vain()
+            except TimeoutError:
+                seen.append("time-out")
+                is_late.set()
+                if undo:
+                    await bank.refund(undo)
+
+        async def pack():
+            await taskq.step_async("pack", is_late.wait)
+            seen.append("packed")
+            bank.answer.set()
+
+        await asyncio.gather(pack(), pay())
+
+    assert play(order) == "COMPLETED"
+    assert seen == ["time-out", "packed"] * 2
+
+
+@pytest.mark.parametrize("join", [lambda one: one, asyncio.gather, asyncio.create_task])
+@pytest.mark.parametrize("how", ["step", "child"])
+def test_an_undo_waits_for_a_step_that_was_just_cancelled(bank, play, how, join):
+    async def order():
+        charge = asyncio.create_task(bank.charge())
+        await asyncio.create_task(taskq.step_async("check", asyncio.sleep, 0.01))
+        charge.cancel()
+        with taskq.shield():
+            bank.answer.set()
+            await join(bank.refund(how))
+            if how == "child":  # it runs only after this run
+                seen.append(list(bank.effects))
+
+    seen = []
+    assert (play(order), bank.effects) == ("COMPLETED", ["charge", "refund"])
+    assert all("charge" in one for one in seen)
+
+
+@pytest.mark.parametrize("is_shielded", [True, False])
+def test_a_waiting_step_that_is_cancelled_is_reported(bank, play, is_shielded, caplog):
+    async def order():
+        is_late = asyncio.Event()
+
+        async def pay():
+            try:
+                await bank.charge_in_vain()
+            except TimeoutError:
+                is_late.set()
+                with taskq.shield() if is_shielded else nullcontext():
+                    await bank.refund()
+                bank.effects.append("went on")
+
+        loser = asyncio.create_task(pay())
+        await taskq.step_async("other bank", is_late.wait)
+        await taskq.step_async("mail", int)
+        loser.cancel()
+        bank.answer.set()
+        await asyncio.wait([loser])
+
+    assert (play(order), bank.effects) == ("COMPLETED", ["charge"])
+    assert caplog.text.count("has cancelled its step 'refund' before it began") == 1
+
+
+def test_a_cancel_drops_a_fallback_that_waits(app, broker, bank):
+    @app.workflow
+    async def order():
+        is_late = asyncio.Event()
+
+        async def pay():
+            try:
+                await bank.charge_in_vain()
+            except TimeoutError:
+                is_late.set()
+                await bank.child.submit_async()
+
+        async def withdraw():
+            await is_late.wait()
+            await taskq.step_async("withdraw", lambda: bool(handle.cancel()))
+            try:
+                await taskq.sleep_async("wait", 600)
+            finally:
+                bank.answer.set()
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                group.create_task(pay())
+                group.create_task(withdraw())
+        except* taskq.CancelRequested:
+            await taskq.sleep_async("pause", 5)
+            raise
+
+    handle = order.submit()
+    broker.run(app)
+    broker.advance(5)
+    broker.run(app)
+    assert (state_of(handle), bank.effects) == ("CANCELLED", ["charge"])
+
+
+def test_a_time_out_gets_back_what_the_undo_has_waited(bank, play):
+    extensions = []
+
+    async def order():
+        try:
+            await bank.charge_in_vain()
+        except TimeoutError:
+            async with asyncio.timeout(60) as limit:
+                asyncio.get_running_loop().call_soon(bank.answer.set)
+                await bank.refund("child")
+                extensions.extend(one.when - limit.when() for one in current_branch.get().timers())
+
+    assert play(order) == "COMPLETED"
+    assert extensions[0] >= 0.05
+
+
+def hang(name):
+    return taskq.step_async(name, asyncio.sleep, 600)
+
+
+async def within_timeout(awaitable, secs):
+    async with asyncio.timeout(secs):
+        await awaitable
+
+
+async def within_scope(awaitable, secs):
+    with anyio.fail_after(secs):
+        await awaitable
+
+
+LIMITS = [asyncio.wait_for, within_timeout, within_scope]
+
+
+@pytest.fixture
+def runs(play):
+    """Plays a function that appends to a list. Returns the list, which the replay must repeat."""
+
+    def runs(function):
+        seen = []
+
+        async def order():
+            seen.append([])
+            await function(seen[-1])
+
+        assert play(order) == "COMPLETED"
+        first, second = seen
+        assert first == second
+        return first
+
+    return runs
+
+
+@pytest.mark.parametrize("inner", LIMITS)
+@pytest.mark.parametrize("outer", LIMITS)
+@pytest.mark.parametrize("total", [0.125, 0.15])
+def test_a_replay_ends_the_same_one_of_nested_time_outs(runs, outer, inner, total):
+    scales = iter([1, 1000])  # the clock ends none in the replay
+
+    async def ask(seen, secs):
+        for number in range(9):
+            try:
+                await inner(hang(f"ask {number}"), secs)
+            except TimeoutError:
+                seen.append(number)
+
+    async def order(seen):
+        scale = next(scales)
+        try:
+            await outer(ask(seen, 0.05 * scale), total * scale)
+        except TimeoutError:
+            seen.append("total")
+
+    assert runs(order)[-1] == "total"
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_time_outs_that_ended_together_do_so_in_a_replay(runs, limit):
+    async def book(seen, name):
+        try:
+            await limit(hang(name), 0.05)
+        except TimeoutError:
+            seen.append(name)
+            raise
+
+    async def order(seen):
+        try:
+            async with asyncio.TaskGroup() as group:
+                for name in "ABC":
+                    group.create_task(book(seen, name))
+                asyncio.get_running_loop().call_soon(time.sleep, 0.05)  # then all are due
+        except* TimeoutError:
+            seen.append("undo")
+
+    assert runs(order) == [*"ABC", "undo"]
+
+
+@pytest.mark.parametrize(("total", "own"), [(None, 300), (200, 0.05)])
+def test_a_deploy_may_change_a_time_out_or_add_one(runs, total, own):
+    limits = [(None, 0.05), (total, own)]
+
+    async def order(seen):
+        outer, inner = limits.pop(0)
+        async with asyncio.timeout(outer):
+            try:
+                await asyncio.wait_for(hang("ask"), inner)
+            except TimeoutError:
+                seen.append("late")
+
+    assert runs(order) == ["late"]
+
+
+def test_a_replay_waits_for_a_sleep_that_has_cancelled_a_step(runs, monkeypatch):
+    monkeypatch.setattr("taskq.workflows.coroutines.stepping.POLL_SECS_MAX", 0.1)
+
+    async def work():
+        await taskq.step_async("prepare", asyncio.sleep, 0.3)
+        await hang("ask")
+
+    async def order(seen):
+        task, deadline = asyncio.create_task(work()), asyncio.create_task(asyncio.sleep(0.4))
+        await asyncio.wait([task, deadline], return_when=asyncio.FIRST_COMPLETED)
+        seen.append(task.cancel())
+
+    assert runs(order) == [True]
+
+
+def test_an_error_that_overtakes_the_cancel_and_its_handler_kills(app, broker):
+    @app.workflow(max_retries=0)
+    async def order():
+        is_cancelled = asyncio.Event()
+
+        async def refund():
+            await asyncio.to_thread(handle.cancel)
+            await is_cancelled.wait()
+
+        async def pay():
+            with taskq.shield():
+                await taskq.step_async("refund", refund)
+            raise TimeoutError
+
+        async def listen():
+            try:
+                await taskq.sleep_async("wait", 600)
+            finally:
+                is_cancelled.set()
+
+        try:
+            await asyncio.gather(pay(), listen())
+        except taskq.CancelRequested:
+            await taskq.step_async("release", int)
+            raise
+
+    handle = order.submit()
+    broker.run(app)
+    assert state_of(handle) == "DEAD"
