@@ -1,4 +1,4 @@
-"""A branch: one asyncio task of a workflow's run. And the waits that only branches have.
+"""A branch: one asyncio task of a workflow's run. And the two waits that only branches have.
 
 The function of the workflow runs in the *main* branch. Each task that a branch creates is a further
 one, and that branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees each time
@@ -218,20 +218,6 @@ class InOrder(Waitable):
 
     def number(self, run: Run) -> int:
         return self._number
-
-
-class Interruption(InOrder):
-    """A branch waits for the place between two results at which its step was once interrupted."""
-
-    __slots__ = ("rank",)
-
-    def __init__(self, run: Run, name: str) -> None:
-        super().__init__(name, run.history.interrupted[name].after + 1)
-        self.rank = run.history.interruptions[name].made - LAST
-
-    def end(self, run: Run, number: int) -> None:
-        """Its number is that of the next result."""
-        super().end(run, 0)
 
 
 class Until(InOrder):

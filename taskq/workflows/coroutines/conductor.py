@@ -150,8 +150,8 @@ class Conductor:
         self._unwound = asyncio.Event()
 
         # The numbers of the stored interruptions that the code has yet to repeat; see
-        # `stepping.py`. Later results are held back until it has.
-        self.awaited_interruptions: set[int] = set()
+        # `interruptions.py`. Later results are held back until it has.
+        self.awaited_interruptions: list[int] = []
 
         self.undoing, self.pauses, self.timers = Undoing(self), Pauses(self), Timers(self)
         self._lookout = Lookout(self)
@@ -380,6 +380,8 @@ class Conductor:
     def _decide(self) -> None:
         """The branches have settled, and some of them wait."""
         run = self.run
+        if self.timers.is_time_out_due:
+            return
         if run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
         elif not (self._end_untils() or self._hand_out() or self._block()):
@@ -524,6 +526,7 @@ class Conductor:
         if not self._unwound.is_set():
             self._unwound.set()
             self._lookout.stop()
+            self.timers.stop()
             for task, branch in self.branches.items():
                 if branch.has_begun:
                     task.cancel()

@@ -3,10 +3,6 @@
 A step waits for the conductor twice: before each attempt, until all stored results are handed out,
 and after the last one, until its own result is the next in order. In between its function runs side
 by side with those of other branches.
-
-The workflow's own code may *interrupt* a step by cancelling it, as `asyncio.wait_for` does. The
-step may have ended later, and its fallback may have run. So a replay neither runs it nor gives its
-result: it waits until the code cancels it once more.
 """
 
 from __future__ import annotations
@@ -18,16 +14,15 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any
 
 from taskq.functions.hooks.around import CallOutcome, capture, is_coroutine
 from taskq.functions.hooks.django import close_connections
 from taskq.functions.interruption import SoftTimeout, ThreadInterruption, await_within, call_within
 from taskq.messages.steps import Step
-from taskq.workflows.coroutines.awaiting import is_of_sleep
-from taskq.workflows.coroutines.branches import InOrder, Interruption, Stepping, current_branch
+from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branch
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
-from taskq.workflows.coroutines.lookout import POLL_SECS_MAX
+from taskq.workflows.coroutines.interruptions import repeat_interruption
 from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP, Interrupted
@@ -59,7 +54,7 @@ async def step_in_branch(
         else:
             branch.stepping = Stepping.BEGUN
             if stored is None or interruption is not None:
-                await _repeat_interruption(conductor, name)
+                await repeat_interruption(conductor, name)
             await conductor.wait(InOrder(name, stored.number))
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
@@ -193,40 +188,3 @@ def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[Call
 
     timer = conductor.loop.call_later(undoing.wait_secs(), end, context=Context())
     ended.add_done_callback(end)
-
-
-# --- replaying an interruption --------------------------------------------------------------------
-
-
-async def _repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
-    """An earlier run has cancelled a step, and gone on without it. So does this one: at the same
-    point, or by the same time-out, whose timer need not wait for its time."""
-    run, timers, branch = conductor.run, conductor.timers, current_branch.get()
-    note, stored = run.history.interruptions[name], run.history.interrupted[name]
-    with timers.expecting(branch, stored):
-        await conductor.wait(place := Interruption(run, name))
-        timers.repeat(stored)
-    conductor.awaited_interruptions.add(number := place.number(run))
-    try:
-        with conductor.working():
-            await _sleep((note.ended_wall_ms - note.made_wall_ms) / 1000)
-            # The note does not name a timer that led to the cancel by way of other work.
-            if sleeps := [one.when for one in timers.pending() if is_of_sleep(one.call)]:
-                await _sleep(max(sleeps) - conductor.loop.time())
-            if around := branch.timers():
-                timers.fire([min(around, key=lambda one: one.when)])
-                await _sleep(0)
-    finally:
-        conductor.awaited_interruptions.remove(number)
-    error = TimeoutError(f"step {name!r} was interrupted in an earlier run")
-    raise run.final(error, (note.name,))
-
-
-async def _sleep(secs: float) -> None:
-    """Sleeps a little longer than that, with a timer that belongs to no branch."""
-    loop, over = asyncio.get_running_loop(), asyncio.Event()
-    timer = loop.call_later(secs + POLL_SECS_MAX, over.set, context=Context())
-    try:
-        await over.wait()
-    finally:
-        timer.cancel()

@@ -1,7 +1,8 @@
 """The timers that a workflow's code sets on the event loop, as `asyncio.wait_for` does.
 
 Steps take no time in a replay, so the clock cannot tell which time-out once interrupted a step. The
-note of the interruption names those timers instead, and the replay fires them at once.
+note of the interruption names those timers instead, and the replay fires them at once. Timers that
+were set no later lose the time that this skips, because they may end a wait that leaves no note.
 
 Timers that are due at nearly the same time fire together, as a *batch*. What follows from one batch
 has happened before the next one fires, in the first run as in a replay.
@@ -11,15 +12,16 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from taskq.workflows.coroutines.awaiting import expire
-from taskq.workflows.runs.history import Interrupted, TimerMark
+from taskq.workflows.coroutines.awaiting import expire, is_awaited, is_gathered, is_of_sleep
+from taskq.workflows.runs.history import LAST, Interrupted, TimerMark
 
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.branches import Branch
@@ -31,6 +33,8 @@ _BATCH_SECS = 0.002
 _ROUNDS_BETWEEN = 24
 # Two timers count as equally long if they differ by no more.
 _TOLERANCE_MS = 20
+# How many timers of other branches a note names. One may be that of a watchdog.
+_OTHERS_MAX = 4
 
 
 @dataclass(eq=False)
@@ -38,8 +42,10 @@ class Timer:
     """Stands between the loop and the callback of a timer."""
 
     branch: Branch
-    # It may become later than the time of its handle; see `Undoing`.
+    # A replay may move it before the time of its handle, and `Undoing` behind that.
     when: float
+    # The last result and the last batch before it was set. No time passes within one epoch.
+    epoch: tuple[int, int]
     mark: TimerMark
     call: partial[Any]
     context: Context
@@ -73,11 +79,16 @@ class Timers:
         # Those that wait for the next batch, and whether that is scheduled.
         self._due: list[Timer] = []
         self._is_scheduled = False
+        # How many timers have fired, and how many had before the last batch.
+        self.fired_count = self._count_before = 0
         # When the last batch fired, by `Undoing.clock`, and its timers.
         self._batch = 0
         self._fired: defaultdict[Branch, list[TimerMark]] = defaultdict(list)
         # The branches that replay an interruption, by its position and its batch.
         self._expected: defaultdict[Any, dict[Branch, Interrupted]] = defaultdict(dict)
+        # The timers that have lost time, and what rings them.
+        self._early: set[Timer] = set()
+        self._alarm: asyncio.TimerHandle | None = None
 
     def add(
         self, branch: Branch, when: float, call: partial[Any], context: Context
@@ -87,7 +98,7 @@ class Timers:
         others = [one for one in branch.own_timers if one.is_pending]
         length_ms = round(min(max(when - loop.time(), 0), 2**31) * 1000)
         mark = TimerMark(0, length_ms, len(list(branch.line())), len(others))
-        timer = Timer(branch, when, mark, call, context)
+        timer = Timer(branch, when, (self._conductor.position, self._batch), mark, call, context)
         timer.handle = loop.call_at(when, self._ring, timer, when, context=Context())
         branch.own_timers = [*others, timer]
         return timer.handle
@@ -97,7 +108,24 @@ class Timers:
         branches = self._conductor.branches.values()
         return [one for branch in branches for one in branch.own_timers if one.is_pending]
 
+    def limits_of(self, branch: Branch) -> list[Timer]:
+        """The time-outs around a branch, and the sleeps that race it."""
+        line = set(branch.line())
+
+        def is_limit(timer: Timer) -> bool:
+            owner = timer.branch
+            if not is_of_sleep(timer.call):
+                return owner in line
+            return owner.maker in line and is_awaited(owner.task) and not is_gathered(owner.task)
+
+        return list(filter(is_limit, self.pending()))
+
     # --- by the clock -----------------------------------------------------------------------------
+
+    @property
+    def is_time_out_due(self) -> bool:
+        """Whether one is about to fire. No result may be on its way to the code then."""
+        return not all(is_of_sleep(one.call) for one in self._due)
 
     def _ring(self, timer: Timer, when: float) -> None:
         loop = self._conductor.loop
@@ -113,7 +141,9 @@ class Timers:
         if rounds_left:
             self._conductor.loop.call_soon(self._fire_due, rounds_left - 1)
             return
-        due, self._due = [one for one in self._due if one.is_pending], []
+        if self.is_time_out_due and not self._conductor.run.is_halted:
+            self._conductor.poke()
+        due, self._due = [one for one in dict.fromkeys(self._due) if one.is_pending], []
         self._is_scheduled = bool(due)
         if due:
             self.fire(due)
@@ -124,6 +154,7 @@ class Timers:
         conductor = self._conductor
         self.forget()
         self._batch = next(conductor.undoing.clock)
+        self._count_before, self.fired_count = self.fired_count, self.fired_count + len(batch)
         for order, timer in enumerate(batch):
             self._fired[timer.branch].append(timer.mark._replace(order=order))
             conductor.loop.call_soon(timer.fire, context=timer.context)
@@ -136,9 +167,13 @@ class Timers:
 
     def cause_for(self, branch: Branch) -> Interrupted | None:
         """The step of a branch is being cancelled. Returns the timers that may have done that."""
-        marks = [mark for one in branch.line() for mark in self._fired.get(one, ())]
-        is_cause = marks and branch.called_at < self._batch
-        return Interrupted(batch=self._batch, timers=marks) if is_cause else None
+        if not self._fired or self._batch < branch.called_at:
+            return None
+        line = list(branch.line())
+        marks = [mark for one in line for mark in self._fired.get(one, ())]
+        others = (mark for one in self._fired if one not in line for mark in self._fired[one])
+        few = list(islice(others, _OTHERS_MAX))
+        return Interrupted(0, "", self._batch, self._count_before, marks, few)
 
     # --- in a replay ------------------------------------------------------------------------------
 
@@ -154,10 +189,63 @@ class Timers:
 
     def repeat(self, stored: Interrupted) -> None:
         """Fires the batch of an interruption, unless that was done for another one."""
-        found: dict[int, Timer] = {}
-        for branch, other in self._expected.pop((stored.after, stored.batch), {}).items():
-            for mark in other.timers:
+        expected = self._expected.pop((stored.after, stored.batch), {})
+        if not (expected and stored.batch):
+            return
+        found: dict[TimerMark, Timer] = {}
+        for branch, note in expected.items():
+            for mark in note.timers:
                 if alike := [one for one in branch.timers() if any(one.likeness(mark))]:
-                    found[mark.order] = max(alike, key=lambda one: one.likeness(mark))
-        if found:
-            self.fire([found[order] for order in sorted(found)])
+                    found[mark] = max(alike, key=lambda one: one.likeness(mark))
+        free = self._free(self.pending(), expected)
+        for mark in sorted({mark for note in expected.values() for mark in note.others} - {*found}):
+            if timer := next((one for one in free if all(one.likeness(mark))), None):
+                found[mark] = timer
+                free.remove(timer)
+        for mark, timer in found.items():
+            self._skip_to(timer, mark.length_ms)
+        # Equal limits end together, also those of calls that still wait for a semaphore.
+        by_epoch = {one.epoch: one.mark for one in found.values()}
+        others = [
+            one for one in free if one.epoch in by_epoch and all(one.likeness(by_epoch[one.epoch]))
+        ]
+        self.fire([*(found[mark] for mark in sorted(found)), *others])
+        self._set_alarm()
+
+    def _free(self, timers: Iterable[Timer], replaying: Iterable[Branch] = ()) -> list[Timer]:
+        """Those that are around no step whose end is stored, the next first."""
+        conductor, bound = self._conductor, list(replaying)
+        for branch in conductor.branches.values():
+            waitable = conductor.waitable_of(branch) if branch.step else None
+            if waitable and 0 < waitable.number(conductor.run) < LAST:
+                bound.append(branch)
+        around = {one for branch in bound for one in branch.line()}
+        return sorted((one for one in timers if one.branch not in around), key=lambda one: one.when)
+
+    def _skip_to(self, timer: Timer, age_ms: int) -> None:
+        """Skips the time until a timer is so old. Nothing follows from that for younger ones."""
+        secs = timer.when - self._conductor.loop.time() + (age_ms - timer.mark.length_ms) / 1000
+        if secs > 0:
+            for one in self.pending():
+                if one.epoch <= timer.epoch:
+                    one.when -= secs + _BATCH_SECS
+                    self._early.add(one)
+
+    def _set_alarm(self) -> None:
+        self.stop()
+        loop, self._early = self._conductor.loop, {one for one in self._early if one.is_pending}
+        if self._early:
+            when = max(min(one.when for one in self._early), loop.time() + _BATCH_SECS)
+            self._alarm = loop.call_at(when, self._ring_early, context=Context())
+
+    def _ring_early(self) -> None:
+        now = self._conductor.loop.time()
+        for timer in self._free(one for one in self._early if one.when <= now):
+            self._early.remove(timer)
+            self._ring(timer, now)
+        self._set_alarm()
+
+    def stop(self) -> None:
+        """Cancels the alarm, which would keep the run in memory."""
+        if self._alarm is not None:
+            self._alarm.cancel()

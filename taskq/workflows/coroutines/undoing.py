@@ -34,7 +34,6 @@ from taskq.workflows.coroutines.awaiting import (
     is_gathered,
     is_in_group,
     is_made_by_gather,
-    is_of_sleep,
     watch_exception,
 )
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -194,9 +193,11 @@ class Undoing:
             if self._is_awaited(branch) and branch.step not in undos
             if any(one.maker in handlers and self._is_interrupted(one) for one in branch.line())
         ]
+        if not (steps or cancelled):
+            return False
         # A time-out around the undo lends at most half of its time, and gets that back.
         loop = self._conductor.loop
-        left = {one: one.when - loop.time() for one in undo.timers() if not is_of_sleep(one.call)}
+        left = {one: one.when - loop.time() for one in self._conductor.timers.limits_of(undo)}
         secs = min([self.wait_secs(), *(one / 2 for one in left.values())])
         limit = run.host.clock() + secs
 

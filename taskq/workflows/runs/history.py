@@ -110,9 +110,12 @@ class Interrupted(NamedTuple):
     after: int = 0
     # The new step with which it went on, if that is known.
     following: str = ""
-    # The timers around the step that had just fired, and their batch.
+    # The batch of timers that had just fired, and how many timers had before it.
     batch: int = 0
+    fired_count: int = 0
+    # Those of the batch that were around the step, and a few of the others.
     timers: Sequence[TimerMark] = ()
+    others: Sequence[TimerMark] = ()
 
 
 class History:
@@ -200,9 +203,9 @@ class History:
         elif step.kind == INTERRUPTION:
             interrupted = step.name.rpartition(SEPARATOR)[0]
             self.interruptions[interrupted] = step
-            after, following, batch, timers = json.loads(step.value or b"")
-            marks = [TimerMark(*one) for one in timers]
-            self.interrupted[interrupted] = Interrupted(after, following, batch, marks)
+            *fields, timers, others = json.loads(step.value or b"")
+            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others)]
+            self.interrupted[interrupted] = Interrupted(*fields)
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()
             self.winners[step.name] = kind, source

@@ -190,7 +190,7 @@ class RunSteps:
     def check_way(self, name: str) -> None:
         """Before the new step `name` has effects: halts the run if an earlier one has taken another
         way here, whose steps may do the same work under other names."""
-        for step, (_, following, _, _) in self._history.interrupted.items():
+        for step, (_, following, *_) in self._history.interrupted.items():
             is_missed = following in self._history.steps and following not in self.used
             if is_missed and step in self.used and step not in self._interrupted:
                 text = (

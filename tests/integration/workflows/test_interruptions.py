@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from functools import partial
 
@@ -13,6 +13,7 @@ import anyio
 import pytest
 
 import taskq
+from taskq.workflows.coroutines import interruptions
 from taskq.workflows.coroutines.branches import current_branch
 from tests.integration.workflows.conftest import state_of
 
@@ -196,6 +197,22 @@ def test_a_time_out_gets_back_what_the_undo_has_waited(bank, play):
     assert extensions[0] >= 0.05
 
 
+def test_a_fallback_does_not_wait_until_a_racing_sleep_ends(bank, play):
+    async def pay():
+        try:
+            await bank.charge_in_vain()
+        except TimeoutError:
+            await bank.refund("child")
+
+    async def order():
+        tasks = [asyncio.create_task(one) for one in (pay(), asyncio.sleep(2))]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        bank.answer.set()
+        assert [one.cancel() for one in tasks] == [False, True]
+
+    assert play(order) == "COMPLETED"
+
+
 def hang(name):
     return taskq.step_async(name, asyncio.sleep, 600)
 
@@ -291,19 +308,91 @@ def test_a_deploy_may_change_a_time_out_or_add_one(runs, total, own):
     assert runs(order) == ["late"]
 
 
-def test_a_replay_waits_for_a_sleep_that_has_cancelled_a_step(runs, monkeypatch):
-    monkeypatch.setattr("taskq.workflows.coroutines.stepping.POLL_SECS_MAX", 0.1)
+@pytest.mark.parametrize("is_reported", [False, True])
+def test_a_replay_ends_the_sleep_that_has_cancelled_a_step(runs, monkeypatch, is_reported):
+    monkeypatch.setattr(interruptions, "POLL_SECS_MAX", 0.1)
 
-    async def work():
+    async def work(seen):
         await taskq.step_async("prepare", asyncio.sleep, 0.3)
-        await hang("ask")
+        try:
+            await asyncio.wait_for(hang("ask"), 600 if is_reported else 0.3)
+        except TimeoutError:
+            seen.append("its own limit")
 
     async def order(seen):
-        task, deadline = asyncio.create_task(work()), asyncio.create_task(asyncio.sleep(0.4))
+        task, deadline = asyncio.create_task(work(seen)), asyncio.create_task(asyncio.sleep(0.4))
         await asyncio.wait([task, deadline], return_when=asyncio.FIRST_COMPLETED)
+        if is_reported:
+            await taskq.step_async("report", int)
         seen.append(task.cancel())
 
-    assert runs(order) == [True]
+    assert runs(order)[-1] is True
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_a_total_limit_loses_the_time_that_a_replay_skips(runs, limit):
+    async def ask(seen):
+        with suppress(TimeoutError):
+            await asyncio.wait_for(hang("ask"), 0.4)
+        await asyncio.sleep(0.4)
+        seen.append("again")
+
+    async def order(seen):
+        with suppress(TimeoutError):
+            await limit(ask(seen), 0.45)
+
+    assert runs(order) == []
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_a_replayed_time_out_waits_for_branches_that_sleep(runs, limit):
+    async def book(seen):
+        await asyncio.sleep(0.03)
+        await taskq.step_async("book", int)
+        await asyncio.sleep(0.03)
+        seen.append("booked")
+
+    async def order(seen):
+        with suppress(TimeoutError):
+            await limit(asyncio.gather(hang("ask"), book(seen)), 0.8)
+
+    assert runs(order) == ["booked"]
+
+
+def test_a_later_limit_keeps_its_time_in_a_replay(runs):
+    async def pack(seen):
+        await taskq.step_async("fetch", asyncio.sleep, 0.4)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.sleep(0.1), 0.45)
+            seen.append("packed")
+
+    async def order(seen):
+        ask = asyncio.wait_for(hang("ask"), 0.45)
+        await asyncio.gather(ask, pack(seen), return_exceptions=True)
+
+    assert runs(order) == ["packed"]
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+def test_calls_that_timed_out_at_a_semaphore_do_not_begin_in_a_replay(runs, limit):
+    begun, counts = [], []
+
+    async def ask():
+        begun.append(None)
+        await asyncio.sleep(600)
+
+    async def fetch(room, number):
+        async with room:
+            await taskq.step_async(f"ask {number}", ask)
+
+    async def order(seen):
+        room = asyncio.Semaphore(2)
+        calls = [limit(fetch(room, number), 0.1) for number in range(12)]
+        seen += map(type, await asyncio.gather(*calls, return_exceptions=True))
+        counts.append(len(begun))
+
+    assert runs(order) == [TimeoutError] * 12
+    assert counts[0] == counts[1]
 
 
 def test_an_error_that_overtakes_the_cancel_and_its_handler_kills(app, broker):

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 import taskq
-from taskq.workflows.coroutines import stepping
+from taskq.workflows.coroutines import interruptions
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 
 go = taskq.Signal("go", str)
@@ -209,7 +209,7 @@ def test_a_step_that_the_code_has_cancelled_stays_interrupted(app, broker, work,
 
 @pytest.mark.parametrize("limit", [by_wait_for, by_timeout_of_group, by_wait, by_anyio])
 def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch, limit):
-    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 600)
+    monkeypatch.setattr(interruptions, "POLL_SECS_MAX", 600)
     lengths = iter([0.1, 600])
 
     @app.workflow
@@ -225,7 +225,7 @@ def test_a_replay_does_not_wait_for_the_time_out_again(app, broker, monkeypatch,
 
 
 def test_a_replay_ends_a_time_out_that_cancelled_a_step_later(app, broker, monkeypatch):
-    monkeypatch.setattr(stepping, "POLL_SECS_MAX", 0.1)
+    monkeypatch.setattr(interruptions, "POLL_SECS_MAX", 0.1)
     lengths = iter([0.1, 600])
 
     @app.workflow
