@@ -17,10 +17,16 @@ from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import islice, product
 from typing import TYPE_CHECKING, Any
 
-from taskq.workflows.coroutines.awaiting import expire, is_awaited, is_gathered, is_of_sleep
+from taskq.workflows.coroutines.awaiting import (
+    chain_of,
+    expire,
+    is_awaited,
+    is_gathered,
+    is_of_sleep,
+)
 from taskq.workflows.runs.history import LAST, Interrupted, TimerMark
 
 if TYPE_CHECKING:
@@ -35,6 +41,8 @@ _ROUNDS_BETWEEN = 24
 _TOLERANCE_MS = 20
 # How many timers of other branches a note names. One may be that of a watchdog.
 _OTHERS_MAX = 4
+# Stands for any longer time, even an infinite one.
+_SECS_MAX = 2**31
 
 
 @dataclass(eq=False)
@@ -46,6 +54,8 @@ class Timer:
     when: float
     # The last result and the last batch before it was set. No time passes within one epoch.
     epoch: tuple[int, int]
+    # When it was set, by a clock that includes the skipped time.
+    set_at: float
     mark: TimerMark
     call: partial[Any]
     context: Context
@@ -57,6 +67,10 @@ class Timer:
     def is_pending(self) -> bool:
         """Whether it has neither fired nor been cancelled."""
         return not (self.has_fired or self.handle.cancelled())
+
+    def age_ms(self, now: float) -> int:
+        """How much of its time has passed."""
+        return self.mark.length_ms - round(min(max(self.when - now, -_SECS_MAX), _SECS_MAX) * 1000)
 
     def likeness(self, mark: TimerMark) -> tuple[bool, bool]:
         """Whether it has the length of a timer of an earlier run, and its place. One of them is
@@ -86,7 +100,8 @@ class Timers:
         self._fired: defaultdict[Branch, list[TimerMark]] = defaultdict(list)
         # The branches that replay an interruption, by its position and its batch.
         self._expected: defaultdict[Any, dict[Branch, Interrupted]] = defaultdict(dict)
-        # The timers that have lost time, and what rings them.
+        # The time that was skipped, the timers that have lost some, and what rings them.
+        self._skipped_secs = 0.0
         self._early: set[Timer] = set()
         self._alarm: asyncio.TimerHandle | None = None
 
@@ -96,9 +111,10 @@ class Timers:
         """Does what `loop.call_at` does."""
         loop = self._conductor.loop
         others = [one for one in branch.own_timers if one.is_pending]
-        length_ms = round(min(max(when - loop.time(), 0), 2**31) * 1000)
-        mark = TimerMark(0, length_ms, len(list(branch.line())), len(others))
-        timer = Timer(branch, when, (self._conductor.position, self._batch), mark, call, context)
+        length_ms = round(min(max(when - loop.time(), 0), _SECS_MAX) * 1000)
+        mark = TimerMark(0, length_ms, len(list(branch.line())), len(others), length_ms)
+        epoch = self._conductor.position, self._batch
+        timer = Timer(branch, when, epoch, loop.time() + self._skipped_secs, mark, call, context)
         timer.handle = loop.call_at(when, self._ring, timer, when, context=Context())
         branch.own_timers = [*others, timer]
         return timer.handle
@@ -109,14 +125,15 @@ class Timers:
         return [one for branch in branches for one in branch.own_timers if one.is_pending]
 
     def limits_of(self, branch: Branch) -> list[Timer]:
-        """The time-outs around a branch, and the sleeps that race it."""
+        """The time-outs around a branch, and the tasks of `asyncio.sleep` that race it."""
         line = set(branch.line())
 
         def is_limit(timer: Timer) -> bool:
             owner = timer.branch
             if not is_of_sleep(timer.call):
                 return owner in line
-            return owner.maker in line and is_awaited(owner.task) and not is_gathered(owner.task)
+            is_race = owner.maker in line and is_awaited(owner.task) and not is_gathered(owner.task)
+            return is_race and len(chain_of(owner.coroutine)) == 1
 
         return list(filter(is_limit, self.pending()))
 
@@ -173,7 +190,9 @@ class Timers:
         marks = [mark for one in line for mark in self._fired.get(one, ())]
         others = (mark for one in self._fired if one not in line for mark in self._fired[one])
         few = list(islice(others, _OTHERS_MAX))
-        return Interrupted(0, "", self._batch, self._count_before, marks, few)
+        now = self._conductor.loop.time()
+        running = [one.mark._replace(age_ms=one.age_ms(now)) for one in branch.timers()]
+        return Interrupted(0, "", self._batch, self._count_before, marks, few, running)
 
     # --- in a replay ------------------------------------------------------------------------------
 
@@ -203,7 +222,9 @@ class Timers:
                 found[mark] = timer
                 free.remove(timer)
         for mark, timer in found.items():
-            self._skip_to(timer, mark.length_ms)
+            self._skip_to(timer, mark.age_ms)
+        for branch, note in expected.items():
+            self._restore_ages(branch, note)
         # Equal limits end together, also those of calls that still wait for a semaphore.
         by_epoch = {one.epoch: one.mark for one in found.values()}
         others = [
@@ -224,12 +245,21 @@ class Timers:
 
     def _skip_to(self, timer: Timer, age_ms: int) -> None:
         """Skips the time until a timer is so old. Nothing follows from that for younger ones."""
-        secs = timer.when - self._conductor.loop.time() + (age_ms - timer.mark.length_ms) / 1000
+        secs = timer.set_at + age_ms / 1000 - self._conductor.loop.time() - self._skipped_secs
         if secs > 0:
+            self._skipped_secs += secs + _BATCH_SECS
             for one in self.pending():
                 if one.epoch <= timer.epoch:
                     one.when -= secs + _BATCH_SECS
                     self._early.add(one)
+
+    def _restore_ages(self, branch: Branch, note: Interrupted) -> None:
+        """Gives the timers around a step the time that they had left at its interruption."""
+        for mark, timer in product(note.running, branch.timers()):
+            if all(timer.likeness(mark)):
+                self._skip_to(timer, mark.age_ms)
+                timer.when = self._conductor.loop.time() + (mark.length_ms - mark.age_ms) / 1000
+                self._early.add(timer)
 
     def _set_alarm(self) -> None:
         self.stop()

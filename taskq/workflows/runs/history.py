@@ -101,6 +101,8 @@ class TimerMark(NamedTuple):
     depth: int
     # How many timers that task had then.
     nesting: int
+    # How much of its length had passed.
+    age_ms: int
 
 
 class Interrupted(NamedTuple):
@@ -116,6 +118,8 @@ class Interrupted(NamedTuple):
     # Those of the batch that were around the step, and a few of the others.
     timers: Sequence[TimerMark] = ()
     others: Sequence[TimerMark] = ()
+    # The timers around the step that had not fired.
+    running: Sequence[TimerMark] = ()
 
 
 class History:
@@ -203,8 +207,8 @@ class History:
         elif step.kind == INTERRUPTION:
             interrupted = step.name.rpartition(SEPARATOR)[0]
             self.interruptions[interrupted] = step
-            *fields, timers, others = json.loads(step.value or b"")
-            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others)]
+            *fields, timers, others, running = json.loads(step.value or b"")
+            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others, running)]
             self.interrupted[interrupted] = Interrupted(*fields)
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()

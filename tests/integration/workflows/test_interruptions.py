@@ -15,6 +15,7 @@ import pytest
 import taskq
 from taskq.workflows.coroutines import interruptions
 from taskq.workflows.coroutines.branches import current_branch
+from taskq.workflows.coroutines.conductor import conductor_of
 from tests.integration.workflows.conftest import state_of
 
 
@@ -332,14 +333,15 @@ def test_a_replay_ends_the_sleep_that_has_cancelled_a_step(runs, monkeypatch, is
 @pytest.mark.parametrize("limit", LIMITS)
 def test_a_total_limit_loses_the_time_that_a_replay_skips(runs, limit):
     async def ask(seen):
+        await taskq.step_async("login", asyncio.sleep, 0.4)
         with suppress(TimeoutError):
-            await asyncio.wait_for(hang("ask"), 0.4)
+            await asyncio.wait_for(hang("ask"), 0.1)
         await asyncio.sleep(0.4)
         seen.append("again")
 
     async def order(seen):
         with suppress(TimeoutError):
-            await limit(ask(seen), 0.45)
+            await limit(ask(seen), 0.6)
 
     assert runs(order) == []
 
@@ -357,6 +359,26 @@ def test_a_replayed_time_out_waits_for_branches_that_sleep(runs, limit):
             await limit(asyncio.gather(hang("ask"), book(seen)), 0.8)
 
     assert runs(order) == ["booked"]
+
+
+def test_time_outs_side_by_side_skip_their_time_once(runs):
+    async def ask(secs):
+        for number in range(3):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(hang(f"ask {secs} {number}"), secs)
+
+    async def order(seen):
+        watchdog = asyncio.create_task(asyncio.sleep(600))
+        began = time.monotonic()
+        await asyncio.gather(*map(ask, (0.05, 0.08, 0.11, 0.14)))
+        (timer,) = conductor_of("test").timers.pending()
+        ages.append((timer.age_ms(time.monotonic()) / 1000, time.monotonic() - began))
+        watchdog.cancel()
+
+    ages = []
+    runs(order)
+    (first, _), (second, replay_secs) = ages
+    assert 0.3 < second < first + replay_secs + 0.05
 
 
 def test_a_later_limit_keeps_its_time_in_a_replay(runs):
