@@ -63,6 +63,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         # The timers that it has set outside of steps, and those that have cancelled its step.
         self.own_timers: list[Timer] = []
         self.timed_out: Interrupted | None = None
+        # The sleeps with which its tasks begin, unless they are gathered. Each may be a deadline.
+        self.own_watchdogs: list[Timer] = []
         # Those of its tasks, and of theirs, that are running a step which is no undo.
         self.at_work: set[Branch] = set()
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
@@ -166,6 +168,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
     def timers(self) -> list[Timer]:
         """The pending timers that it or one of its makers has set."""
         return [timer for one in self.line() for timer in one.own_timers if timer.is_pending]
+
+    def watchdogs(self) -> list[Timer]:
+        """The pending sleeps of other tasks that may be deadlines for it."""
+        return [timer for one in self.line() for timer in one.own_watchdogs if timer.is_pending]
 
     @property
     def is_cancelled(self) -> bool:

@@ -526,7 +526,6 @@ class Conductor:
         if not self._unwound.is_set():
             self._unwound.set()
             self._lookout.stop()
-            self.timers.stop()
             for task, branch in self.branches.items():
                 if branch.has_begun:
                     task.cancel()

@@ -56,6 +56,10 @@ async def step_in_branch(
             if stored is None or interruption is not None:
                 await repeat_interruption(conductor, name)
             await conductor.wait(InOrder(name, stored.number))
+    except asyncio.CancelledError:
+        if not conductor.is_stopping:
+            conductor.timers.interrupted(branch)
+        raise
     finally:
         branch.step, branch.stepping = "", Stepping.NOT_BEGUN
         branch.timed_out = None

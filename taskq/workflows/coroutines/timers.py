@@ -1,8 +1,8 @@
 """The timers that a workflow's code sets on the event loop, as `asyncio.wait_for` does.
 
 Steps take no time in a replay, so the clock cannot tell which time-out once interrupted a step. The
-note of the interruption names those timers instead, and the replay fires them at once. Timers that
-were set no later lose the time that this skips, because they may end a wait that leaves no note.
+note of the interruption names those timers instead, and the replay fires them at once. A limit that
+outlives the interruption, and then fires between two steps, gets a note of its own.
 
 Timers that are due at nearly the same time fire together, as a *batch*. What follows from one batch
 has happened before the next one fires, in the first run as in a replay.
@@ -17,13 +17,11 @@ from contextlib import contextmanager
 from contextvars import Context
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice, product
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from taskq.workflows.coroutines.awaiting import (
-    chain_of,
     expire,
-    is_awaited,
     is_gathered,
     is_of_sleep,
 )
@@ -39,7 +37,7 @@ _BATCH_SECS = 0.002
 _ROUNDS_BETWEEN = 24
 # Two timers count as equally long if they differ by no more.
 _TOLERANCE_MS = 20
-# How many timers of other branches a note names. One may be that of a watchdog.
+# How many timers of other branches count as possible watchdogs of a step.
 _OTHERS_MAX = 4
 # Stands for any longer time, even an infinite one.
 _SECS_MAX = 2**31
@@ -54,23 +52,19 @@ class Timer:
     when: float
     # The last result and the last batch before it was set. No time passes within one epoch.
     epoch: tuple[int, int]
-    # When it was set, by a clock that includes the skipped time.
-    set_at: float
     mark: TimerMark
     call: partial[Any]
     context: Context
     # What the code has got from the loop, and may cancel.
     handle: asyncio.TimerHandle = field(init=False)
     has_fired: bool = False
+    # The last step that was interrupted within its time, and the milliseconds that were left then.
+    outlived: tuple[str, int] | None = None
 
     @property
     def is_pending(self) -> bool:
         """Whether it has neither fired nor been cancelled."""
         return not (self.has_fired or self.handle.cancelled())
-
-    def age_ms(self, now: float) -> int:
-        """How much of its time has passed."""
-        return self.mark.length_ms - round(min(max(self.when - now, -_SECS_MAX), _SECS_MAX) * 1000)
 
     def likeness(self, mark: TimerMark) -> tuple[bool, bool]:
         """Whether it has the length of a timer of an earlier run, and its place. One of them is
@@ -100,10 +94,6 @@ class Timers:
         self._fired: defaultdict[Branch, list[TimerMark]] = defaultdict(list)
         # The branches that replay an interruption, by its position and its batch.
         self._expected: defaultdict[Any, dict[Branch, Interrupted]] = defaultdict(dict)
-        # The time that was skipped, the timers that have lost some, and what rings them.
-        self._skipped_secs = 0.0
-        self._early: set[Timer] = set()
-        self._alarm: asyncio.TimerHandle | None = None
 
     def add(
         self, branch: Branch, when: float, call: partial[Any], context: Context
@@ -112,10 +102,19 @@ class Timers:
         loop = self._conductor.loop
         others = [one for one in branch.own_timers if one.is_pending]
         length_ms = round(min(max(when - loop.time(), 0), _SECS_MAX) * 1000)
-        mark = TimerMark(0, length_ms, len(list(branch.line())), len(others), length_ms)
+        mark = TimerMark(0, length_ms, len(list(branch.line())), len(others))
         epoch = self._conductor.position, self._batch
-        timer = Timer(branch, when, epoch, loop.time() + self._skipped_secs, mark, call, context)
+        timer = Timer(branch, when, epoch, mark, call, context)
         timer.handle = loop.call_at(when, self._ring, timer, when, context=Context())
+        is_first = not (branch.own_timers or branch.called_at)
+        if (
+            is_first
+            and (maker := branch.maker)
+            and is_of_sleep(call)
+            and not is_gathered(branch.task)
+        ):
+            pending = [one for one in maker.own_watchdogs if one.is_pending]
+            maker.own_watchdogs = [*pending, timer][:_OTHERS_MAX]
         branch.own_timers = [*others, timer]
         return timer.handle
 
@@ -123,19 +122,6 @@ class Timers:
         """Those of all branches."""
         branches = self._conductor.branches.values()
         return [one for branch in branches for one in branch.own_timers if one.is_pending]
-
-    def limits_of(self, branch: Branch) -> list[Timer]:
-        """The time-outs around a branch, and the tasks of `asyncio.sleep` that race it."""
-        line = set(branch.line())
-
-        def is_limit(timer: Timer) -> bool:
-            owner = timer.branch
-            if not is_of_sleep(timer.call):
-                return owner in line
-            is_race = owner.maker in line and is_awaited(owner.task) and not is_gathered(owner.task)
-            return is_race and len(chain_of(owner.coroutine)) == 1
-
-        return list(filter(is_limit, self.pending()))
 
     # --- by the clock -----------------------------------------------------------------------------
 
@@ -163,6 +149,7 @@ class Timers:
         due, self._due = [one for one in dict.fromkeys(self._due) if one.is_pending], []
         self._is_scheduled = bool(due)
         if due:
+            self._note_outlived(due)
             self.fire(due)
             self._fire_due(_ROUNDS_BETWEEN)
 
@@ -190,9 +177,31 @@ class Timers:
         marks = [mark for one in line for mark in self._fired.get(one, ())]
         others = (mark for one in self._fired if one not in line for mark in self._fired[one])
         few = list(islice(others, _OTHERS_MAX))
-        now = self._conductor.loop.time()
-        running = [one.mark._replace(age_ms=one.age_ms(now)) for one in branch.timers()]
-        return Interrupted(0, "", self._batch, self._count_before, marks, few, running)
+        return Interrupted(0, "", self._batch, self._count_before, marks, few)
+
+    # --- limits that outlive an interruption ------------------------------------------------------
+
+    def interrupted(self, branch: Branch) -> None:
+        """The step of a branch has been cancelled, perhaps in a replay. A limit that then fired in
+        an earlier run gets the time that it had left there."""
+        loop, history = self._conductor.loop, self._conductor.run.history
+        stored = history.later_timers.get(branch.step, {}).values()
+        for timer in (*branch.timers(), *branch.watchdogs()):
+            timer.outlived = branch.step, round(min(timer.when - loop.time(), _SECS_MAX) * 1000)
+            for mark, left_ms in stored:
+                if all(timer.likeness(mark)):
+                    timer.outlived, timer.when = None, loop.time() + left_ms / 1000
+                    loop.call_at(timer.when, self._ring, timer, timer.when, context=Context())
+
+    def _note_outlived(self, batch: list[Timer]) -> None:
+        """One that is around a step needs no note: that of the interruption will name it."""
+        if not any(one.outlived for one in batch):
+            return
+        run, branches = self._conductor.run, self._conductor.branches.values()
+        around = {timer for one in branches if one.step for timer in one.timers() + one.watchdogs()}
+        for timer in batch:
+            if timer.outlived and timer not in around:
+                run.steps.note_timer(*timer.outlived, timer.mark)
 
     # --- in a replay ------------------------------------------------------------------------------
 
@@ -216,66 +225,25 @@ class Timers:
             for mark in note.timers:
                 if alike := [one for one in branch.timers() if any(one.likeness(mark))]:
                     found[mark] = max(alike, key=lambda one: one.likeness(mark))
-        free = self._free(self.pending(), expected)
+        free = self._free(expected)
         for mark in sorted({mark for note in expected.values() for mark in note.others} - {*found}):
             if timer := next((one for one in free if all(one.likeness(mark))), None):
                 found[mark] = timer
                 free.remove(timer)
-        for mark, timer in found.items():
-            self._skip_to(timer, mark.age_ms)
-        for branch, note in expected.items():
-            self._restore_ages(branch, note)
         # Equal limits end together, also those of calls that still wait for a semaphore.
         by_epoch = {one.epoch: one.mark for one in found.values()}
         others = [
             one for one in free if one.epoch in by_epoch and all(one.likeness(by_epoch[one.epoch]))
         ]
         self.fire([*(found[mark] for mark in sorted(found)), *others])
-        self._set_alarm()
 
-    def _free(self, timers: Iterable[Timer], replaying: Iterable[Branch] = ()) -> list[Timer]:
-        """Those that are around no step whose end is stored, the next first."""
+    def _free(self, replaying: Iterable[Branch]) -> list[Timer]:
+        """The timers that are around no step whose end is stored, the next first."""
         conductor, bound = self._conductor, list(replaying)
         for branch in conductor.branches.values():
             waitable = conductor.waitable_of(branch) if branch.step else None
             if waitable and 0 < waitable.number(conductor.run) < LAST:
                 bound.append(branch)
         around = {one for branch in bound for one in branch.line()}
-        return sorted((one for one in timers if one.branch not in around), key=lambda one: one.when)
-
-    def _skip_to(self, timer: Timer, age_ms: int) -> None:
-        """Skips the time until a timer is so old. Nothing follows from that for younger ones."""
-        secs = timer.set_at + age_ms / 1000 - self._conductor.loop.time() - self._skipped_secs
-        if secs > 0:
-            self._skipped_secs += secs + _BATCH_SECS
-            for one in self.pending():
-                if one.epoch <= timer.epoch:
-                    one.when -= secs + _BATCH_SECS
-                    self._early.add(one)
-
-    def _restore_ages(self, branch: Branch, note: Interrupted) -> None:
-        """Gives the timers around a step the time that they had left at its interruption."""
-        for mark, timer in product(note.running, branch.timers()):
-            if all(timer.likeness(mark)):
-                self._skip_to(timer, mark.age_ms)
-                timer.when = self._conductor.loop.time() + (mark.length_ms - mark.age_ms) / 1000
-                self._early.add(timer)
-
-    def _set_alarm(self) -> None:
-        self.stop()
-        loop, self._early = self._conductor.loop, {one for one in self._early if one.is_pending}
-        if self._early:
-            when = max(min(one.when for one in self._early), loop.time() + _BATCH_SECS)
-            self._alarm = loop.call_at(when, self._ring_early, context=Context())
-
-    def _ring_early(self) -> None:
-        now = self._conductor.loop.time()
-        for timer in self._free(one for one in self._early if one.when <= now):
-            self._early.remove(timer)
-            self._ring(timer, now)
-        self._set_alarm()
-
-    def stop(self) -> None:
-        """Cancels the alarm, which would keep the run in memory."""
-        if self._alarm is not None:
-            self._alarm.cancel()
+        free = (one for one in self.pending() if one.branch not in around)
+        return sorted(free, key=lambda one: one.when)

@@ -34,6 +34,7 @@ from taskq.workflows.coroutines.awaiting import (
     is_gathered,
     is_in_group,
     is_made_by_gather,
+    is_of_sleep,
     watch_exception,
 )
 from taskq.workflows.coroutines.branches import Branch, InOrder, Stepping, Until, current_branch
@@ -197,7 +198,8 @@ class Undoing:
             return False
         # A time-out around the undo lends at most half of its time, and gets that back.
         loop = self._conductor.loop
-        left = {one: one.when - loop.time() for one in self._conductor.timers.limits_of(undo)}
+        time_outs = [one for one in undo.timers() if not is_of_sleep(one.call)]
+        left = {one: one.when - loop.time() for one in time_outs + undo.watchdogs()}
         secs = min([self.wait_secs(), *(one / 2 for one in left.values())])
         limit = run.host.clock() + secs
 

@@ -45,6 +45,7 @@ LAST: Final = sys.maxsize
 
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
 _AFTER = re.compile(r" after (\d+)\)$")
+_LATER_TIMER = re.compile(rf"{SEPARATOR}\(timer (\d+) (\d+)\.(\d+)\)$")
 _MARK = re.compile(rf"{SEPARATOR}invalid \d+$")
 _OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
 # Memory of a step beside its value, in bytes.
@@ -101,8 +102,6 @@ class TimerMark(NamedTuple):
     depth: int
     # How many timers that task had then.
     nesting: int
-    # How much of its length had passed.
-    age_ms: int
 
 
 class Interrupted(NamedTuple):
@@ -118,8 +117,6 @@ class Interrupted(NamedTuple):
     # Those of the batch that were around the step, and a few of the others.
     timers: Sequence[TimerMark] = ()
     others: Sequence[TimerMark] = ()
-    # The timers around the step that had not fired.
-    running: Sequence[TimerMark] = ()
 
 
 class History:
@@ -152,6 +149,8 @@ class History:
         self.interruptions: dict[str, Step] = {}
         # The values of those notes.
         self.interrupted: dict[str, Interrupted] = {}
+        # For such a step, by their notes: the timers that fired later, and how many milliseconds.
+        self.later_timers: dict[str, dict[str, tuple[TimerMark, int]]] = {}
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
@@ -204,11 +203,15 @@ class History:
                 self.cancel_points.append(point)
         elif step.kind == NOTE and step.value == b"true" and step.name.endswith(PATCHED):
             self.patches[step.name] = step
+        elif step.kind == NOTE and (found := _LATER_TIMER.search(step.name)):
+            mark = TimerMark(0, *map(int, found.groups()))
+            later = self.later_timers.setdefault(step.name[: found.start()], {})
+            later[step.name] = mark, json.loads(step.value or b"")
         elif step.kind == INTERRUPTION:
             interrupted = step.name.rpartition(SEPARATOR)[0]
             self.interruptions[interrupted] = step
-            *fields, timers, others, running = json.loads(step.value or b"")
-            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others, running)]
+            *fields, timers, others = json.loads(step.value or b"")
+            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others)]
             self.interrupted[interrupted] = Interrupted(*fields)
         elif step.kind in (WAIT, FIRST):
             ((kind, source),) = json.loads(step.value or b"").items()

@@ -15,7 +15,6 @@ import pytest
 import taskq
 from taskq.workflows.coroutines import interruptions
 from taskq.workflows.coroutines.branches import current_branch
-from taskq.workflows.coroutines.conductor import conductor_of
 from tests.integration.workflows.conftest import state_of
 
 
@@ -228,6 +227,16 @@ async def within_scope(awaitable, secs):
         await awaitable
 
 
+async def before_watchdog(awaitable, secs):
+    async def watch():
+        await asyncio.sleep(secs)
+        work.cancel()
+
+    work, watchdog = asyncio.create_task(awaitable), asyncio.create_task(watch())
+    await asyncio.wait([work])
+    watchdog.cancel()
+
+
 LIMITS = [asyncio.wait_for, within_timeout, within_scope]
 
 
@@ -330,8 +339,8 @@ def test_a_replay_ends_the_sleep_that_has_cancelled_a_step(runs, monkeypatch, is
     assert runs(order)[-1] is True
 
 
-@pytest.mark.parametrize("limit", LIMITS)
-def test_a_total_limit_loses_the_time_that_a_replay_skips(runs, limit):
+@pytest.mark.parametrize("limit", [*LIMITS, before_watchdog])
+def test_a_total_limit_ends_between_two_attempts_in_a_replay_too(runs, limit):
     async def ask(seen):
         await taskq.step_async("login", asyncio.sleep, 0.4)
         with suppress(TimeoutError):
@@ -361,24 +370,14 @@ def test_a_replayed_time_out_waits_for_branches_that_sleep(runs, limit):
     assert runs(order) == ["booked"]
 
 
-def test_time_outs_side_by_side_skip_their_time_once(runs):
-    async def ask(secs):
-        for number in range(3):
-            with suppress(TimeoutError):
-                await asyncio.wait_for(hang(f"ask {secs} {number}"), secs)
-
+def test_a_limit_that_did_not_fire_has_all_its_time_in_a_replay(runs):
     async def order(seen):
-        watchdog = asyncio.create_task(asyncio.sleep(600))
-        began = time.monotonic()
-        await asyncio.gather(*map(ask, (0.05, 0.08, 0.11, 0.14)))
-        (timer,) = conductor_of("test").timers.pending()
-        ages.append((timer.age_ms(time.monotonic()) / 1000, time.monotonic() - began))
-        watchdog.cancel()
+        async with asyncio.timeout(600) as limit:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(hang("ask"), 0.1)
+            seen += [one.when - limit.when() for one in current_branch.get().timers()]
 
-    ages = []
-    runs(order)
-    (first, _), (second, replay_secs) = ages
-    assert 0.3 < second < first + replay_secs + 0.05
+    assert runs(order) == [0]
 
 
 def test_a_later_limit_keeps_its_time_in_a_replay(runs):
