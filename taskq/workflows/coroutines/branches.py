@@ -67,6 +67,8 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.own_watchdogs: list[Timer] = []
         # Those of its tasks, and of theirs, that are running a step which is no undo.
         self.at_work: set[Branch] = set()
+        # How many steps of it and of those tasks wait for a result of an earlier run.
+        self.replaying_count = 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
         # The signals that its maker had yet to answer when it was made.
@@ -164,6 +166,17 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         finally:
             for maker in makers:
                 maker.at_work.remove(self)
+
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Meanwhile its step waits for the turn of a result of an earlier run."""
+        for one in self.line():
+            one.replaying_count += 1
+        try:
+            yield
+        finally:
+            for one in self.line():
+                one.replaying_count -= 1
 
     def timers(self) -> list[Timer]:
         """The pending timers that it or one of its makers has set."""

@@ -55,7 +55,8 @@ async def step_in_branch(
             branch.stepping = Stepping.BEGUN
             if stored is None or interruption is not None:
                 await repeat_interruption(conductor, name)
-            await conductor.wait(InOrder(name, stored.number))
+            with branch.replaying():
+                await conductor.wait(InOrder(name, stored.number))
     except asyncio.CancelledError:
         if not conductor.is_stopping:
             conductor.timers.interrupted(branch)

@@ -132,6 +132,8 @@ class Timers:
 
     def _ring(self, timer: Timer, when: float) -> None:
         loop = self._conductor.loop
+        if self._is_outrun(timer):
+            timer.when = loop.time() + timer.mark.length_ms / 1000
         if timer.when > when:
             loop.call_at(timer.when, self._ring, timer, timer.when)
             return
@@ -139,6 +141,12 @@ class Timers:
         if not self._is_scheduled:
             self._is_scheduled = True
             loop.call_later(_BATCH_SECS, self._fire_due, 0)
+
+    def _is_outrun(self, timer: Timer) -> bool:
+        """Whether a time-out is around a stored result that only a slow replay has kept back."""
+        is_time_out = timer.is_pending and not is_of_sleep(timer.call)
+        is_moving = not self._conductor.awaited_interruptions
+        return is_time_out and is_moving and timer.branch.replaying_count > 0
 
     def _fire_due(self, rounds_left: int) -> None:
         if rounds_left:

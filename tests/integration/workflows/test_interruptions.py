@@ -380,6 +380,21 @@ def test_a_limit_that_did_not_fire_has_all_its_time_in_a_replay(runs):
     assert runs(order) == [0]
 
 
+@pytest.mark.parametrize("limit", LIMITS)
+def test_a_stored_result_beats_its_limit_on_a_busy_loop(runs, limit):
+    times = iter([(600, 0), (0.3, 0.3)])
+
+    async def order(seen):
+        secs, busy_secs = next(times)
+        charges = [limit(taskq.step_async(name, int), secs) for name in "ABC"]
+        charged = asyncio.gather(*charges)
+        asyncio.get_running_loop().call_soon(time.sleep, busy_secs)
+        await charged
+        seen.append("charged")
+
+    assert runs(order) == ["charged"]
+
+
 def test_a_later_limit_keeps_its_time_in_a_replay(runs):
     async def pack(seen):
         await taskq.step_async("fetch", asyncio.sleep, 0.4)
