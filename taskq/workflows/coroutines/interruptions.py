@@ -56,6 +56,14 @@ async def repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     raise run.final(error, (note.name,))
 
 
+async def await_noted_limit(conductor: Conductor) -> None:
+    """Before a new step: waits for a time-out around it that an earlier run did not get past. This
+    run may have come further because it has drawn a shorter backoff."""
+    for timer in current_branch.get().timers():
+        if timer.is_noted and not is_of_sleep(timer.call):
+            await _sleep(conductor, timer.when - conductor.loop.time() + POLL_SECS_MAX)
+
+
 def _is_early(conductor: Conductor, stored: Interrupted, called: float, secs: float) -> bool:
     """Whether other branches, which sleep or wait outside of taskq, had come further when the step
     was interrupted after `secs`. They get no more time than they had then."""
@@ -71,13 +79,20 @@ def _is_early(conductor: Conductor, stored: Interrupted, called: float, secs: fl
 
 
 async def _hold(conductor: Conductor, turn: _Turn, secs: float) -> None:
-    """Holds back the results after a turn for so long. Its timer belongs to no branch."""
-    over, number = asyncio.Event(), turn.number(conductor.run)
+    """Holds back the results after a turn for so long."""
+    conductor.awaited_interruptions.append(number := turn.number(conductor.run))
+    try:
+        await _sleep(conductor, secs)
+    finally:
+        conductor.awaited_interruptions.remove(number)
+
+
+async def _sleep(conductor: Conductor, secs: float) -> None:
+    """As `asyncio.sleep`, but its timer belongs to no branch."""
+    over = asyncio.Event()
     timer = conductor.loop.call_later(secs, over.set, context=Context())
-    conductor.awaited_interruptions.append(number)
     try:
         with conductor.working():
             await over.wait()
     finally:
-        conductor.awaited_interruptions.remove(number)
         timer.cancel()

@@ -22,7 +22,7 @@ from taskq.functions.interruption import SoftTimeout, ThreadInterruption, await_
 from taskq.messages.steps import Step
 from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branch
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
-from taskq.workflows.coroutines.interruptions import repeat_interruption
+from taskq.workflows.coroutines.interruptions import await_noted_limit, repeat_interruption
 from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP, Interrupted
@@ -49,6 +49,8 @@ async def step_in_branch(
     branch.step, branch.called_at = name, next(conductor.undoing.clock)
     try:
         if stored is None and interruption is None:
+            if run.history.later_timers:
+                await await_noted_limit(conductor)
             attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
             stored = await _new_step(conductor, attempts, function, args, kwargs)
         else:

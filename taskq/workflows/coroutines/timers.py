@@ -58,6 +58,8 @@ class Timer:
     # What the code has got from the loop, and may cancel.
     handle: asyncio.TimerHandle = field(init=False)
     has_fired: bool = False
+    # Whether a note says that it fired between two steps in an earlier run.
+    is_noted: bool = False
     # The last step that was interrupted within its time, and the milliseconds that were left then.
     outlived: tuple[str, int] | None = None
 
@@ -198,7 +200,8 @@ class Timers:
             timer.outlived = branch.step, round(min(timer.when - loop.time(), _SECS_MAX) * 1000)
             for mark, left_ms in stored:
                 if all(timer.likeness(mark)):
-                    timer.outlived, timer.when = None, loop.time() + left_ms / 1000
+                    timer.outlived, timer.is_noted = None, True
+                    timer.when = loop.time() + left_ms / 1000
                     loop.call_at(timer.when, self._ring, timer, timer.when, context=Context())
 
     def _note_outlived(self, batch: list[Timer]) -> None:

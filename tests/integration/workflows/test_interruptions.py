@@ -370,6 +370,21 @@ def test_a_replayed_time_out_waits_for_branches_that_sleep(runs, limit):
     assert runs(order) == ["booked"]
 
 
+def test_a_shorter_backoff_does_not_outrun_the_total_limit(runs):
+    backoffs = iter([600, 0])
+
+    async def order(seen):
+        backoff = next(backoffs)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.3):
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(hang("ask"), 0.05)
+                await asyncio.sleep(backoff)
+                await taskq.step_async("ask again", seen.append, "again")
+
+    assert runs(order) == []
+
+
 def test_a_limit_that_did_not_fire_has_all_its_time_in_a_replay(runs):
     async def order(seen):
         async with asyncio.timeout(600) as limit:
