@@ -8,6 +8,7 @@ stores a note when such a *pause* ends, and in every run the branch goes on at t
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
 
 _PAUSED = "paused"
+
+_log = logging.getLogger("taskq.worker")
 
 T = TypeVar("T")
 
@@ -82,6 +85,9 @@ class Pauses:
                 self._note(name)
                 if undoing.is_delayed(branch):
                     return error
+            elif is_new and run.is_last and undoing.is_delayed(branch):
+                text = "Task %s %s has ended without its child %r. Await the task that submits it."
+                _log.warning(text, run.context.name, run.context.id, name)
             raise
         return None
 

@@ -90,9 +90,8 @@ async def _new_step(
     except asyncio.CancelledError:
         if not conductor.is_stopping:
             branch = current_branch.get()
-            attempts.interrupt(
-                (branch.timed_out or Interrupted())._replace(after=conductor.position)
-            )
+            how = branch.timed_out or Interrupted()
+            attempts.interrupt(how._replace(after=conductor.position))
             conductor.undoing.interrupted(branch)
         raise
 
@@ -190,7 +189,8 @@ def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[Call
                 undoing.overtake(attempts.name)
                 return
             attempts.value, error = ended.result()
-            if error is None and not inspect.isawaitable(attempts.value):
+            is_done = error is None and not inspect.isawaitable(attempts.value)
+            if is_done and not conductor.run.host.replays:  # a test's replay must time out again
                 attempts.store()  # the work is done, and no retry of the run will repeat it
 
     timer = conductor.loop.call_later(undoing.wait_secs(), end, context=Context())

@@ -20,11 +20,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from taskq.workflows.coroutines.awaiting import (
-    expire,
-    is_gathered,
-    is_of_sleep,
-)
+from taskq.workflows.coroutines.awaiting import expire, is_gathered, is_of_sleep
 from taskq.workflows.runs.history import LAST, Interrupted, TimerMark
 
 if TYPE_CHECKING:
@@ -108,13 +104,8 @@ class Timers:
         epoch = self._conductor.position, self._batch
         timer = Timer(branch, when, epoch, mark, call, context)
         timer.handle = loop.call_at(when, self._ring, timer, when, context=Context())
-        is_first = not (branch.own_timers or branch.called_at)
-        if (
-            is_first
-            and (maker := branch.maker)
-            and is_of_sleep(call)
-            and not is_gathered(branch.task)
-        ):
+        begins_asleep = is_of_sleep(call) and not (branch.own_timers or branch.called_at)
+        if begins_asleep and (maker := branch.maker) and not is_gathered(branch.task):
             pending = [one for one in maker.own_watchdogs if one.is_pending]
             maker.own_watchdogs = [*pending, timer][:_OTHERS_MAX]
         branch.own_timers = [*others, timer]

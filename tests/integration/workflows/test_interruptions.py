@@ -213,6 +213,46 @@ def test_a_fallback_does_not_wait_until_a_racing_sleep_ends(bank, play):
     assert play(order) == "COMPLETED"
 
 
+def test_a_restart_reports_the_waiting_undo_that_it_drops(app, broker, bank, caplog):
+    async def pay(is_late):
+        try:
+            await bank.charge_in_vain()
+        except TimeoutError:
+            is_late.set()
+            await bank.refund("child")
+
+    @app.workflow
+    async def order(is_first=True):
+        if is_first:
+            tasks.append(asyncio.create_task(pay(is_late := asyncio.Event())))
+            await is_late.wait()
+            bank.answer.set()
+            taskq.restart(False)
+
+    tasks = []
+    order.submit()
+    broker.run(app)
+    assert "has ended without its child 'refund'" in caplog.text
+
+
+def test_a_replay_after_each_step_keeps_the_time_out_of_a_thread(app, broker, bank):
+    @app.workflow
+    async def order():
+        async def pay():
+            try:
+                await bank.charge_in_vain()
+            except TimeoutError:
+                bank.answer.set()
+                return "late"
+
+        bank.answer.clear()
+        return await asyncio.gather(pay(), taskq.step_async("pack", int))
+
+    handle = order.submit()
+    broker.run(app, replay=True)
+    assert handle.result(0) == ["late", 0]
+
+
 def hang(name):
     return taskq.step_async(name, asyncio.sleep, 600)
 
