@@ -67,7 +67,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         self.own_watchdogs: list[Timer] = []
         # Those of its tasks, and of theirs, that are running a step which is no undo.
         self.at_work: set[Branch] = set()
-        # How many steps of it and of those tasks wait for a result of an earlier run.
+        # How many steps of it and of those tasks wait for an outcome of an earlier run.
         self.replaying_count = 0
         # When it was made, and when one of its own tasks last failed; see `undoing.py`.
         self.made_at, self.failed_at = next(conductor.undoing.clock), 0
@@ -169,7 +169,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     @contextmanager
     def replaying(self) -> Iterator[None]:
-        """Meanwhile its step waits for the turn of a result of an earlier run."""
+        """Meanwhile its step waits for the turn of its outcome in an earlier run."""
         for one in self.line():
             one.replaying_count += 1
         try:

@@ -39,7 +39,7 @@ async def repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
     note, stored = run.history.interruptions[name], run.history.interrupted[name]
     turn, called = _Turn(run, name), conductor.loop.time()
     secs = (note.ended_wall_ms - note.made_wall_ms) / 1000
-    with timers.expecting(branch, stored):
+    with timers.expecting(branch, stored), branch.replaying():
         await conductor.wait(turn)
         while stored.batch and _is_early(conductor, stored, called, secs):
             await _hold(conductor, turn, POLL_SECS_MIN)

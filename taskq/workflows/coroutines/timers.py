@@ -64,6 +64,11 @@ class Timer:
         """Whether it has neither fired nor been cancelled."""
         return not (self.has_fired or self.handle.cancelled())
 
+    @property
+    def family(self) -> object:
+        """What the timers of one fan-out have in common."""
+        return self.epoch, self.mark.depth, self.mark.nesting, is_of_sleep(self.call)
+
     def likeness(self, mark: TimerMark) -> tuple[bool, bool]:
         """Whether it has the length of a timer of an earlier run, and its place. One of them is
         enough: the code may compute the length, and a deploy may change either."""
@@ -136,7 +141,7 @@ class Timers:
             loop.call_later(_BATCH_SECS, self._fire_due, 0)
 
     def _is_outrun(self, timer: Timer) -> bool:
-        """Whether a time-out is around a stored result that only a slow replay has kept back."""
+        """Whether a time-out is around a stored outcome that only a slow replay has kept back."""
         is_time_out = timer.is_pending and not is_of_sleep(timer.call)
         is_moving = not self._conductor.awaited_interruptions
         return is_time_out and is_moving and timer.branch.replaying_count > 0
@@ -232,11 +237,13 @@ class Timers:
             if timer := next((one for one in free if all(one.likeness(mark))), None):
                 found[mark] = timer
                 free.remove(timer)
-        # Equal limits end together, also those of calls that still wait for a semaphore.
-        by_epoch = {one.epoch: one.mark for one in found.values()}
-        others = [
-            one for one in free if one.epoch in by_epoch and all(one.likeness(by_epoch[one.epoch]))
-        ]
+        # Equal limits end together, also those of calls that still wait for a semaphore. One seems
+        # shorter if the process has paused while it was set.
+        longest: dict[object, int] = {}
+        for mark, timer in found.items():
+            length_ms = max(mark.length_ms, timer.mark.length_ms) + _TOLERANCE_MS
+            longest[timer.family] = max(length_ms, longest.get(timer.family, 0))
+        others = [one for one in free if one.mark.length_ms <= longest.get(one.family, -1)]
         self.fire([*(found[mark] for mark in sorted(found)), *others])
 
     def _free(self, replaying: Iterable[Branch]) -> list[Timer]:

@@ -465,7 +465,8 @@ def test_a_later_limit_keeps_its_time_in_a_replay(runs):
 
 
 @pytest.mark.parametrize("limit", LIMITS)
-def test_calls_that_timed_out_at_a_semaphore_do_not_begin_in_a_replay(runs, limit):
+@pytest.mark.parametrize(("pause", "last_secs"), [(0, 0.1), (0.12, 0.1), (0, 0.07)])
+def test_calls_that_timed_out_at_a_semaphore_do_not_begin_later(runs, limit, pause, last_secs):
     begun, counts = [], []
 
     async def ask():
@@ -476,9 +477,13 @@ def test_calls_that_timed_out_at_a_semaphore_do_not_begin_in_a_replay(runs, limi
         async with room:
             await taskq.step_async(f"ask {number}", ask)
 
+    async def last(room):
+        time.sleep(pause if counts else 0)  # noqa: ASYNC251 - as the garbage collector may
+        await limit(fetch(room, 11), last_secs if counts else 0.1)
+
     async def order(seen):
         room = asyncio.Semaphore(2)
-        calls = [limit(fetch(room, number), 0.1) for number in range(12)]
+        calls = [*(limit(fetch(room, number), 0.1) for number in range(11)), last(room)]
         seen += map(type, await asyncio.gather(*calls, return_exceptions=True))
         counts.append(len(begun))
 
