@@ -14,6 +14,7 @@ from typing import Any
 
 from chaos.models import (
     append,
+    arrivals,
     cluster_time,
     elections,
     flush,
@@ -60,6 +61,7 @@ TOPICS = (
     Topic("append", "A3, A4", append.Wording, append.Model),
     Topic("elections", "A5, A4", elections.Wording, elections.Model),
     Topic("reads", "A6", reads.Wording, reads.Model),
+    Topic("arrivals", "A5, A6", arrivals.Wording, arrivals.Model),
     Topic("transfer", "A7", transfer.Wording, transfer.Model),
     Topic("nonvoting", "A8", nonvoting.Wording, nonvoting.Model),
     Topic("uncertain", "L4, A8, A10", uncertain.Wording, uncertain.Model),

@@ -231,6 +231,12 @@ class Driver:
             self._inbox.append((peer_id, message))
             self._schedule()
 
+    def receive_part(self, peer_id: str) -> None:
+        """Notes that a part of a member's next message has arrived. That changes only timers, so
+        it needs no round."""
+        if not self.stopped and (self.consensus.leads or not self._stopping):
+            self.consensus.receive_part(peer_id)
+
     def propose(self, command: Any, sink: Sink, tag: Any) -> None:
         """Puts the command into the next entry. `sink.deliver(tag, value)` is called once."""
         if not self.consensus.leads or self.stopped or self._stopping:

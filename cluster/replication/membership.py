@@ -90,6 +90,7 @@ class Membership:
             identity.disk_id,
             environment,
             note=note,
+            on_part=self._received_part,
             on_up=self._up,
             on_down=self._down,
             on_failure=on_failure,
@@ -372,6 +373,10 @@ class Membership:
         return sum(holds_data(links.notes[one]) for one in fit) >= raft.majority
 
     # --- links ------------------------------------------------------------------------------------
+
+    def _received_part(self, peer_id: str) -> None:
+        if self._core is not None:
+            self._core.driver.receive_part(peer_id)
 
     def _up(self, peer_id: str) -> None:
         self._founder.link_up(peer_id)

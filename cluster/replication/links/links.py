@@ -42,6 +42,7 @@ class Links:
     `heard_at`: when each peer was last heard, in loop time.
 
     `note()`: makes this node's note.
+    `on_part(peer_id)`: a part of a member's next message arrived, on whichever channel.
     `on_up(peer_id)`: messages to the peer arrive from now on.
     `on_down(peer_id, speaks)`: a connection was closed: the one on which this node sends
     (`speaks`), or the peer's.
@@ -57,6 +58,7 @@ class Links:
         environment: Environment,
         *,
         note: Callable[[], Note],
+        on_part: Callable[[str], None],
         on_up: Callable[[str], None],
         on_down: Callable[[str, bool], None],
         on_failure: Callable[[BaseException], None],
@@ -69,6 +71,7 @@ class Links:
         self._trusts = trusts
         self._believes = believes
         self._unheard: set[str] = set()  # non-members whose messages were refused, and logged
+        self._on_part = on_part
         self._on_up = on_up
         self._on_down = on_down
         self._loop = asyncio.get_running_loop()
@@ -89,6 +92,7 @@ class Links:
             self._received,
             self._up,
             self._gone_down,
+            on_part=self._received_part,
             on_hello=self._greeted,
             on_silence=self._silent,
             on_failure=on_failure,
@@ -203,6 +207,11 @@ class Links:
                 channel=message[:1].hex(),
             )
         # Else the folder is closed now. The message counts as lost on the way.
+
+    def _received_part(self, peer_id: str) -> None:
+        self.heard_at[peer_id] = self._loop.time()
+        if self._trusts(peer_id):
+            self._on_part(peer_id)
 
     def _turn_down(self, peer_id: str) -> None:
         if peer_id not in self._unheard:

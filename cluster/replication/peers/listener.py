@@ -56,6 +56,9 @@ class Receiver(Protocol):
     def heard(self, peer_id: str, message: bytes) -> None:
         """The next message of a peer."""
 
+    def heard_part(self, peer_id: str) -> None:
+        """More bytes of a peer's next message, which is still incomplete."""
+
     def told(self, peer_id: str, table: Table) -> None:
         """A peer told where nodes are."""
 
@@ -302,6 +305,10 @@ class Listener:
     def deliver(self, link: ReceivingLink, message: bytes) -> None:
         """A message of an admitted connection."""
         self._receiver.heard(link.peer_id, message)
+
+    def deliver_part(self, link: ReceivingLink) -> None:
+        """A part of a message arrived on an admitted connection."""
+        self._receiver.heard_part(link.peer_id)
 
     def deliver_places(self, link: ReceivingLink, data: bytes) -> None:
         """A table of an admitted connection. Raises FrameError if it is invalid."""

@@ -56,6 +56,7 @@ class PeerNetwork:
     It is made and used on one loop. Every callback is called on that loop, and none after `stop`.
 
     `on_message(peer_id, message)`: a message arrived.
+    `on_part(peer_id)`: a part of a message arrived. Its seal is checked only when it is whole.
     `on_connected(peer_id)`: messages can be sent from now on; everything sent before may be lost.
     `on_disconnected(peer_id)`: no more messages can be sent.
     `on_hello(introduction)`: a peer opened the connection on which it sends. The introduction has
@@ -79,6 +80,7 @@ class PeerNetwork:
         on_connected: Callable[[str], None] = _ignore,
         on_disconnected: Callable[[str], None] = _ignore,
         *,
+        on_part: Callable[[str], None] = _ignore,
         on_hello: Callable[[Introduction], None] = _ignore,
         on_silence: Callable[[str], None] = _ignore,
         on_failure: Callable[[BaseException], None] = _ignore,
@@ -95,6 +97,7 @@ class PeerNetwork:
         encode_introduction(self._own, node_id, bytes(NONCE_SIZE))  # raises for ids too long
         timings = timings or Timings()
         self._on_message = on_message
+        self._on_part = on_part
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
         self._on_hello = on_hello
@@ -333,6 +336,10 @@ class PeerNetwork:
     def heard(self, peer_id: str, message: bytes) -> None:
         """A message of a peer arrived."""
         self._tell(self._on_message, peer_id, message)
+
+    def heard_part(self, peer_id: str) -> None:
+        """A part of a peer's next message arrived."""
+        self._tell(self._on_part, peer_id)
 
     def greeted(self, peer: Introduction, host: str) -> None:
         """A peer connected to this node."""

@@ -61,6 +61,8 @@ class ReceivingLink(asyncio.Protocol):
         self.heard_at = self._listener.now()
         self._reader.feed(data)
         self._go_on()
+        if self._reader.pending and self._opener is not None and not self._closed:
+            self._listener.deliver_part(self)
 
     def eof_received(self) -> bool:
         """The peer has ended: close."""

@@ -15,6 +15,7 @@ from typing import Any
 
 import structlog
 
+from cluster.replication.raft.arrivals import Arrivals
 from cluster.replication.raft.changes import Changes
 from cluster.replication.raft.clock import ClusterClock
 from cluster.replication.raft.digests import Digests
@@ -95,6 +96,7 @@ class Consensus:
         self._heartbeat_secs = heartbeat_secs
         self._on_lagging = on_lagging
         self._connected: set[str] = set()
+        self._arrivals = Arrivals(election_timeout_secs, heartbeat_secs)
         self.outbox = Outbox(raft.journal, transmit, flush)
         self.following = Following(raft, self.outbox, digests, clock.own_wall_ms)
         self.elections = Elections(
@@ -142,6 +144,22 @@ class Consensus:
         self._take(peer_id, message)
         return is_routine and (self.leading is None or not self.leading.probes(peer_id))
 
+    def receive_part(self, peer_id: str) -> None:
+        """Takes a part of a message for a sign that its sender is alive (A5, A6). It confirms no
+        entry and no read."""
+        now = self._now()
+        if self.leading is not None:
+            if peer_id in self.leading.peers and self._arrivals.note_part(peer_id, now):
+                self.leading.hear(peer_id, now)
+            return
+        # A leader that has resigned may still be sending answers to forwarded requests.
+        if peer_id != self.raft.leader or self.elections.has_lost_sight:
+            return
+        if self._arrivals.note_part(peer_id, now):
+            self.elections.heard_leader()
+            if self._arrivals.take_turn_for_sign(now):
+                self.following.show_life(peer_id)
+
     def _adopt(self, term: int) -> None:
         self.raft.adopt_term(term)
         self._begin_term()
@@ -169,6 +187,7 @@ class Consensus:
             self.following.append(peer_id, message)
         elif isinstance(message, _ANSWERS):
             if self.leading is not None:
+                self._arrivals.note_message(peer_id)
                 self.leading.receive(peer_id, message, self._now())
         elif isinstance(message, LeaderHeartbeat):
             self._follow(peer_id)
@@ -194,6 +213,7 @@ class Consensus:
             elections.lost_sight(peer_id)
 
     def _follow(self, leader: str) -> None:
+        self._arrivals.note_message(leader)
         self.raft.follow(leader)
         self.transfer.led(leader)
         self.elections.heard_leader()

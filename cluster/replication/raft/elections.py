@@ -97,6 +97,11 @@ class Elections:
         delay += NEXT_ASKS_SECS * rank.index(raft.node_id) + self._reserve_secs
         self.deadline = min(self.deadline, self._now() + delay)
 
+    @property
+    def has_lost_sight(self) -> bool:
+        """Whether the leader has resigned or lost a connection since its last Raft message."""
+        return self._lost_sight
+
     def stop_asking(self) -> None:
         """A new term or a new leader: all answers are forgotten."""
         self._asking_since = None

@@ -147,6 +147,12 @@ class Following:
         )
         self._outbox.send(leader, reply)
 
+    def show_life(self, leader: str) -> None:
+        """Tells the leader that this node is alive, while heartbeats wait behind a large message.
+        The sign is an acknowledgement of no entry, which leaders of every version understand."""
+        raft = self._raft
+        self._outbox.send(leader, AppendAck(raft.term, raft.flag, 0, self._wall_ms()))
+
     def clear_flag(self) -> None:
         """The batch is written after the entry that the leader named, so the log then holds that
         entry. From now on the members know this node by this disk (A10)."""

@@ -317,6 +317,10 @@ class Leading:
             peer.keeps_up(self._raft.commit_index, now)
             self._compare(peer_id, message)
 
+    def hear(self, peer_id: str, now: float) -> None:
+        """Counts a peer as alive, although its answers wait behind a large message."""
+        self.peers[peer_id].heard_at = now
+
     def _note_loss(self, peer_id: str, peer: Progress, flag: int) -> None:
         """A8: a peer with a new flag lost its log. Its earlier acknowledgements do not count any
         more. It counts again when it holds an entry that is proposed now. An older disk of a member

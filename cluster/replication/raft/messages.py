@@ -31,7 +31,8 @@ class Append(NamedTuple):
 
 
 class AppendAck(NamedTuple):
-    """The sender's disk holds the leader's log up to `match`; its clock says `wall_ms`."""
+    """The sender's disk holds the leader's log up to `match`; its clock says `wall_ms`. With a
+    `match` of 0 it is only a sign of life (A5)."""
 
     term: int
     loss: int

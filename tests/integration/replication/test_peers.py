@@ -57,6 +57,7 @@ class End:
     def __init__(self, node_id: str, trust: Trust = SECRET, **options: Any) -> None:
         self.node_id = node_id
         self.messages: list[tuple[str, bytes]] = []
+        self.parts: list[str] = []  # the sender of each part of an incomplete message
         self.events: list[str] = []
         self.failures: list[BaseException] = []
         self.port = 0
@@ -66,6 +67,7 @@ class End:
             lambda peer, message: self.messages.append((peer, message)),
             lambda peer: self.events.append(f"connected {peer}"),
             lambda peer: self.events.append(f"disconnected {peer}"),
+            on_part=self.parts.append,
             on_hello=lambda peer: self.events.append(f"hello {peer.node_id} {peer.disk_id}"),
             on_silence=lambda peer: self.events.append(f"silence {peer}"),
             on_failure=self.failures.append,
@@ -556,6 +558,16 @@ async def test_a_peer_that_accepts_and_never_answers(make: Make) -> None:
     b = await make("b", port=port)
     b.network.set_peers({"a": f"{HOST}:{a.port}"})
     await works(a, b, secs=1.5)
+
+
+async def test_the_parts_of_a_large_message_are_reported(make: Make) -> None:
+    a, b = await pair(make)
+    await works(a, b)
+    assert not b.parts
+    large = os.urandom(4 * 1024 * 1024)
+    a.network.send("b", large)
+    await soon(lambda: large in b.heard())
+    assert set(b.parts) == {"a"}
 
 
 async def test_a_connection_cut_while_sending(make: Make, wire: Any) -> None:
