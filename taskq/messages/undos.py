@@ -13,6 +13,9 @@ from typing import Final, NamedTuple
 
 # The header of a child that runs an undo.
 UNDO_HEADER: Final = "taskq-undo"
+# The header of a child that undos may follow: those of its parent, or of an earlier ancestor. Such
+# a child does not end as cancelled while its own children or threads still run.
+BEFORE_UNDOS_HEADER: Final = "taskq-before-undos"
 # An entry names at most so many pending tasks.
 PENDING_NAME_COUNT_MAX: Final = 10
 # Ends the reason of a dead child. It is stored there because the child may outlast its parent.

@@ -35,6 +35,7 @@ from taskq.messages.steps import (
     StepOutcome,
     StepResult,
 )
+from taskq.messages.undos import BEFORE_UNDOS_HEADER
 from taskq.results import TaskState
 from taskq.telemetry.points import sending
 from taskq.warning import warn_once
@@ -80,6 +81,8 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = Fals
             if run.host.new_id is not new_task_id:
                 task = task._replace(id=run.host.new_id())
             task = with_key(run, task, name)
+        if run.undos.may_follow:
+            task = _with_header(task, BEFORE_UNDOS_HEADER, "1")
         children.append(Child(name, task))
     submit_children(run, children)
     return [child.task.id or b"" for child in children]

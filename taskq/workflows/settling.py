@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, NoReturn
 
 import msgpack
@@ -34,7 +35,7 @@ def settle(run: Run) -> Any:
     log = run.undos.log
     steps = run.history.steps
     if not log.is_finished:
-        if log.ending not in SUCCESSES:
+        if log.ending not in SUCCESSES and not run.history.undone_count:
             _await_children(run)
         for undo in due_undos(run, steps):
             if undo.step_name not in steps:
@@ -54,13 +55,16 @@ def settle(run: Run) -> Any:
 def due_undos(run: Run, steps: Mapping[str, Step]) -> Iterator[Undo]:
     """Yields the undos that have no outcome in `steps`, newest first. Each must have one before the
     next is taken. After one has failed, only those with `always` follow."""
+    history = run.history
     has_failed = False
-    for undo in reversed(run.undos.log.pending.values()):
+    for undo in islice(reversed(run.undos.log.pending.values()), history.undone_count, None):
         if has_failed and not undo.always:
             continue
         if undo.step_name not in steps or not steps[undo.step_name].number:
             yield undo
         has_failed |= steps[undo.step_name].outcome not in _SUCCEEDED
+        if not has_failed:
+            history.undone_count += 1
 
 
 def failed_undos(run: Run, steps: Mapping[str, Step]) -> list[Step]:

@@ -32,11 +32,13 @@ from taskq.functions.target import (
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import DeclareRelease
 from taskq.messages.steps import GRAPH_NAME
+from taskq.messages.undos import BEFORE_UNDOS_HEADER
 from taskq.results import ClaimedTask
 from taskq.typed.signature import Types
 from taskq.worker import supervision
 from taskq.worker.executors.batch_call import BatchCall
 from taskq.workflows.call import WorkflowCall
+from taskq.workflows.coroutines.step_threads import run_with_threads
 from taskq.workflows.runs.host import RESUMED_SUFFIXES, resumed
 
 Result = TypeVar("Result")
@@ -88,9 +90,10 @@ class Runnable(NamedTuple):
         self, payload: bytes, headers: Mapping[str, str], stop_reason: Callable[[], str]
     ) -> Ended:
         """Awaits a coroutine function for a task."""
-        return await run_coroutine(
-            self.function, payload, headers, stop_reason, self.rules, self.kind
-        )
+        running = run_coroutine(self.function, payload, headers, stop_reason, self.rules, self.kind)
+        if BEFORE_UNDOS_HEADER in headers and self.rules.workflow is None:
+            return await run_with_threads(running, stop_reason)
+        return await running
 
 
 class Workload:

@@ -1,18 +1,17 @@
-"""Makes declared undos wait for the threads of a step.
-
-A timeout or a cancellation ends a coroutine at once, but not the thread that it has started with
-`asyncio.to_thread`. That thread may still charge the card which the undo is about to refund.
-"""
+"""Makes declared undos wait for the threads of a step or of an async child."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Any
 
+from taskq.client.runtime.real_sleep import real_sleep_async
+from taskq.functions.function import Ended
+from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON
 from taskq.workflows.coroutines.conductor import Conductor
-from taskq.workflows.coroutines.turns import executor_calls
+from taskq.workflows.coroutines.turns import LoopHooks
+from taskq.workflows.coroutines.watched_threads import WatchedCall, watching_threads
 
 # How often a run checks whether it still has to wait.
 POLL_SECS = 0.1
@@ -20,31 +19,59 @@ POLL_SECS = 0.1
 
 @contextmanager
 def awaiting_threads(conductor: Conductor) -> Iterator[None]:
-    """Stands around the function of a step, and keeps the run open for the threads it leaves."""
-    if not conductor.run.undos.log.pending:
-        yield
-        return
-    calls: set[asyncio.Future[Any]] = set()
-    token = executor_calls.set(calls)
-    try:
-        yield
-    except BaseException:
-        for call in calls:
-            keep_run_open(conductor, call)
-        raise
-    finally:
-        executor_calls.reset(token)
+    """Wraps the function of a step. If that fails, the run stays open for the threads it leaves."""
+    with watching_threads() as calls:
+        try:
+            yield
+        except BaseException:
+            for call in calls.copy():
+                _keep_run_open(conductor, call)
+            raise
 
 
-def keep_run_open(conductor: Conductor, thread_ended: asyncio.Future[Any]) -> None:
-    """Keeps a run from ending until a thread has, for as long as an undo may follow."""
+def _keep_run_open(conductor: Conductor, call: WatchedCall) -> None:
+    """Keeps a run from ending until a thread has, for as long as an undo may follow. A run that is
+    stopped is about to lose its lease and cannot wait, so it stops the thread instead."""
+    run = conductor.run
     working = ExitStack()
-    working.enter_context(conductor.working())
+
+    def must_wait() -> bool:
+        if call.ended.done() or not run.undos.may_follow:
+            return False
+        if run.context.stop_reason:
+            call.stop(run.context.stop_reason)
+        return not conductor.is_stopping
 
     def poll() -> None:
-        if thread_ended.done() or conductor.is_stopping or not conductor.run.undos.may_become_due:
-            working.close()
-        else:
+        if must_wait():
             conductor.ticks.clock.call_later(POLL_SECS, poll)
+        else:
+            working.close()
 
-    poll()
+    if must_wait():
+        working.enter_context(conductor.working())
+        poll()
+
+
+async def run_with_threads(run: Awaitable[Ended], stop_reason: Callable[[], str]) -> Ended:
+    """Awaits the run of an async child. If that fails or is cancelled, its outcome is returned only
+    after its threads have ended. At its time limit, those threads are stopped."""
+    hooks = LoopHooks.add_run(asyncio.get_running_loop())
+    try:
+        with watching_threads() as calls:
+            ended = await run
+    finally:
+        hooks.remove_run()
+    while calls and not ended.ok:
+        reason = stop_reason()
+        if reason not in ("", CANCELLED_REASON):
+            for call in calls.copy():
+                call.stop(reason)
+        if reason == STOPPING_REASON:
+            break
+        try:
+            await real_sleep_async(POLL_SECS)
+        except asyncio.CancelledError:
+            if not stop_reason():
+                raise
+    return ended

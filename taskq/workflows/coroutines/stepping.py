@@ -24,7 +24,8 @@ from taskq.workflows.coroutines.branches import InOrder, Stepping, current_branc
 from taskq.workflows.coroutines.conductor import Conductor, conductor_of
 from taskq.workflows.coroutines.detours import Detour
 from taskq.workflows.coroutines.interruptions import await_noted_timeout, repeat_interruption
-from taskq.workflows.coroutines.step_threads import awaiting_threads, keep_run_open
+from taskq.workflows.coroutines.step_threads import awaiting_threads
+from taskq.workflows.coroutines.watched_threads import WatchedCall
 from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
@@ -184,9 +185,10 @@ async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[]
     """Returns or raises what a call in a thread does."""
     loop = conductor.loop
     ended: asyncio.Future[CallOutcome] = loop.create_future()
+    watched = WatchedCall()
 
     def work() -> None:
-        outcome = capture(call)
+        outcome = capture(partial(watched.run, call))
         close_connections()
         with suppress(RuntimeError):  # the loop was closed
             loop.call_soon_threadsafe(ended.set_result, outcome)
@@ -205,11 +207,10 @@ async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[]
 def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[CallOutcome]) -> None:
     """The code has cancelled a step, whose thread cannot be stopped. The code goes on at once, as
     it will in a replay. Its undo and the end of the run wait for the thread a while.
-    Declared undos wait for as long as it takes."""
+    Declared undos wait for as long as it takes (`step_threads.py`)."""
     undoing, working = conductor.undoing, ExitStack()
     working.enter_context(conductor.working())
     undoing.lingering[attempts.name] = current_branch.get()
-    keep_run_open(conductor, ended)
 
     def end(_: object = None) -> None:
         timer.cancel()

@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterable, Mapping
 from contextvars import Context, ContextVar
 from typing import Any, Final
 
+from taskq.workflows.coroutines.watched_threads import run_watched
+
 # A round calls each callback that is ready. After so many, the worker's other tasks get the loop.
 _ROUNDS_AT_ONCE: Final = 100
 # Code that is still busy after so many rounds polls with `sleep(0)`. It gets its inputs anyway.
@@ -23,8 +25,6 @@ _ROUNDS_MAX: Final = 10_000
 
 # The queue for callbacks with this context. It is None in the function of a step.
 current_turns: ContextVar[Turns | None] = ContextVar("taskq_current_turns", default=None)
-# In the function of a step, collects its running calls of `run_in_executor` (`step_threads.py`).
-executor_calls: ContextVar[set[asyncio.Future[Any]]] = ContextVar("taskq_executor_calls")
 
 # Where a loop keeps its `LoopHooks`.
 _ATTRIBUTE: Final = "_taskq_hooks"
@@ -86,15 +86,8 @@ class LoopHooks:
                 attributes.pop(name, None)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
-        """The loop's own method. A call that a step collects outlasts the cancellation of its
-        caller, and so tells when its thread has ended."""
-        call = self._run_in_executor(executor, func, *args)
-        calls = executor_calls.get(None)
-        if calls is None:
-            return call
-        calls.add(call)
-        call.add_done_callback(calls.discard)
-        return asyncio.shield(call)
+        """Calls the loop's own method, and lets undos wait for the call."""
+        return run_watched(self._run_in_executor, executor, func, *args)
 
     def _route(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
         turns = current_turns.get() if context is None else context.get(current_turns)

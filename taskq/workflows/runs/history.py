@@ -7,6 +7,7 @@ import re
 import sys
 from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from taskq.messages.steps import (
@@ -20,6 +21,7 @@ from taskq.messages.steps import (
 )
 from taskq.messages.undos import UNDO_STATES
 from taskq.workflows.runs.turn_notes import TickPlace, decode_ticks
+from taskq.workflows.runs.undo_log import UndoLog
 
 # The kinds of step, as plain strings: a member of an Enum takes longer to look up.
 CHILD: Final = StepKind.CHILD.value
@@ -176,6 +178,10 @@ class History:
         self.ticks: dict[str, TickPlace] = {}
         # The values of the undo log's entries, by their names and in order.
         self.undo_entries: dict[str, bytes | None] = {}
+        # Those of the entries that `undo_log` has decoded.
+        self._undo_log = UndoLog()
+        # How many of the newest undos have succeeded. Later runs do not check those again.
+        self.undone_count = 0
         # Decoded values that cannot be changed, by the numbers of their results.
         self.scalars: dict[int, Any] = {}
         # The signals that stored waits have taken.
@@ -212,6 +218,12 @@ class History:
                 self._add(step._replace(number=0, outcome="") if is_late else step)
         self.size += len(self.ticks) * _TICK_SIZE
         return True
+
+    def undo_log(self) -> UndoLog:
+        """Returns the stored undo log, which the caller must not change."""
+        for value in islice(self.undo_entries.values(), self._undo_log.length, None):
+            self._undo_log.read(value)
+        return self._undo_log
 
     def _drop_signals(self, page: StepPage) -> None:
         if not page.kept:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from copy import copy
 from enum import StrEnum
 from itertools import islice
 from typing import NamedTuple
@@ -72,9 +73,9 @@ class Undo(NamedTuple):
 
 
 class UndoLog:
-    """The state after the stored entries with these values, and those that were added since."""
+    """The state of a workflow's undos after the first `length` entries of its log."""
 
-    def __init__(self, values: Iterable[bytes | None] = ()) -> None:
+    def __init__(self) -> None:
         self.length = 0
         # All undos that were ever declared, by their keys.
         self.by_key: dict[str, Undo] = {}
@@ -88,10 +89,21 @@ class UndoLog:
         # How the function has ended; empty until then.
         self.ending = ""
         self.is_finished = False
-        for value in values:
-            entry = decode_entry(value)
-            event = Event(*json.loads(entry.event)) if entry.event else Event(Happened.CANCELLED)
-            self._apply(event, entry.task)
+
+    def read(self, value: bytes | None) -> None:
+        """Applies the next stored entry."""
+        entry = decode_entry(value)
+        event = Event(*json.loads(entry.event)) if entry.event else Event(Happened.CANCELLED)
+        self._apply(event, entry.task)
+
+    def copy(self) -> UndoLog:
+        """Returns a log to which entries can be added without changing this one."""
+        other = copy(self)
+        other.by_key = self.by_key.copy()
+        other.pending = self.pending.copy()
+        other._pending_names = self._pending_names.copy()
+        other.open_commits = self.open_commits.copy()
+        return other
 
     @property
     def pending_names(self) -> list[str]:

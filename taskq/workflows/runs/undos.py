@@ -18,6 +18,7 @@ from taskq.functions.failure import describe, first_line
 from taskq.functions.interruption import SoftTimeout
 from taskq.functions.rules import Exceptions, NoRetry
 from taskq.messages.steps import SWALLOWED_NOTE, Restart, Wait
+from taskq.messages.undos import BEFORE_UNDOS_HEADER
 from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending, outcome_note
 from taskq.workflows.runs.errors import (
@@ -57,7 +58,7 @@ class Undos:
     @cached_property
     def log(self) -> UndoLog:
         """The undo log. It is first used after the run has read its steps."""
-        return UndoLog(self._run.history.undo_entries.values())
+        return self._run.history.undo_log().copy()
 
     @property
     def may_become_due(self) -> bool:
@@ -65,6 +66,16 @@ class Undos:
         if self._run.has_succeeded:
             return any(undo.always for undo in self.log.pending.values())
         return bool(self.log.pending)
+
+    @property
+    def precedes_other_undos(self) -> bool:
+        """Whether the undos of an ancestor wait for this workflow."""
+        return BEFORE_UNDOS_HEADER in self._run.context.headers
+
+    @property
+    def may_follow(self) -> bool:
+        """Whether an undo of this workflow or of an ancestor may yet run."""
+        return self.may_become_due or (self.precedes_other_undos and not self._run.has_succeeded)
 
     def record(self, event: Event, task: bytes = b"") -> None:
         """Adds an entry to the log, which is stored before any further step has an effect."""
@@ -112,10 +123,11 @@ class Undos:
         """The function has ended with this value or error, and all its steps are stored. If undos
         are due, the run ends with a command that stores its outcome."""
         run = self._run
-        # Even after a commit, it must wait for its cancelled children, or its parent's undos would
-        # overtake theirs.
+        # Even without pending undos, it waits for its cancelled children, or the undos of its
+        # parent would overtake them.
         is_cancelled = isinstance(run.report, Wait) and run.report.cancelled
-        awaits_children = is_cancelled and self.log.length > 0 and run.steps.has_children
+        is_awaited = self.log.length > 0 or self.precedes_other_undos
+        awaits_children = is_cancelled and is_awaited and run.steps.has_children
         if self.log.ending or not (self.ending or self.log.pending or awaits_children):
             return
         if run.exchange.is_cut_off or (isinstance(run.report, Wait) and run.report.children):

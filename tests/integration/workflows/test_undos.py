@@ -3,9 +3,11 @@
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,6 +16,7 @@ from taskq.commands import PurgeQueue
 from taskq.messages import steps
 from taskq.messages.actions import ActOnTasks
 from taskq.workflows.coroutines import undoing
+from taskq.workflows.runs import undo_log
 from tests.integration.workflows.conftest import deploy, error_of, state_of
 from tests.integration.workflows.shop import Shop, approved
 
@@ -242,6 +245,62 @@ def test_an_undo_waits_for_the_thread_of_a_cancelled_step(shop, app, monkeypatch
         raise taskq.NoRetry("sold out")
 
     assert shop.play(order.submit()) == "DEAD: charge refund"
+
+
+@pytest.mark.parametrize("in_a_step", [False, True])
+def test_an_undo_waits_for_the_thread_of_a_child_that_has_timed_out(shop, app, in_a_step):
+    began = threading.Event()
+
+    def charge():
+        began.set()
+        time.sleep(0.2)
+        shop.call("charge")
+
+    async def pay():
+        charging = asyncio.create_task(asyncio.to_thread(charge))
+        await asyncio.to_thread(began.wait)
+        await asyncio.wait_for(charging, 0)
+
+    async def pay_in_a_step():
+        await taskq.step_async("pay", pay)
+
+    if in_a_step:
+        child = app.workflow(name="pay", max_retries=0)(pay_in_a_step)
+    else:
+        child = app.task(name="pay", max_retries=0)(pay)
+
+    @app.workflow
+    def order():
+        taskq.undo(shop.do.spec("refund"))
+        child.submit().result()
+
+    assert shop.play(order.submit()) == "DEAD: charge refund"
+
+
+def test_calls_that_wait_for_a_thread_do_not_start_after_their_step(shop, app):
+    began = threading.Event()
+    may_end = threading.Event()
+
+    def block():
+        began.set()
+        may_end.wait()
+
+    async def send_all():
+        loop = asyncio.get_running_loop()
+        calls = [loop.run_in_executor(pool, block), loop.run_in_executor(pool, shop.call, "mail")]
+        await asyncio.to_thread(began.wait)
+        for call in calls:
+            call.cancel()
+        loop.call_later(0.01, may_end.set)
+        raise taskq.NoRetry("too slow")
+
+    @app.workflow
+    async def campaign():
+        taskq.undo(shop.do.spec("apologize"))
+        await taskq.step_async("send", send_all)
+
+    with ThreadPoolExecutor(1) as pool:
+        assert shop.play(campaign.submit()) == "DEAD: apologize"
 
 
 def test_always_runs_before_a_restart_and_after_a_return(shop, app, work):
@@ -491,7 +550,8 @@ def test_a_shielded_branch_declares_its_undo_when_a_sibling_ends_the_workflow(
     assert shop.effects in (["book", "unbook", "refund"], ["refund"])
 
 
-def test_undos_wait_for_a_grandchild_whose_parent_has_committed(shop, app, broker):
+@pytest.mark.parametrize("commits", [True, False])
+def test_undos_wait_for_descendants_whose_parents_have_no_undos(shop, app, broker, commits):
     @app.workflow
     def machine():
         taskq.undo(shop.do.options(delay=5).spec("machine"))
@@ -499,16 +559,36 @@ def test_undos_wait_for_a_grandchild_whose_parent_has_committed(shop, app, broke
 
     @app.workflow
     def rack():
-        with taskq.commit():
-            taskq.step("buy", int)
+        if commits:
+            with taskq.commit():
+                taskq.step("buy", int)
         machine.submit().result()
+
+    @app.workflow
+    def hall():
+        rack.submit().result()
 
     @app.workflow
     def site():
         taskq.undo(shop.do.spec("network"))
-        rack.submit().result()
+        hall.submit().result()
 
     handle = site.submit()
     broker.run(app)
     handle.cancel()
     assert shop.play(handle) == "CANCELLED: machine network"
+
+
+def test_each_of_many_undos_is_read_and_checked_once(shop, app, monkeypatch):
+    @app.workflow
+    def provision():
+        for number in range(30):
+            taskq.undo(shop.do.spec(str(number)))
+        taskq.rollback()
+
+    handle = provision.submit()
+    read = Mock(side_effect=undo_log.decode_entry)
+    monkeypatch.setattr(undo_log, "decode_entry", read)
+    shop.play(handle)
+    assert shop.effects == [str(number) for number in reversed(range(30))]
+    assert read.call_count <= 32

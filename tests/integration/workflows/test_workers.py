@@ -89,6 +89,28 @@ async def saga_async():
         await taskq.step_async("refund", refund)
         raise
 
+@app.task(name="pay")
+async def pay():
+    await slow_charge_async()
+
+undo_charge = app.task(name="refund")(refund)
+
+@app.workflow(name="pays by a child")
+def pays_by_a_child():
+    taskq.undo(undo_charge.spec())
+    pay.submit().result()
+
+def endless_charge():
+    try:
+        charge(30)
+    finally:
+        note("charge ends")
+
+@app.workflow(name="pays too slowly")
+async def pays_too_slowly():
+    taskq.undo(undo_charge.spec())
+    await taskq.step_async("charge", endless_charge)
+
 @app.workflow(name="hangs")
 def hangs():
     try:
@@ -199,6 +221,24 @@ def test_a_cancel_never_interrupts_the_first_step(lab: Lab, executor: str, name:
     with pytest.raises(taskq.TaskCancelled):
         handle.result(30)
     assert effects(lab) == ["charge True", "refund False"]  # It only sees the cancellation.
+
+
+def test_no_thread_outlasts_an_undo(lab: Lab) -> None:  # noqa: F811
+    lab.write(shop=SHOP)
+    lab.work("shop:app", "--executor", "thread", "--concurrency", "2")
+    handle = lab.running("pays by a child")
+    handle.cancel()
+    assert lab.result("double", 2) == 4  # so the worker has received the cancellation
+    (lab.folder / "go on").touch()
+    with pytest.raises(taskq.TaskCancelled):
+        handle.result(30)
+    assert effects(lab) == ["charge True", "refund False"]
+
+    (lab.folder / "go on").unlink()
+    with pytest.raises(taskq.TaskFailed, match="RunLost"):
+        lab.submit("pays too slowly", timeout=1, max_retries=0, backoff=0).result(30)
+    later = [effect for effect in effects(lab)[2:] if not effect.startswith("failure")]
+    assert later == ["charge ends", "refund False"]
 
 
 def test_a_worker_warns_of_unread_signals(lab: Lab) -> None:  # noqa: F811

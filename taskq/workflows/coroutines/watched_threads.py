@@ -1,0 +1,82 @@
+"""Keeps track of the threads that a coroutine starts, so that undos can wait for them.
+
+A timeout or a cancellation ends a coroutine at once, but not the thread that it has started with
+`asyncio.to_thread`. That thread may still charge the card which an undo is about to refund.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from taskq.functions.interruption import ThreadInterruption
+
+RunInExecutor = Callable[..., asyncio.Future[Any]]
+
+# The unfinished calls of the innermost `watching_threads` block.
+_watched: ContextVar[set[WatchedCall]] = ContextVar("taskq_watched_calls")
+
+
+class WatchedCall:
+    """A call in another thread or process. It joins the current `watching_threads` block."""
+
+    def __init__(self, ended: Future[Any] | None = None) -> None:
+        # Done once the call has returned, or was cancelled before its start.
+        self.ended: Future[Any] = ended or Future()
+        self._interruption: ThreadInterruption | None = None
+        calls = _watched.get()
+        calls.add(self)
+        self.ended.add_done_callback(lambda _: calls.discard(self))
+
+    def run(self, function: Callable[..., Any], *args: Any) -> Any:
+        """Calls the function in the current thread, unless the call was cancelled."""
+        if not self.ended.set_running_or_notify_cancel():
+            return None
+        interruption = ThreadInterruption()
+        try:
+            try:
+                self._interruption = interruption
+                return function(*args)
+            finally:
+                interruption.close()
+        finally:
+            self.ended.set_result(None)
+
+    def stop(self, reason: str) -> None:
+        """Raises RunStopped in the thread. A call that blocks, such as a read, returns first."""
+        if not self.ended.cancel() and self._interruption is not None:
+            self._interruption.stop(reason)
+
+
+@contextmanager
+def watching_threads() -> Iterator[set[WatchedCall]]:
+    """Yields the set of unfinished calls that the block has started. Other threads change it."""
+    calls: set[WatchedCall] = set()
+    token = _watched.set(calls)
+    try:
+        yield calls
+    finally:
+        _watched.reset(token)
+
+
+def run_watched(
+    run_in_executor: RunInExecutor, executor: Executor | None, function: Any, *args: Any
+) -> asyncio.Future[Any]:
+    """Calls a loop's `run_in_executor`, and watches the call inside a `watching_threads` block."""
+    if _watched.get(None) is None:
+        return run_in_executor(executor, function, *args)
+    if executor is not None and not isinstance(executor, ThreadPoolExecutor):
+        # A process pool pickles the function, so it cannot be wrapped.
+        return asyncio.wrap_future(WatchedCall(executor.submit(function, *args)).ended)
+    call = WatchedCall()
+    try:
+        outcome = run_in_executor(executor, call.run, function, *args)
+    except BaseException:
+        call.ended.cancel()
+        raise
+    outcome.add_done_callback(lambda _: call.ended.cancel())  # No effect once it has started.
+    return outcome
