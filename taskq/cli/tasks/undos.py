@@ -20,8 +20,9 @@ from taskq.client import Client
 from taskq.client.views import TaskStatus
 from taskq.commands import GetCluster
 from taskq.errors import RequestRefused
-from taskq.messages.steps import StepKind
+from taskq.messages.steps import SEPARATOR, StepKind
 from taskq.results import TaskState
+from taskq.workflows.shown.undos import pending_since
 
 # The task names of undos, by the ids of their workflows.
 UndoNames = Mapping[UUID, Sequence[str]]
@@ -90,6 +91,28 @@ def pending_undos(workflows: Iterable[TaskStatus]) -> UndoNames:
 
 def _has_pending(status: TaskStatus) -> bool:
     return bool(status.undos) and (status.state is TaskState.DEAD or not status.finished)
+
+
+def dropped_by_redrive(client: Client, task_ids: Sequence[UUID], step: str) -> UndoNames:
+    """Returns the pending undos that a redrive from this step drops, because they were declared
+    after it. An empty name stands for the start."""
+    pending = pending_undos(read_workflows(client, task_ids))
+    if not step:
+        return pending
+    dropped = {}
+    for task_id in pending:
+        with suppress(RequestRefused):
+            if names := _declared_after(client, task_id, step):
+                dropped[task_id] = names
+    return dropped
+
+
+def _declared_after(client: Client, task_id: UUID, step: str) -> list[str]:
+    task = client.steps.read(task_id)
+    parts = [part for part in task.steps if (part.name + SEPARATOR).startswith(step + SEPARATOR)]
+    if not parts:
+        return []
+    return pending_since(task, min(part.made for part in parts))
 
 
 def summary(undos: UndoNames) -> str:

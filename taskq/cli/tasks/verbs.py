@@ -97,8 +97,9 @@ class Outcome:
     exact: bool = True
     # Why tasks were skipped, including those that do not count as errors.
     skip_messages: dict[UUID, str] = field(default_factory=dict)
-    # The undos of the workflows that were deleted, and of those that a purge has asked to stop.
+    # The undos that a deletion, or a redrive from a step, has dropped without running them.
     dropped_undos: undos.UndoNames = field(default_factory=dict)
+    # The undos of the workflows that a purge has asked to stop.
     due_undos: undos.UndoNames = field(default_factory=dict)
     # For each redriven workflow that will raise a stored error again, the step for `--from`.
     redrive_from: dict[UUID, str] = field(default_factory=dict)
@@ -132,16 +133,9 @@ class Outcome:
 def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: bool) -> Outcome:
     """Makes tasks ready again. With `from_step`, workflows go back to that step; an empty name
     means their start."""
-    task_ids = tasks.task_ids
     if from_step is not None:
-        if task_ids is not None:
-            return _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, from_step, {}), 1)
-        listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
-        request = partial(_redrive_from, client, from_step, listed)
-        outcome = _in_chunks(REDRIVE, list(listed), request, 1)
-        if outcome.skipped.keys() <= {*_INTENDED, SkipReason.CHANGED}:
-            outcome.errors.clear()  # as without a step, these are no errors
-        return outcome
+        return _redrive_from_step(client, tasks, from_step, yes=yes)
+    task_ids = tasks.task_ids
     workflows = _selected_workflows(client, REDRIVE, tasks)
     if task_ids is not None and tasks.only_dead:
         outcome = _in_chunks(REDRIVE, task_ids, client.redrive, _CHUNK_COUNT)
@@ -155,6 +149,22 @@ def redrive(client: Client, tasks: Selection, from_step: str | None, *, yes: boo
             outcome.errors[workflow.id] = refusal  # It names the `--from` to use.
         elif refusal is None and len(outcome.redrive_from) < outcome.done:
             outcome.redrive_from[workflow.id] = workflow.redrive_from
+    return outcome
+
+
+def _redrive_from_step(client: Client, tasks: Selection, step: str, *, yes: bool) -> Outcome:
+    listed: Mapping[UUID, FoundTask] = {}
+    task_ids = tasks.task_ids
+    if task_ids is None:
+        listed = _confirmed(client, REDRIVE, tasks.where, yes=yes)
+        task_ids = list(listed)
+    dropped = undos.dropped_by_redrive(client, task_ids, step)
+    outcome = _in_chunks(REDRIVE, task_ids, partial(_redrive_from, client, step, listed), 1)
+    outcome.dropped_undos = {
+        task_id: names for task_id, names in dropped.items() if task_id not in outcome.errors
+    }
+    if listed and outcome.skipped.keys() <= {*_INTENDED, SkipReason.CHANGED}:
+        outcome.errors.clear()  # As without a step, these are no errors.
     return outcome
 
 

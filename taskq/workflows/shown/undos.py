@@ -99,6 +99,14 @@ def undo_rows(task: TaskSteps) -> dict[str, UndoRow]:
     return reader.rows
 
 
+def pending_since(task: TaskSteps, number: int) -> list[str]:
+    """Returns the task names of the pending undos that were declared after the step that was made
+    at this number."""
+    rows = [row for row in undo_rows(task).values() if row.state == _PENDING]
+    names = [row.name.removeprefix(f"{UNDO} ") for row in rows if row.first.made > number]
+    return list(dict.fromkeys(names))
+
+
 def _state_only(last: StepStatus) -> dict[str, UndoRow]:
     """Returns one row for a log with hidden values. The kind of its last entry is its state."""
     return {last.name: UndoRow("undos", UNDO, last.kind.strip("()"), last, last)}

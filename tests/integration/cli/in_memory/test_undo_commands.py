@@ -178,3 +178,24 @@ def test_recent_failures_leave_out_an_old_order_with_undos_pending(shop):
     shop.play(recent)
     groups = shop.app.client.failures(since=recent.status().submitted_at).groups
     assert [group.name for group in groups] == ["do"]
+
+
+@pytest.mark.parametrize(
+    ("option", "dropped"),
+    [("--from book", ["unbook"]), ("--from pay", None), ("--from-start", ["do", "unbook"])],
+)
+def test_a_redrive_from_a_step_names_the_undos_that_it_drops(shop, taskq, option, dropped):
+    unbook = shop.app.task(name="unbook")(lambda booking: None)
+
+    @shop.app.workflow(max_retries=0)
+    def trip():
+        library.undo(shop.do.spec("refund"))
+        library.undo(unbook.spec(library.step("book", int)))
+        library.step("pay", int)
+        raise KeyError("a bug")
+
+    handle = trip.submit()
+    shop.play(handle)
+    result = taskq("dead", "redrive", str(handle.id), *option.split(), "--json")
+    assert json.loads(result.stdout).get("dropped_undos", {}).get(str(handle.id)) == dropped
+    assert ("unbook" in result.stderr) == bool(dropped)
