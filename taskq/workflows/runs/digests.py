@@ -68,16 +68,16 @@ def _describe_argument(value: Any) -> str:
 
 
 def _describe(value: Any, depth: int) -> str:
-    kind = type(value)
+    kind = type(value)  # `isinstance` would evaluate a lazy object, such as Django's.
     if kind is int:
         return hex(value)
     if kind in _NUMBERS:
         return repr(value)
-    if isinstance(value, Enum):
+    if issubclass(kind, Enum):
         return str(value.name)
-    if isinstance(value, str | bytes):
+    if issubclass(kind, str | bytes):
         return _describe_text(value)
-    if isinstance(value, _PRINTABLE):
+    if issubclass(kind, _PRINTABLE):
         return str(value)
     return _describe_container(value, depth - 1) if depth else "?"
 
@@ -89,14 +89,15 @@ def _describe_text(text: str | bytes) -> str:
 
 
 def _describe_container(value: Any, depth: int) -> str:
-    if isinstance(value, list | tuple):
+    kind = type(value)
+    if issubclass(kind, list | tuple):
         parts = [_describe(item, depth) for item in value[:_ITEM_COUNT_MAX]]
-    elif not isinstance(value, dict | set | frozenset):
+    elif not issubclass(kind, dict | set | frozenset):
         fields = _fields_of(value)
         return _describe_container(fields, depth) if fields else "?"
     elif len(value) > _MEMBER_COUNT_MAX:
         parts = []
-    elif isinstance(value, dict):
+    elif issubclass(kind, dict):
         parts = sorted(
             f"{_describe(key, depth)}:{_describe(item, depth)}" for key, item in value.items()
         )

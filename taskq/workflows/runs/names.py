@@ -77,12 +77,14 @@ class StepNames:
                 self._warn_of_moved_call(name)
 
     def _warn_of_moved_call(self, name: str) -> None:
-        """A step may move and change its arguments, so this cannot be an error."""
+        """Reports a call that may get the result of another one. This cannot be an error, because a
+        deploy may also move a step and change its arguments."""
         text = (
             f"The workflow {self._run.context.name} skips its step {name!r}, which has run at an "
             "earlier place with other arguments. If a deploy has removed that earlier call, give "
             "this one another name."
         )
+        self._run.steps.doubt = text
         warn_once(_log, text)
 
     def _arguments_changed(self, name: str) -> Suspended:

@@ -140,12 +140,16 @@ def test_removing_the_first_of_two_calls_is_noticed(shop, app, broker, caplog, h
     assert "other arguments" in (error_of(handle) if has_repeated else caplog.text)
 
 
-def test_a_step_accepts_an_argument_that_cannot_be_inspected(app, work):
+def test_a_lazy_argument_is_not_evaluated_outside_its_step(app, work):
+    evaluations = []
+
     class Lazy:
         @property
         def __class__(self):
+            evaluations.append(self)
             raise RuntimeError("no database connection")
 
     handle = app.workflow(name="job")(lambda: taskq.step("use", bool, Lazy())).submit()
     work()
     assert handle.result(0) is True
+    assert not evaluations
