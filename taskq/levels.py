@@ -40,7 +40,8 @@ FEATURES = {
     " tasks that keep their slots until they end; the catalogue of functions",
     5: "schedules and functions follow the workers that are running; a pause outlasts a deploy that"
     " deletes its schedule; workers learn of other apps that serve their tasks; declared undos;"
-    " repeated step names; a redrive retries all failed children; values of 1 MiB",
+    " repeated step names; a redrive retries all failed children; one size limit for results,"
+    " steps, signals and values; large tasks and map values have retention budgets of their own",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -174,6 +175,12 @@ REPEATED_NAMES = 5
 STEP_RESERVE = 5
 # A redrive also retries the children whose errors the workflow has not got.
 SAFE_REDRIVES = 5
+# Steps, results of children, signals, answers and named values may have `result_size_max` bytes.
+ONE_SIZE_LIMIT = 5
+# Large ended tasks and large values of maps have retention budgets of their own.
+LARGE_BUDGETS = 5
+# Leaders propose `limits.CONTENT_SIZE_DEFAULT` for the size limits that their configuration omits.
+LARGE_DEFAULTS = 5
 
 
 class Build(NamedTuple):

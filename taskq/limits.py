@@ -16,6 +16,12 @@ MIB: Final = 1024 * KIB
 FRAME_SIZE_MAX: Final = 16 * MIB
 # What a frame holds beside payloads: ids, names, headers. Claims are packed up to this margin.
 FRAME_MARGIN: Final = 64 * KIB
+# The highest value of the settings `payload_size_max` and `result_size_max`.
+CONTENT_SIZE_MAX: Final = FRAME_SIZE_MAX - FRAME_MARGIN
+# Their default. A reply with one such value fits the 4 MiB that gRPC clients accept by default.
+CONTENT_SIZE_DEFAULT: Final = 3 * MIB
+# An ended task or a value of a map above this size is large, and has another retention budget.
+SMALL_SIZE_MAX: Final = MIB
 # One entry is one disk write and one network message: small enough not to delay a heartbeat.
 ENTRY_SIZE_MAX: Final = 4 * MIB
 # Tasks in one SubmitTasks, TaskResults, ... frame: bounds the work of one entry (about 10 ms).

@@ -10,12 +10,13 @@ from __future__ import annotations
 import structlog
 
 from cluster.monitors.runner import Duty
-from taskq.commands import Advance, GetStats, Retain
+from taskq.commands import Advance, Retain
 from taskq.cron.due_times import zone_of
 from taskq.levels import AGE_BY_CLUSTER_TIME
 from taskq.limits import QUEUE_COUNT_MAX
 from taskq.machine.machine import Machine
 from taskq.machine.records.due import NEVER
+from taskq.machine.rules.removal import small_dead_size
 from taskq.machine.schedules.memory import Schedules
 from taskq.machine.schedules.planner import LOOK_MS, Planner
 from taskq.messages.schedules import Fire
@@ -142,7 +143,8 @@ def retain_wake_ms(machine: Machine, elapsed_ms: int, wall_ms: int) -> int:
 
 def dead_letter_warning(machine: Machine) -> str:
     """Warns before dead letters are deleted, because a person may still want to redrive them."""
-    size, size_max = machine.ask(GetStats()).dead_size, machine.settings.dead_size_max
+    size = max(small_dead_size(machine.state), machine.state.large.totals.dead_size)
+    size_max = machine.settings.dead_size_max
     if size > size_max:
         return (
             "dead letters exceed dead_letter_max_bytes: the oldest are deleted. Redrive or delete"

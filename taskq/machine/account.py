@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from taskq.levels import LEVEL_FIRST
 from taskq.limits import TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.machine.features import FEATURES
+from taskq.machine.live.large_tasks import balance_of_large
 from taskq.machine.live.names import counted_to, decode_row
 from taskq.machine.live.state import load_level
 from taskq.machine.live.wait_index import balance_of
@@ -52,6 +53,7 @@ _OWNED = {
     keys.TTL: "TTL deadlines",
     keys.FINISHED: "ended tasks",
     keys.DEAD: "dead letters",
+    keys.LARGE: "records of large tasks",
     keys.TAGGED: "tags",
     keys.WAITS: "waits of workflows",
     keys.FORGOTTEN: "ids of removed tasks",
@@ -111,6 +113,8 @@ class Account:
             self._left[family] -= hash(key[1:])
         elif family == keys.FORGOTTEN_TOGETHER:
             self._left[keys.FORGOTTEN] -= sum(map(hash, _ids_in(record)))
+        elif family == keys.LARGE:
+            self._left[family] += balance_of_large(key, record)
         else:
             self._take_other(family, key, record)
 

@@ -169,6 +169,8 @@ class StepHooks(NamedTuple):
     ended: Callable[[State, Task, bytes | None], None]
     # A task with steps is deleted. The feature keeps its id known, at least until that time.
     removed: Callable[[State, Task, int], None]
+    # The bytes that the steps of a task are counted with.
+    size: Callable[[State, Task], int]
     # A task that has begun its steps and not ended is to be cancelled. It saves the task.
     cancel: Callable[[State, Task], None]
     # The same for a dead task with steps, which stays dead unless it has undos pending.
@@ -218,5 +220,7 @@ class OutputHooks(NamedTuple):
     moved: Callable[[State, Task, int], None]
     # The task is deleted.
     removed: Callable[[State, Task], None]
+    # The bytes that its output is counted with.
+    size: Callable[[State, Task], int]
     # For questions about the task.
     status: Callable[[State, Task], OutputStatus]

@@ -76,8 +76,10 @@ def move(state: State, task: Task, to: int) -> Queue:  # noqa: C901  # a call wo
         counters.waiting_size -= size
     elif origin == DEAD:
         counters.dead_size -= size
+        state.large.remove(task.id)
     elif origin > DEAD:
         counters.finished_size -= task.size_ended
+        state.large.remove(task.id)
     if _WAITING_BITS >> to & 1:
         counters.add_waiting(size, size)
     elif to == DEAD:

@@ -16,6 +16,7 @@ from taskq import levels
 from taskq.commands import Configure, RaiseLevel
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.feature import Asked, Feature, FlowHooks, OutputHooks, StepHooks
+from taskq.machine.live.large_tasks import LargeTasks
 from taskq.machine.live.names import TaskNames
 from taskq.machine.live.queue import Queues
 from taskq.machine.live.wait_index import WaitIndex
@@ -80,7 +81,7 @@ class State:
         *("view", "elapsed", "wall", "sequence", "token", "level", "age_offset"),
         *("wall_moved", "settings", "counters", "step_counts", "output_counts"),
         *("queues", "leases", "workers", "indices", "finished", "tasks", "names", "waits"),
-        "removed_ended_wall",
+        *("large", "removed_ended_wall"),
         *("_memories", "hooks", "flow", "steps", "output", "watches_all"),
         *("readied", "ended", "cancels", "lost", "written", "opened", "spare_work"),
     )
@@ -94,6 +95,7 @@ class State:
         self.sequence: int = clocks[2]
         self.token: int = clocks[3]
         self.finished = Finished(view, clocks[5], clocks[6])
+        self.large = LargeTasks(view)
         lows: list[int] = clocks[4] + [0] * (len(_INDEXED) - len(clocks[4]))
         self.indices = {f: DueIndex(view, f, low) for f, low in zip(_INDEXED, lows, strict=True)}
         level, age_offset = load_level(view.get(keys.LEVEL))

@@ -18,10 +18,10 @@ from typing import Any
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.keyed_ids import ANOTHER_BODY
-from taskq.limits import ADVANCE_LIMIT, ENTRY_SIZE_MAX, FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.limits import ADVANCE_LIMIT, CONTENT_SIZE_MAX, ENTRY_SIZE_MAX, SMALL_SIZE_MAX
 from taskq.machine.live.state import State
 from taskq.machine.maps import legacy
-from taskq.machine.maps.memory import OVERHEAD_SIZE, Maps, StoredPair, place_of, size_of
+from taskq.machine.maps.memory import OVERHEAD_SIZE, Budget, Maps, StoredPair, place_of, size_of
 from taskq.machine.records.record import pack, unpack
 from taskq.messages.maps import (
     Added,
@@ -67,7 +67,8 @@ def once(change: Callable[[State, Any], Any]) -> Callable[[State, Any], Any]:
         if type(reply) is Refusal:
             return reply
         # Commands that change nothing are never refused. Their receipts must not pass the limit.
-        if (state.token, maps.size) != before or maps.size < state.settings.retention_size_max:
+        has_room = maps.small.size < state.settings.retention_size_max
+        if (state.token, maps.size) != before or has_room:
             state.token += 1
             deadline = max(state.window_end(state.elapsed), state.elapsed + 1)
             kept = [*reply, *_fingerprint(state, _lasting(state, command))]
@@ -94,7 +95,7 @@ def _fingerprint(state: State, command: Any) -> list[int]:
 
 def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
     """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
-    size_max = min(state.settings.result_size_max, FRAME_SIZE_MAX - FRAME_MARGIN)
+    size_max = min(state.settings.result_size_max, CONTENT_SIZE_MAX)
     if len(command.value) > size_max:
         text = f"value: {len(command.value)} bytes exceed result_size_max ({size_max})"
         return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
@@ -106,7 +107,9 @@ def set_key(state: State, command: SetKey) -> KeyChanged | Refusal:
         version = 0 if old is None else old.version
         if version != command.if_version:
             return KeyChanged(False, version)
-    pair = StoredPair(0, _deadline(state, command.ttl_ms), command.evictable, command.value)
+    is_large = len(command.value) > SMALL_SIZE_MAX and state.runs(levels.LARGE_BUDGETS)
+    deadline = _deadline(state, command.ttl_ms)
+    pair = StoredPair(0, deadline, command.evictable, command.value, is_large)
     return _write(state, command.map, place, pair) or KeyChanged(True, state.token)
 
 
@@ -158,10 +161,14 @@ def _deadline(state: State, ttl_ms: int | None) -> int:
 def _write(state: State, name: str, place: bytes, pair: StoredPair) -> Refusal | None:
     """Stores a pair under the next version, if there is room or evictable pairs give way."""
     maps, size_max = state.memory(Maps), state.settings.retention_size_max
-    is_legacy = state.lacks(levels.REFUSED_WRITES_EVICT_NOTHING)
-    make_room = legacy.make_room if is_legacy else _make_room
-    if not make_room(state, place, size_of(place, pair.value)):
-        text = f"maps use {maps.size} bytes; the limit is {size_max} (retention_max_bytes)"
+    budget = maps.budget_of(pair)
+    size = size_of(place, pair.value)
+    if state.lacks(levels.REFUSED_WRITES_EVICT_NOTHING):
+        has_room = legacy.make_room(state, place, size)
+    else:
+        has_room = _make_room(state, budget, place, size)
+    if not has_room:
+        text = f"maps use {budget.size} bytes; the limit is {size_max} (retention_max_bytes)"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     state.token += 1
     maps.store(place, pair._replace(version=state.token))
@@ -169,14 +176,16 @@ def _write(state: State, name: str, place: bytes, pair: StoredPair) -> Refusal |
     return None
 
 
-def _make_room(state: State, place: bytes, size: int) -> bool:
+def _make_room(state: State, budget: Budget, place: bytes, size: int) -> bool:
     """Makes room for a pair of `size` bytes, or changes nothing and returns False."""
     maps, size_max = state.memory(Maps), state.settings.retention_size_max
-    if maps.size + size <= size_max:
+    if budget.size + size <= size_max:
         return True
     old = maps.find(place)
-    growth = size - (0 if old is None else size_of(place, old.value))
-    excess = maps.size + growth - size_max
+    growth = size
+    if old is not None and maps.budget_of(old) is budget:
+        growth -= size_of(place, old.value)
+    excess = budget.size + growth - size_max
     if excess <= 0:
         return True
     # Maps may be above the limit already: by receipts, or because the limit was lowered. Then a
@@ -188,4 +197,4 @@ def _make_room(state: State, place: bytes, size: int) -> bool:
     if state.spare_work <= 0:  # later entries go on towards the limit
         excess = max(least, 1)
     state.spare_work -= min((excess - least) // OVERHEAD_SIZE, ADVANCE_LIMIT)
-    return size <= size_max and maps.make_room(state.elapsed, place, least, excess)
+    return size <= size_max and maps.make_room(budget, state.elapsed, place, least, excess)

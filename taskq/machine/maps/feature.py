@@ -13,6 +13,8 @@ from taskq.machine.maps.changes import add_to_key, clear_map, delete_key, once, 
 from taskq.machine.maps.memory import (
     DUE,
     DUE_EVICTABLE,
+    DUE_LARGE,
+    DUE_LARGE_EVICTABLE,
     END,
     HEAD,
     PAIR,
@@ -40,6 +42,7 @@ class _MapTally(Tally):
 
     def __init__(self) -> None:
         self._total = self._counts = self._sizes = self._ends = self._deadlines = 0
+        self._large_total = 0
 
     def take(self, key: bytes, record: bytes) -> None:
         """The next record."""
@@ -48,7 +51,9 @@ class _MapTally(Tally):
         elif key.startswith(PAIR):
             self._take_pair(key, StoredPair(*unpack(record)))
         elif key == HEAD:
-            self._total -= unpack(record)[0]
+            small_size, _, _, *large_fields = unpack(record)
+            self._total -= small_size
+            self._large_total -= large_fields[0] if large_fields else 0
         elif key.startswith(HEAD):
             count, size = unpack(record)
             self._ends += hash(PAIR + key[1:] + END)
@@ -59,18 +64,20 @@ class _MapTally(Tally):
 
     def _take_pair(self, place: bytes, pair: StoredPair) -> None:
         size = size_of(place, pair.value)
-        self._total += size
+        if pair.is_large:
+            self._large_total += size
+        else:
+            self._total += size
         if name := name_in(place):
             self._counts += hash(name)
             self._sizes += hash(name) * size
         if pair.deadline:
-            family = DUE_EVICTABLE if pair.evictable else DUE
-            key = family + u64(pair.deadline) + u64(pair.version)
+            key = pair.due_family + u64(pair.deadline) + u64(pair.version)
             self._deadlines += hash(key + pack(place, size))
 
     def mistakes(self) -> Iterator[str]:
         """What does not add up."""
-        if self._total or self._counts or self._sizes or self._ends:
+        if self._total or self._large_total or self._counts or self._sizes or self._ends:
             yield "the keys of maps do not match their counts"
         if self._deadlines:
             yield "the TTL deadlines in maps do not match their keys"
@@ -95,6 +102,6 @@ MAPS = Feature(
     # Half of an entry's work at most: a wave of TTLs must not hold back tasks that are due.
     advance=lambda state, limit: state.memory(Maps).expire(state.elapsed, (limit + 1) // 2),
     settle=lambda state: state.memory(Maps).save(),
-    families=(PAIR, HEAD, DUE, DUE_EVICTABLE),
+    families=(PAIR, HEAD, DUE, DUE_EVICTABLE, DUE_LARGE, DUE_LARGE_EVICTABLE),
     tally=_MapTally,
 )

@@ -205,6 +205,7 @@ OUTPUT = Feature(
         restarted=_restarted,
         moved=_moved,
         removed=_removed,
+        size=lambda state, task: state.memory(Outputs).head_of(task).counted,
         status=questions.status_of,
     ),
 )

@@ -13,7 +13,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.due import NEVER, SPARED
 from taskq.machine.records.id_records import ID_SIZE
-from taskq.machine.rules.removal import dead_size, finished_size
+from taskq.machine.rules.removal import small_dead_size, small_finished_size
 
 # Retention by bytes stops as soon as the rest fits, so it frees at most one task's size too much.
 # With this many bytes free, it has not been at work.
@@ -24,12 +24,13 @@ def kept_since_wall_ms(state: State) -> int:
     """A wall time such that all tasks which ended later are still kept. It may differ between
     nodes, so it is for answers only."""
     settings = state.settings
-    finished_free = settings.retention_size_max - finished_size(state)
-    dead_free = settings.dead_size_max - dead_size(state)
+    finished_free = settings.retention_size_max - small_finished_size(state)
+    dead_free = settings.dead_size_max - small_dead_size(state)
     return max(
         _kept_since(state, _oldest_finished(state), settings.retention_ms, finished_free),
         _kept_since(state, _oldest_dead(state), settings.dead_retention_ms, dead_free),
         state.removed_ended_wall,
+        state.large.totals.evicted_wall,
         1,  # 0 stands for "unknown"
     )
 

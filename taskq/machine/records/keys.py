@@ -17,6 +17,7 @@ k <worker>                         worker
 8 ...                              names of workers that have gone (`former_workers.py`)
 c <worker> <claim number 8>        claim: its leases; while it has any, or may be repeated
 f <age time 8> <number 8>          ids of tasks that ended  d <age time 8> <id>    dead (`age_time`)
+* ...                              those of both that are large (`large_tasks.py`)
 i <set 9> <place>                  ids of tasks by state, queue and name (`id_sets.py`)
 j <generation 8> <number 8>        ids of tasks that changed and are not in their sets yet
 l                                  up to which id older tasks are in those sets
@@ -61,6 +62,7 @@ FORMER_WORKER: Final = b"8"
 CLAIM: Final = b"c"
 FINISHED: Final = b"f"
 DEAD: Final = b"d"
+LARGE: Final = b"*"
 FORGOTTEN: Final = b"z"
 FORGOTTEN_TOGETHER: Final = b"Z"
 FORGET_DUE: Final = b"y"

@@ -7,10 +7,8 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.moves import make_ready, start_ttl
 from taskq.machine.live.queue import ensure_queue
 from taskq.machine.live.state import State
-from taskq.machine.records import keys
-from taskq.machine.records.due import SPARED
 from taskq.machine.rules.ending import cancel_waiting
-from taskq.machine.rules.removal import leave_finished, remove_ended, remove_task
+from taskq.machine.rules.removal import leave_dead, leave_finished, remove_ended, remove_task
 from taskq.machine.store.task import DEAD, NO_TTL, Task, no_task, shown
 from taskq.results import BatchReply, Done
 
@@ -60,7 +58,7 @@ def _make_ready_again(state: State, task: Task) -> Refusal | None:
     if refusal is not None:
         return refusal
     if task.state == DEAD:
-        state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
+        leave_dead(state, task)
     else:
         leave_finished(state, task)
         state.tasks.restore_payload(task)
@@ -91,7 +89,7 @@ def remove_dead(state: State, task: Task) -> None:
         cancel_waiting(state, task, "deleted")
         remove_ended(state, task)
         return
-    state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
+    leave_dead(state, task)
     remove_task(state, task)
     state.tasks.forgotten_ids.save()
 
@@ -103,13 +101,3 @@ def _dead(state: State, task_id: bytes) -> Task | Refusal:
     if task.state != DEAD:
         return refuse(ErrorCode.WRONG_STATE, f"task {shown(task_id)} is not dead")
     return task
-
-
-def _died_at(state: State, task: Task) -> int:
-    """The time in a dead task's key."""
-    since_level_2 = state.age_time(task.ended_ms, task.ended_wall)
-    if task.is_dead_with_undos:
-        return since_level_2 + SPARED
-    if state.view.get(keys.DEAD + keys.u64(since_level_2) + task.id) is not None:
-        return since_level_2
-    return task.ended_wall  # it died at level 1

@@ -7,7 +7,8 @@ at once, unless the task has `keep_args`, or is dead and may be redriven.
 from __future__ import annotations
 
 from taskq import levels
-from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX
+from taskq.limits import ATTEMPT_HISTORY_MAX, ERROR_SIZE_MAX, SMALL_SIZE_MAX
+from taskq.machine.live.large_tasks import LargeTask
 from taskq.machine.live.moves import leave_ready, make_ready, move, start_ttl, stop_ttl
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
@@ -34,6 +35,22 @@ def finish(state: State, task: Task, to: int, reason: str, result: bytes | None 
         state.flow.ended(state, task)
     if task.steps or task.parent:
         state.steps.ended(state, task, result)
+    count_if_large(state, task)
+
+
+def count_if_large(state: State, task: Task) -> None:
+    """Puts an ended or dead task into the retention budget of large tasks, if it is one."""
+    is_dead = task.state == DEAD
+    size = task.size if is_dead else task.size_ended
+    if task.steps:
+        size += state.steps.size(state, task)
+    if task.has_output:
+        size += state.output.size(state, task)
+    if size > SMALL_SIZE_MAX and state.runs(levels.LARGE_BUDGETS):
+        ended = state.age_time(task.ended_ms, task.ended_wall)
+        if task.is_dead_with_undos:
+            ended += SPARED
+        state.large.add(task.id, LargeTask(is_dead, ended, size))
 
 
 def cancel_now(state: State, task: Task, reason: str) -> None:

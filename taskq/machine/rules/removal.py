@@ -42,6 +42,21 @@ def leave_finished(state: State, task: Task) -> None:
     assert is_found, "an ended task that retention does not know"
 
 
+def leave_dead(state: State, task: Task) -> None:
+    """Takes a dead task out of the order of retention."""
+    state.indices[keys.DEAD].remove(_died_at(state, task), task.id)
+
+
+def _died_at(state: State, task: Task) -> int:
+    """The time in a dead task's key."""
+    since_level_2 = state.age_time(task.ended_ms, task.ended_wall)
+    if task.is_dead_with_undos:
+        return since_level_2 + SPARED
+    if state.view.get(keys.DEAD + keys.u64(since_level_2) + task.id) is not None:
+        return since_level_2
+    return task.ended_wall  # it died at level 1
+
+
 def _known_until(state: State, task: Task) -> int:
     """Until when the store recognises the id of a deleted task; 0 if that time is over, or if the
     id is kept with the task's steps."""
@@ -60,6 +75,7 @@ def _count_out(state: State, task: Task) -> None:
         assert task.state >= COMPLETED
         counters.finished_size -= task.size_ended
     counters.removed += 1
+    state.large.remove(task.id)
     state.removed_ended_wall = max(state.removed_ended_wall, task.ended_wall)
     if state.names is not None:
         state.names.removed(task)
@@ -82,10 +98,21 @@ def dead_size(state: State) -> int:
     return state.counters.dead_size + state.step_counts.dead_size + output
 
 
+def small_finished_size(state: State) -> int:
+    """The part of `finished_size` that is not in the budget of large tasks."""
+    return finished_size(state) - state.large.totals.finished_size
+
+
+def small_dead_size(state: State) -> int:
+    """The part of `dead_size` that is not in the budget of large tasks."""
+    return dead_size(state) - state.large.totals.dead_size
+
+
 def retain(state: State, command: Retain) -> Done:
     """Drops what is past its retention, at most `limit` records of each kind, oldest first. While
     the index or the counts by name are being built, takes more older tasks into them."""
     limit, tasks = command.limit, state.tasks
+    _drop_large(state, limit)
     tasks.begin_retention()
     _drop_finished(state, limit)
     _drop_dead(state, limit)
@@ -98,11 +125,33 @@ def retain(state: State, command: Retain) -> Done:
     return Done()
 
 
+def _drop_large(state: State, limit: int) -> None:
+    for _ in range(limit):
+        task_id = _next_large(state)
+        if task_id is None:
+            return
+        task = state.tasks.load(task_id)
+        assert task is not None, "a budget counts a task that is gone"
+        state.large.note_eviction(task.ended_wall)
+        if task.state == DEAD:
+            leave_dead(state, task)
+            remove_task(state, task)
+        else:
+            remove_ended(state, task)
+
+
+def _next_large(state: State) -> bytes | None:
+    """Returns the id of the large task that has to give way next, if any."""
+    large = state.large
+    finished = large.next_to_evict(is_dead=False, size_max=state.settings.retention_size_max)
+    return finished or large.next_to_evict(is_dead=True, size_max=state.settings.dead_size_max)
+
+
 def _drop_finished(state: State, limit: int) -> None:
     settings, finished, now = state.settings, state.finished, state.age_now()
     upcoming = finished.upcoming
     # One by one while bytes decide: no more is dropped than has to be.
-    while limit > 0 and (excess := finished_size(state) - settings.retention_size_max) > 0:
+    while limit > 0 and (excess := small_finished_size(state) - settings.retention_size_max) > 0:
         ids = finished.take(now, now, 1)
         if not ids:
             return
@@ -116,7 +165,7 @@ def _drop_finished(state: State, limit: int) -> None:
 def _drop_dead(state: State, limit: int) -> None:
     settings, now = state.settings, state.age_now()
     while limit > 0:
-        over = dead_size(state) > settings.dead_size_max
+        over = small_dead_size(state) > settings.dead_size_max
         until = now if over else now - settings.dead_retention_ms
         due = state.indices[keys.DEAD].take(until, 1 if over else limit) if until >= 0 else []
         _remove(state, [deadline.rest for deadline in due])
@@ -141,9 +190,11 @@ def next_retention(state: State) -> tuple[int, bool]:
     settings = state.settings
     finished = state.finished.next() + settings.retention_ms
     dead = state.indices[keys.DEAD].next() + settings.dead_retention_ms
+    can_drop_dead = state.indices[keys.DEAD].next() < SPARED
     due_now = (
-        finished_size(state) > settings.retention_size_max
-        or (dead_size(state) > settings.dead_size_max and state.indices[keys.DEAD].next() < SPARED)
+        small_finished_size(state) > settings.retention_size_max
+        or (small_dead_size(state) > settings.dead_size_max and can_drop_dead)
+        or _next_large(state) is not None
         or state.indices[keys.FORGET_DUE].next() <= state.elapsed
         or state.tasks.is_indexing
         or state.waits.built_to is not None

@@ -11,11 +11,12 @@ from taskq.keyed_ids import is_keyed
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
 from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.live.state import State
+from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.dead_letter import redrive
-from taskq.machine.rules.ending import cut
+from taskq.machine.rules.ending import count_if_large, cut
 from taskq.machine.steps import undo_log
 from taskq.machine.steps.memory import ChildEnd, Workflows
 from taskq.machine.steps.records import CHILD, OK, StepsHead, StoredStep, child_key
@@ -25,7 +26,9 @@ from taskq.machine.store.task import (
     CANCELLED,
     COMPLETED,
     DEAD,
+    DEAD_LETTER,
     EXPIRED,
+    FINISHED,
     NEEDS_NEW_WORKER,
     Draft,
     Task,
@@ -221,14 +224,19 @@ def store_ends(state: State) -> None:
         memory.resolve(state, head, found[1], _with_result(state, head, found[1], end))
         head.ended += 1
         wake_if_reached(state, head)
+        if end.value and head.phase in (FINISHED, DEAD_LETTER):  # it has outlived its parent
+            parent = state.tasks.load(head.id)
+            assert parent is not None, "the steps of an ended task without that task"
+            count_if_large(state, parent)
 
 
 def _with_result(state: State, head: StepsHead, step: StoredStep, end: ChildEnd) -> StoredStep:
     outcome, value, error = end.outcome, end.value, end.error
     size, room = len(value or b""), steps.STEPS_SIZE_MAX - head.size
-    if size > steps.VALUE_SIZE_MAX or (size and size > room):
-        why = f"a step may have at most {steps.VALUE_SIZE_MAX}"
-        if size <= steps.VALUE_SIZE_MAX:
+    size_max = value_size_max(state)
+    if size > size_max or (size and size > room):
+        why = f"a step may have at most {size_max}"
+        if size <= size_max:
             why = f"the steps of a task may have at most {steps.STEPS_SIZE_MAX} in all"
         outcome, value = StepOutcome.TOO_LARGE.value, None
         error = f'the result of step "{step.name}" has {size} bytes, but {why}'

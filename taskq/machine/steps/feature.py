@@ -149,6 +149,11 @@ def _moved(state: State, task: Task, origin: int, to: int) -> None:
         count_for_name(state, task, head, 0)
 
 
+def _size(state: State, task: Task) -> int:
+    head = state.memory(Workflows).read_head(task.id)
+    return 0 if head is None else head.whole_size
+
+
 def _ended(state: State, task: Task, result: bytes | None) -> None:
     """Updates the records of a workflow whose task has ended or died, and notifies its parent. Its
     children are cancelled only if it was cancelled."""
@@ -318,6 +323,7 @@ STEPS = Feature(
         moved=_moved,
         ended=_ended,
         removed=_removed,
+        size=_size,
         cancel=waking.store_cancel,
         cancel_dead=_cancel_dead,
         has_parent_rolled_back=undo_log.has_parent_rolled_back,

@@ -11,6 +11,7 @@ import pytest
 from taskq import commands
 from taskq.machine.features import FAMILIES
 from taskq.machine.machine import HANDLERS
+from taskq.machine.maps.memory import DUE_LARGE, DUE_LARGE_EVICTABLE
 from taskq.machine.records import keys
 from taskq.machine.settings import Settings
 from taskq.messages import flow, schedules
@@ -73,7 +74,8 @@ def test_every_setting_is_changed(accepted):
 def test_every_family_of_records_is_written(scenes):
     writes = [write for scene in scenes for _, done in scene.entries for write in done["writes"]]
     written = {key[:1] for _, key, *_ in writes}
-    assert FAMILIES - written == {keys.MEMBERS}, "only the replication writes the members"
+    large = {keys.LARGE, DUE_LARGE, DUE_LARGE_EVICTABLE}  # see test_large_budgets.py
+    assert FAMILIES - large - written == {keys.MEMBERS}, "only the replication writes the members"
 
 
 def test_conflicts_and_limits_are_reached(scenes):
