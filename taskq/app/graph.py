@@ -21,19 +21,22 @@ from taskq.app.arguments import Arguments, OpenSpec
 from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.options import CallOptions
+from taskq.app.oversize import oversize_as_value_error
 from taskq.app.task import Submission
 from taskq.client.habits import SUBMIT_HABITS, advises
 from taskq.client.identifier import task_id_bytes
 from taskq.client.keywords import takes
 from taskq.client.submission import Result, TaskSpec, maker_of, options_set_in
 from taskq.functions.encryption import Encrypted, find_key, opened_spec
-from taskq.limits import HIDE_ARGS_HEADER
+from taskq.limits import CONTENT_SIZE_MAX, HIDE_ARGS_HEADER
 from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
 from taskq.typed.placeholder import Placeholder
 from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
 from taskq.workflows.plan import RESULT_KEY, check_size, check_step, filled
+from taskq.workflows.runs.run import running_workflow
+from taskq.workflows.runs.size_limits import payload_size_max
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -138,7 +141,8 @@ class Graph(Generic[Result]):
     def submit(self, last: Any = None, /) -> Handle:
         """Submits the graph. In the code of a workflow it makes a child."""
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
-        return submission.submit(**plan)
+        with oversize_as_value_error():
+            return submission.submit(**plan)
 
     @overload
     async def submit_async(self, /) -> AsyncHandle[Result]: ...
@@ -148,7 +152,8 @@ class Graph(Generic[Result]):
     async def submit_async(self, last: Any = None, /) -> AsyncHandle:
         """`submit` for asyncio code."""
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
-        return await submission.submit_async(**plan)
+        with oversize_as_value_error():
+            return await submission.submit_async(**plan)
 
     @overload
     def spec(self, /) -> TaskSpec[Result]: ...
@@ -495,7 +500,10 @@ class _PlanArguments(Arguments):
         """The parts have been checked one by one."""
         payload = self.codec.encode({"kwargs": kwargs})
         overhead = 0 if self.encryption is None else sealed.OVERHEAD
-        check_size(len(payload) + overhead, len(kwargs["parts"]))
+        size = len(payload) + overhead
+        run = running_workflow()
+        size_max = CONTENT_SIZE_MAX if run is None else payload_size_max(run, size)
+        check_size(size, len(kwargs["parts"]), size_max)
         return payload
 
     @cached_property

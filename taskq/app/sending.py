@@ -10,6 +10,7 @@ from weakref import WeakSet
 from taskq import sealed
 from taskq.app.apps import app_for, encryption_for, task_of
 from taskq.app.handle import app_of_handle
+from taskq.app.oversize import oversize_as_value_error
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, awaited
 from taskq.client.core import Caller, finish, for_caller
@@ -113,18 +114,21 @@ class SignalSpec:
 
     def blocking(self, ask: Timer | None = None) -> bool:
         """Sends it, and returns whether it was new. In a step, `ask` gets the answer."""
-        return finish(self._send(self.addressee.blocking_core("send_async"), ask))
+        with oversize_as_value_error():
+            return finish(self._send(self.addressee.blocking_core("send_async"), ask))
 
     async def awaited(self, ask: Timer | None = None) -> bool:
         """`blocking` for coroutines."""
-        return await self._send(self.addressee.async_core(), ask)
+        with oversize_as_value_error():
+            return await self._send(self.addressee.async_core(), ask)
 
     async def ask(self, client: AsyncClient, limit: TimeLimit) -> Answer:
         """Sends it, and waits for the answer in the caller's thread or asyncio task."""
         key = self.key or uuid4().hex
         to = await self.addressee.task_id(client, limit) if isinstance(self.to, UUID) else None
         command = Deliver(self.name, key, self.sealed(to or b""), to, ask=True)
-        sent = await self._deliver(client, command, limit.for_request(client))
+        with oversize_as_value_error():
+            sent = await self._deliver(client, command, limit.for_request(client))
         return await wait_for_answer(client, ReadAnswer(sent.task_id, self.name, key), limit)
 
     async def _send(self, client: AsyncClient, ask: Timer | None) -> bool:

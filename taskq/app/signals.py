@@ -19,12 +19,11 @@ from taskq.client.features.talking import TimeLimit, not_answered
 from taskq.client.handle import source_of
 from taskq.client.submission import TaskSpec
 from taskq.functions.rules import NoRetry
-from taskq.limits import DURATION_MS_MAX
+from taskq.limits import CONTENT_SIZE_MAX, DURATION_MS_MAX
 from taskq.messages.steps import (
     CLOSE_COUNT_MAX,
     NAME_SIZE_MAX,
     SEPARATOR,
-    VALUE_SIZE_MAX,
     Step,
     Timer,
     is_name,
@@ -40,8 +39,8 @@ from taskq.workflows.runs.history import CHILD, OK, SIGNAL, WAIT, note_of
 from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.results import signal_value
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
+from taskq.workflows.runs.size_limits import step_size_max
 from taskq.workflows.runs.values import (
-    CLEAR_SIZE_MAX,
     UNSET,
     Schema,
     opened_answer,
@@ -179,7 +178,7 @@ class Signal(Generic[Sent, Reply]):
         """
         run = workflow_run("answer")
         if not run.is_halted:  # else a suspension unwinds the function
-            packed = self._answer_type.write(value, CLEAR_SIZE_MAX)
+            packed = self._answer_type.write(value)
             run.mailbox.answer(self.name, packed, self._answer_type.schema)
 
     # --- sending ----------------------------------------------------------------------------------
@@ -258,7 +257,9 @@ class Signal(Generic[Sent, Reply]):
         spec = _to_start(to, start, app)
         addressee = Addressee(to, queue, app, "to")
         size = len(packed) + (0 if addressee.encryption is None else sealed.OVERHEAD)
-        self._value.check_size(size, VALUE_SIZE_MAX)
+        run = running_workflow()
+        size_max = CONTENT_SIZE_MAX if run is None else step_size_max(run, size)
+        self._value.check_size(size, size_max)
         return SignalSpec(addressee, self.name, packed, key, spec)
 
     # --- asking -----------------------------------------------------------------------------------
@@ -416,13 +417,12 @@ class DeclaredType:
         if size > size_max:
             raise ValueError(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
 
-    def write(self, value: Any, size_max: int) -> bytes:
-        """Both of these. A workflow is not retried for their errors."""
+    def write(self, value: Any) -> bytes:
+        """Like `packed`, but a workflow is not retried for its errors."""
         try:
-            self.check_size(len(packed := self.packed(value)), size_max)
+            return self.packed(value)
         except (TypeError, ValueError) as error:
             raise _final(error) from None
-        return packed
 
     def read(self, packed: bytes) -> Any:
         """The value of that JSON. Raises TypeError."""

@@ -1,4 +1,4 @@
-"""The size limit of a value, which depends on the cluster's feature level."""
+"""The size limit of a value, which depends on the cluster's feature level and settings."""
 
 from __future__ import annotations
 
@@ -8,34 +8,24 @@ from taskq import sealed
 from taskq.errors import NotFound, StaleToken
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.output import TEXT_SIZE_MAX
-from taskq.messages.output import LARGE_VALUES
-from taskq.messages.steps import VALUE_SIZE_MAX, LoadSteps, StepPage
-from taskq.workflows.blocking import ask
+from taskq.messages.output import LARGE_VALUES, NAMED_VALUE_SIZE_MAX
 from taskq.workflows.runs.host import Host
-from taskq.workflows.runs.run import Run
+from taskq.workflows.runs.size_limits import read_limits
 
 
-def value_size_max(context: TaskContext, workflow: Run | None) -> int:
-    """Returns how many bytes of JSON a value of this run may have. It may have to ask the cluster,
-    so call it only for a value above `TEXT_SIZE_MAX`."""
+def value_size_max(context: TaskContext, size: int) -> int:
+    """Returns the limit for a value of this run that has `size` bytes of JSON. It may have to ask
+    the cluster, so call it only for a value above `TEXT_SIZE_MAX`."""
     tasks = context.batch or [context]
-    if not _stores_large_values(tasks[0], workflow):
-        return TEXT_SIZE_MAX
-    if any(state_of(task).key is not None for task in tasks):
-        return VALUE_SIZE_MAX - sealed.OVERHEAD
-    return VALUE_SIZE_MAX
-
-
-def _stores_large_values(task: TaskContext, workflow: Run | None) -> bool:
-    host = state_of(task).host
+    is_encrypted = any(state_of(task).key is not None for task in tasks)
+    overhead = sealed.OVERHEAD if is_encrypted else 0
+    host = state_of(tasks[0]).host
     if not isinstance(host, Host) or host.outlet is None or host.outlet.process != os.getpid():
-        return True  # nothing is sent from a direct call or a forked process
-    if host.level >= LARGE_VALUES:
-        return True
-    if workflow is not None and not workflow.is_direct and workflow.exchange.page is not None:
-        return not workflow.lacks(LARGE_VALUES)
-    reply = ask(host, LoadSteps(state_of(task).task_id, task.token))
-    if isinstance(reply, StepPage) and reply.level >= LARGE_VALUES:
-        host.level = reply.level
-        return True
-    return isinstance(reply, StaleToken | NotFound)  # the lease is lost, so no write counts
+        return NAMED_VALUE_SIZE_MAX - overhead  # a direct call or a forked process sends nothing
+    if host.level < LARGE_VALUES or size + overhead > host.result_size_max:
+        reply = read_limits(host, tasks[0])
+        if isinstance(reply, StaleToken | NotFound):
+            return NAMED_VALUE_SIZE_MAX - overhead  # the lease is lost, so no write counts
+    if host.level < LARGE_VALUES:
+        return TEXT_SIZE_MAX
+    return min(host.result_size_max, NAMED_VALUE_SIZE_MAX) - overhead

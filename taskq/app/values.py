@@ -69,7 +69,7 @@ class Value(Generic[Sent]):
         try:
             data = self._type.packed(value)
             if len(data) > TEXT_SIZE_MAX:
-                self._type.check_size(len(data), value_size_max(context, owner))
+                self._type.check_size(len(data), value_size_max(context, len(data)))
         except (TypeError, ValueError) as error:
             if run is not None:
                 run.final(error)

@@ -12,7 +12,7 @@ from taskq import levels, limits
 from taskq.commands import Number, Stale, Wait
 from taskq.errors import ErrorCode, refuse
 from taskq.fields import Content, Int, ListOf, Maybe, Record, Text
-from taskq.messages.steps import NAME_SIZE_MAX, VALUE_SIZE_MAX, MaybeName
+from taskq.messages.steps import NAME_SIZE_MAX, MaybeName
 from taskq.registry import By, Role, Sort, Way, message, route
 from taskq.results import (
     U63,
@@ -47,13 +47,15 @@ LOST: Final = b""
 # ring, so that a reader can fetch it before it is dropped.
 WRITE_WEIGHT_MAX: Final = 256 * limits.KIB
 COMMAND_WEIGHT_MAX: Final = limits.MIB
+# Whatever `result_size_max` allows, a named value must share its frame with a full command.
+NAMED_VALUE_SIZE_MAX: Final = limits.CONTENT_SIZE_MAX - COMMAND_WEIGHT_MAX
 PIECE_WEIGHT: Final = 32
 PART_WEIGHT: Final = limits.KIB
 # Entries or lines in one answer.
 PAGE_COUNT_MAX: Final = 4_000
 
 _PIECE = Content(PIECE_SIZE_MAX)
-_VALUE = Content(VALUE_SIZE_MAX)
+_VALUE = Content(limits.FRAME_SIZE_MAX)
 Pieces = Annotated[list[bytes], ListOf(_PIECE, WRITE_WEIGHT_MAX // PIECE_WEIGHT)]
 ValueName = Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the value"]
 ContentType = Annotated[Words, "the task's header `content-type`; empty: it has none"]
@@ -250,8 +252,8 @@ class WriteValues(NamedTuple):
     """WriteOutput, with named values. Both commands count in one `sequence`. A value weighs its
     bytes and 1 KiB. A task keeps the 32 names that were set last.
 
-    A value above 64 KiB needs feature level 5. The largest such value of a write, and of the
-    command, does not count towards its weight limit.
+    A value above 64 KiB needs feature level 5, and may have `result_size_max` bytes. The largest
+    such value of a write, and of the command, does not count towards its weight limit.
     """
 
     writes: Annotated[

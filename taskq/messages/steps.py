@@ -54,7 +54,12 @@ NAME_SIZE_MAX: Final = 200
 # The steps that belong to a step are called `name/part`, and a signal is the step `name/key`.
 SEPARATOR: Final = "/"
 STEP_NAME_SIZE_MAX: Final = 2 * NAME_SIZE_MAX + 1
+# The size of a step's or signal's value that every cluster takes. From feature level 5 on, a higher
+# `result_size_max` replaces it.
 VALUE_SIZE_MAX: Final = limits.MIB
+# From that level on, notes and entries of the undo log may exceed the limit by this many bytes,
+# because they wrap a whole result or payload in further fields.
+WRAPPING_SIZE_MAX: Final = 32 * limits.KIB
 # Of the error of a step, so many bytes at its end are kept.
 ERROR_SIZE_MAX: Final = 8 * limits.KIB
 # Results, children, timers and drops of one command together.
@@ -176,7 +181,7 @@ CancelNumber = Annotated[Count, "number of the cancellation request, or 0 withou
 RetriesLeft = Annotated[Count, "how often the task would be retried if its run failed now"]
 After = Annotated[Count, "only steps that were made, ended or dropped after this number"]
 SignalName = Annotated[str, Text(NAME_SIZE_MAX, 1), "name of the signal, without `/`"]
-SignalValue = Annotated[Data, "JSON of at most 1 MiB; empty: null"]
+SignalValue = Annotated[Data, "JSON of at most `result_size_max` bytes; empty: null"]
 UniqueKey = Annotated[str, Text(limits.UNIQUE_SIZE_MAX, 1), "the unique key"]
 
 
@@ -185,7 +190,7 @@ class StepResult(NamedTuple):
 
     name: StepName
     kind: Annotated[str, Text(40, 1), "any word but child, timer, signal and cancel"] = "step"
-    value: Annotated[MaybeData, "at most 1 MiB; nil: none"] = None
+    value: Annotated[MaybeData, "at most `result_size_max` bytes; nil: none"] = None
     error_type: ErrorType = ""
     error: Annotated[Error, "error text; its last 8 KiB are kept"] = ""
     duration_ms: Annotated[DurationMs, "how long the step took; it is only shown"] = 0
@@ -325,6 +330,12 @@ class StepPage(NamedTuple):
     fatal_error: Annotated[
         Words, "in LoadSteps, the error that would have killed the task, had it no undos pending"
     ] = ""
+    result_size_max: Annotated[
+        Count, "in LoadSteps, most bytes of a step's or signal's value; 0: the node is older"
+    ] = 0
+    payload_size_max: Annotated[
+        Count, "in LoadSteps, most bytes of a payload; 0: the node is older"
+    ] = 0
 
 
 class Signalled(NamedTuple):
@@ -454,7 +465,11 @@ class ReadSteps(NamedTuple):
     task_id: TaskId
     after: After = 0
     limit: ListLimit = 200
-    value_size_max: Annotated[int, Int(0, VALUE_SIZE_MAX), "most bytes of each value"] = limits.KIB
+    value_size_max: Annotated[
+        int,
+        Int(0, limits.FRAME_SIZE_MAX),
+        "most bytes of each value; version 0.4.0 refuses more than 1 MiB",
+    ] = limits.KIB
     stale: Stale = False
 
 

@@ -12,11 +12,9 @@ from types import CoroutineType
 from typing import Any
 
 from taskq.client.current_run import current_workflow
-from taskq.client.runtime.loop_thread import Bell
-from taskq.functions.function import LOOK_SECS
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.errors import Suspended
-from taskq.workflows.runs.host import Host
+from taskq.workflows.runs.host import ask
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
@@ -67,21 +65,6 @@ def send_all(run: Run) -> None:
             run.exchange.answered(command, ask(run.host, command))
     except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
         run.exchange.cut_off(error)
-
-
-def ask(host: Host, command: Any) -> Any:
-    """Sends a request, and blocks until it can return the reply, which may be an exception."""
-    replies: list[Any] = []
-    bell = Bell()
-
-    def done(reply: Any) -> None:
-        replies.append(reply)
-        bell.ring()
-
-    host.send(command, done)
-    while not replies:
-        bell.wait(LOOK_SECS)
-    return replies[0]
 
 
 def wait(run: Run, waitable: Waitable) -> Any:

@@ -14,7 +14,7 @@ from taskq.errors import InvalidRequest
 from taskq.functions.rules import NoRetry
 from taskq.limits import HEADER_COUNT_MAX, KIB
 from taskq.messages.flow import NewTask
-from taskq.messages.steps import SHIELDED_HEADER, VALUE_SIZE_MAX
+from taskq.messages.steps import SHIELDED_HEADER, WRAPPING_SIZE_MAX
 from taskq.messages.undos import UNDO_HEADER
 from taskq.workflows.children import call_digest
 from taskq.workflows.coroutines.conductor import conductor_for
@@ -22,11 +22,12 @@ from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.run import Run, workflow_run
+from taskq.workflows.runs.size_limits import payload_size_max, step_size_max
 from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.undos import Commit
 
-# The rest of a step's value is for the other fields of the log's entry.
-_TASK_SIZE_MAX = VALUE_SIZE_MAX - 16 * KIB
+# What a task may have beside its payload. The rest is for the other fields of the log's entry.
+_OPTIONS_SIZE_MAX = WRAPPING_SIZE_MAX - 16 * KIB
 _HEADERS = {SHIELDED_HEADER: "1", UNDO_HEADER: "1"}
 # An undo must run even if another task has its unique key, so it has no terms that begin so.
 _KEY_TERMS = "unique", "on_conflict", "debounce"
@@ -120,6 +121,8 @@ def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     task_id = task.id if spec.task_id else None
     terms = {name: term for name, term in task.terms.items() if not name.startswith(_KEY_TERMS)}
     packed: bytes = msgpack.packb(task._replace(id=task_id, headers=headers, terms=terms))
-    if len(packed) > _TASK_SIZE_MAX:
-        raise ValueError(f"spec: has {len(packed):,} bytes, and may have {_TASK_SIZE_MAX:,}")
+    size = max(len(task.payload), len(packed) - _OPTIONS_SIZE_MAX)
+    size_max = min(step_size_max(run, size), payload_size_max(run, size))
+    if size > size_max:
+        raise ValueError(f"spec: has {size:,} bytes, and may have {size_max:,}")
     return packed

@@ -22,6 +22,7 @@ from taskq.client.identifier import new_task_id
 from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Ended, FunctionCall, failed
 from taskq.functions.hooks.around import is_coroutine
+from taskq.limits import CONTENT_SIZE_MAX
 from taskq.messages.steps import (
     SEPARATOR,
     Child,
@@ -106,7 +107,8 @@ class DirectRun(Run):
             steps = [step for step in self._results if step.number > command.after]
             counts = len(self._results), 0, self._last, 0, 0, 0
             page = StepPage(steps, None, *counts, TaskState.LEASED, None, 0, 0, False, 0)
-            done(page._replace(repeats_names=True))
+            page = page._replace(repeats_names=True)
+            done(page._replace(result_size_max=CONTENT_SIZE_MAX, payload_size_max=CONTENT_SIZE_MAX))
         elif not ((conductor := conductor_for(self)) and conductor.is_asking):  # the caller blocks
             with _outside():
                 for child in command.children:

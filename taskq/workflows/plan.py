@@ -19,13 +19,12 @@ from typing import Any, NamedTuple
 from taskq.client.options import OPTIONS
 from taskq.client.submission import TaskSpec
 from taskq.errors import InvalidRequest
-from taskq.limits import MIB
+from taskq.limits import CONTENT_SIZE_MAX
 from taskq.messages.steps import GRAPH_NAME, NAME_SIZE_MAX, STEP_COUNT_MAX, is_name
 from taskq.text.duration import parse_duration
 from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.typed.placeholder import Placeholder
 
-PLAN_SIZE_MAX = MIB
 # A graph has three steps of its own: its outline, a cancel, and where it has noticed that.
 PART_COUNT_MAX = STEP_COUNT_MAX - 3
 # A graph stores its outline as a step, because a payload is dropped when its task completes. The
@@ -93,11 +92,12 @@ def _result_key(table: dict[Any, Any]) -> str:
     return key if isinstance(key, str) and _RESULT_KEYS.fullmatch(key) else ""
 
 
-def check_size(size: int, part_count: int = 0) -> None:
-    """Raises ValueError if a plan is too large."""
+def check_size(size: int, part_count: int = 0, size_max: int = CONTENT_SIZE_MAX) -> None:
+    """Raises ValueError if a plan is too large. It is a payload, so `size_max` is the cluster's
+    `payload_size_max`, where that is known."""
     advice = "split it into graphs inside a graph, or pass less data"
-    if size > PLAN_SIZE_MAX:
-        raise ValueError(f"the plan has {size:,} bytes, and may have {PLAN_SIZE_MAX:,}; {advice}")
+    if size > size_max:
+        raise ValueError(f"the plan has {size:,} bytes, and may have {size_max:,}; {advice}")
     if part_count > PART_COUNT_MAX:
         raise ValueError(f"the plan has {part_count:,} parts, and may have {PART_COUNT_MAX:,}")
 

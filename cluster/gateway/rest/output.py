@@ -16,7 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cluster.gateway.http.body import Body, body_of
-from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, Problem, problem_from
+from cluster.gateway.http.problem import RETRY_STATUSES, BadRequest, problem_from
 from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams
@@ -25,8 +25,9 @@ from taskq import sealed
 from taskq.app.events import END_SUFFIX, end_event, event, item_event, piece_event
 from taskq.client.output import Follower, Item, Piece, place_of, step_fields
 from taskq.commands import Number
-from taskq.errors import ErrorCode, TaskqError
+from taskq.errors import TaskqError
 from taskq.fields import Content, ListOf, Record, Text
+from taskq.limits import FRAME_SIZE_MAX
 from taskq.messages.output import (
     PIECE_SIZE_MAX,
     PIECE_WEIGHT,
@@ -42,7 +43,7 @@ from taskq.messages.output import (
     WriteOutput,
     WriteValues,
 )
-from taskq.messages.steps import VALUE_SIZE_MAX, MaybeName
+from taskq.messages.steps import MaybeName
 from taskq.primitives.slices import Steps
 from taskq.results import ProgressDone, ProgressOf
 
@@ -57,7 +58,7 @@ class RunValue(NamedTuple):
     """A value that a run has set."""
 
     name: ValueName
-    value: Annotated[bytes, Content(VALUE_SIZE_MAX), "JSON of at most 1 MiB"]
+    value: Annotated[bytes, Content(FRAME_SIZE_MAX), "JSON of at most `result_size_max` bytes"]
 
 
 _Values = Annotated[list[RunValue], ListOf(Record(RunValue), VALUE_COUNT_MAX)]
@@ -83,10 +84,6 @@ def write_command(task_id: bytes, token: int, given: RunWrite) -> WriteOutput | 
     write = Write(task_id, token, given.sequence, parts, lines, given.progress, given.progress_of)
     if not given.values:
         return WriteOutput([write])  # feature level 3 is enough for this
-    for place, one in enumerate(given.values):
-        if len(one.value) > VALUE_SIZE_MAX:
-            text = f"values[{place}].value: may have at most {VALUE_SIZE_MAX} bytes"
-            raise Problem(413, ErrorCode.PAYLOAD_TOO_LARGE, text)
     return WriteValues([ValueWrite(*write, [NewValue(*one) for one in given.values])])
 
 

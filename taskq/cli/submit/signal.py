@@ -33,8 +33,9 @@ from taskq.cli.terminal.output import note, print_answer, print_json, write_byte
 from taskq.client import Client
 from taskq.client.core import finish, thread_core, through_call
 from taskq.client.features.talking import TimeLimit, wait_for_answer
-from taskq.errors import NotFound, OutcomeUnknown
+from taskq.errors import ErrorCode, InvalidRequest, NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
+from taskq.limits import CONTENT_SIZE_MAX
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name
@@ -105,7 +106,7 @@ def signal_command(
     if start is not None and app_name is not None:
         new = _to_start(app_name, start, json_args, queue, unique)
     encryption, url = (None, url) if app is None else (app.encryption, url_of(app, url))
-    size_max = VALUE_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
+    size_max = CONTENT_SIZE_MAX - (0 if encryption is None else sealed.OVERHEAD)
     value = _value(rest[1], is_text, size_max) if rest[1:] else JSON.encode(None)
     with connected(url, request_timeout) as client:
         signal = Deliver(name, key, value, None, new, ask, queue, unique or "")
@@ -201,6 +202,10 @@ def _send(client: Client, signal: Deliver) -> tuple[UUID, bool]:
         if to and not signal.ask:  # feature level 3 is enough for this
             return to, not client.steps.signal(to, signal.name, signal.value, key=signal.key)
         sent = client.call(signal)
+    except InvalidRequest as error:
+        if error.code != ErrorCode.PAYLOAD_TOO_LARGE or len(signal.value) <= VALUE_SIZE_MAX:
+            raise
+        raise click.BadParameter(f"is too large: {error.message}", param_hint="VALUE") from None
     except OutcomeUnknown as error:
         how = f"to {to} with" if to else "with"
         again = f"It counts only once if you send it again {how} --key {quote(signal.key)}"
@@ -257,10 +262,10 @@ def _check(name: str, key: str) -> None:
 
 
 def _value(given: str, is_text: bool, size_max: int) -> bytes:
-    data = sys.stdin.buffer.read(2 * VALUE_SIZE_MAX + 1) if given == "-" else os.fsencode(given)
+    data = sys.stdin.buffer.read(2 * CONTENT_SIZE_MAX + 1) if given == "-" else os.fsencode(given)
     too_large = f"is too large: a signal may have {size_max:,} bytes"
     try:
-        if len(data) > 2 * VALUE_SIZE_MAX:
+        if len(data) > 2 * CONTENT_SIZE_MAX:
             raise ValueError(too_large)
         text = data.decode("utf-8-sig")
         value = JSON.encode(text if is_text else parse_value(text, "; for a string, pass --text"))

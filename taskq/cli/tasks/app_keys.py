@@ -13,7 +13,7 @@ from taskq import sealed
 from taskq.cli.command import Function
 from taskq.client import Client
 from taskq.client.core import finish
-from taskq.client.features.steps import StepStatus, TaskSteps
+from taskq.client.features.steps import WHOLE_VALUES, StepStatus, TaskSteps
 from taskq.client.output import plain_text
 from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.client.views import TaskStatus
@@ -27,7 +27,7 @@ from taskq.functions.encryption import (
     place_of_payload,
 )
 from taskq.messages.output import ReadValues
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, StepKind
+from taskq.messages.steps import SEPARATOR, StepKind
 from taskq.messages.undos import serial_of
 from taskq.typed.codec import CONTENT_TYPE_HEADER
 from taskq.workflows.shown.values import read_values
@@ -83,7 +83,7 @@ class AppKeys:
         """The steps of a task, in the clear as far as the keys allow it. Raises NotFound."""
         task = client.steps.read(task_id, value_size=value_size)
         if any(self._has_key(one) and len(one.value or b"") < one.size for one in task.steps):
-            task = client.steps.read(task_id, value_size=VALUE_SIZE_MAX)
+            task = client.steps.read(task_id, value_size=WHOLE_VALUES)
         return replace(
             task, steps=tuple(self._step(one, task_id, value_size) for one in task.steps)
         )

@@ -15,11 +15,11 @@ from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
 from taskq.client import Client
-from taskq.client.features.steps import StepStatus, TaskSteps
+from taskq.client.features.steps import WHOLE_VALUES, StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.limits import KIB
-from taskq.messages.steps import STEP_COUNT_MAX, VALUE_SIZE_MAX, StepKind
+from taskq.messages.steps import STEP_COUNT_MAX, StepKind
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line
@@ -59,7 +59,9 @@ class StepReader:
         # False once the steps of a child were left out.
         self.is_complete = True
         self._keys, self._tell = keys, tell
-        self._value_size = 0 if not values else VALUE_SIZE_MAX if whole else KIB
+        self._value_size = 0
+        if values:
+            self._value_size = WHOLE_VALUES if whole else KIB
         self._child_count = self._nested_count = 0
 
     def read(self, task_id: UUID) -> TaskSteps:

@@ -29,6 +29,7 @@ from taskq.cli.terminal.quantity import count_text, counted
 from taskq.cli.workers.replayer import Replayer, Stalled, Unchecked
 from taskq.client import AsyncClient, Client
 from taskq.client.core import finish, on_loop, thread_core
+from taskq.client.features.steps import WHOLE_VALUES, read_page
 from taskq.client.network.address import APP_URL_VARIABLE
 from taskq.client.views import TaskStatus, task_details
 from taskq.commands import DescribeTask
@@ -36,7 +37,7 @@ from taskq.errors import NotFound
 from taskq.functions.encryption import lacked_key, lacks
 from taskq.functions.target import WorkerError
 from taskq.limits import FRAME_SIZE_MAX
-from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, ReadSteps, StepKind, StepPage
+from taskq.messages.steps import GRAPH_NAME, ReadSteps, StepKind, StepPage
 from taskq.results import Cause, TaskState, WaitCode
 from taskq.worker.executors.workload import Workload
 from taskq.workflows.checking import Finding, Problem, check
@@ -144,13 +145,13 @@ def _read_all(client: Client, task_ids: list[UUID]) -> Iterator[_Workflow | None
 
 async def _read(client: AsyncClient, task_id: bytes) -> _Workflow | None:
     """None if the task has no steps, or has ended. It may run meanwhile, and even restart."""
-    question = ReadSteps(task_id, value_size_max=VALUE_SIZE_MAX)
+    question = ReadSteps(task_id, value_size_max=WHOLE_VALUES)
     try:
         while (await client.call(DescribeTask(task_id))).has_steps:
-            pages: list[StepPage] = [await client.call(question)]
+            pages: list[StepPage] = [await read_page(client.call, question)]
             details = await client.call(DescribeTask(task_id, FRAME_SIZE_MAX // 2))
             while pages[-1].after is not None and not pages[-1].hidden:
-                pages.append(await client.call(question._replace(after=pages[-1].after)))
+                pages.append(await read_page(client.call, question._replace(after=pages[-1].after)))
             last = await client.call(ReadSteps(task_id, after=pages[-1].last, limit=1))
             task, first = task_details(details), pages[0]
             if task.finished or task.state is TaskState.DEAD:

@@ -16,7 +16,7 @@ from taskq.client.core import (
 from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
 from taskq.client.notation import PYTHON, converted
 from taskq.client.submission import as_bytes
-from taskq.limits import KIB
+from taskq.limits import FRAME_SIZE_MAX, KIB
 from taskq.messages.steps import (
     VALUE_SIZE_MAX,
     FindKey,
@@ -32,6 +32,8 @@ from taskq.results import TaskState
 
 # Signals and the request to cancel may have the name of another step.
 _NAMED_APART = (StepKind.SIGNAL, StepKind.CANCEL)
+# As a `value_size`, this cuts no value.
+WHOLE_VALUES = FRAME_SIZE_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +100,18 @@ class TaskSteps:
     unread: tuple[int, ...] = ()
 
 
+async def read_page(
+    ask: Callable[[ReadSteps], Awaitable[StepPage]], question: ReadSteps
+) -> StepPage:
+    """Asks for one page. Nodes of version 0.4.0 refuse a `value_size_max` above `VALUE_SIZE_MAX`,
+    so that is sent only after a page has shown a larger value."""
+    if question.value_size_max > VALUE_SIZE_MAX:
+        page = await ask(question._replace(value_size_max=VALUE_SIZE_MAX))
+        if page.hidden or all(step.size <= VALUE_SIZE_MAX for step in page.steps):
+            return page
+    return await ask(question)
+
+
 async def read_pages(
     ask: Callable[[ReadSteps], Awaitable[StepPage]], first: ReadSteps, limit: int | None = None
 ) -> TaskSteps:
@@ -108,7 +122,7 @@ async def read_pages(
     after, seen = 0, None
     while True:
         count = first.limit if limit is None else min(first.limit, limit - len(found))
-        page = await ask(first._replace(after=after, limit=count))
+        page = await read_page(ask, first._replace(after=after, limit=count))
         if seen not in (None, (page.origin, page.generation)):  # steps were dropped meanwhile
             found, unread, after, seen = {}, [], 0, None
             continue
@@ -155,7 +169,7 @@ class AsyncSteps(ClientPart):
         `timeout` is for each page. Raises NotFound."""
         if limit is not None and limit < 1:
             raise ValueError(f"limit: must be at least 1, not {limit}")
-        first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, VALUE_SIZE_MAX))
+        first = ReadSteps(task_id_bytes(task_id), value_size_max=min(value_size, WHOLE_VALUES))
         return await read_pages(partial(self._client.call, timeout=timeout), first, limit)
 
     async def signal(

@@ -37,7 +37,7 @@ from taskq.app.signals import Signal
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.current_run import current_workflow
-from taskq.client.features.steps import TaskSteps
+from taskq.client.features.steps import WHOLE_VALUES, TaskSteps
 from taskq.client.handle import client_of
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
@@ -47,7 +47,7 @@ from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, unpacked, wait
 from taskq.errors import TaskqError
 from taskq.functions.hooks.around import is_coroutine
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, StepResult
+from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.results import FINAL_STATES
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 from taskq.workflows.runs.history import CANCEL, NOTE, OK, SIGNAL, STEP, TIMER, WAIT, note_of
@@ -211,13 +211,13 @@ def pending_calls(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
 
     Raises NotFound, DecryptionError, and TaskqError if the task has `hide_args`.
     """
-    return _pending(handle, client_of(handle).steps.read(handle.id, value_size=VALUE_SIZE_MAX))
+    return _pending(handle, client_of(handle).steps.read(handle.id, value_size=WHOLE_VALUES))
 
 
 async def pending_calls_async(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
     """`pending_calls` for asyncio code."""
     steps = awaited(client_of(handle)).steps
-    return _pending(handle, await steps.read(handle.id, value_size=VALUE_SIZE_MAX))
+    return _pending(handle, await steps.read(handle.id, value_size=WHOLE_VALUES))
 
 
 def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[PendingCall]:

@@ -8,6 +8,7 @@ from taskq import levels, sealed
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import KIB
 from taskq.machine.live.state import State
+from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.output.marks import begin_again, label_of, note_writer
 from taskq.machine.output.memory import HEAD, OutputHead, Outputs
 from taskq.machine.output.ring import Overhead
@@ -33,7 +34,7 @@ RING_SIZE_MIN: Final = 16 * KIB
 
 def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply | Refusal:
     """Refused: INVALID_REQUEST, PAYLOAD_TOO_LARGE. A write: INVALID_REQUEST, NOT_FOUND,
-    STALE_TOKEN, WRONG_STATE."""
+    PAYLOAD_TOO_LARGE, STALE_TOKEN, WRONG_STATE."""
     members: Any = command.writes  # lists, as they came
     writes = [ValueWrite(*fields) for fields in members]
     weights = [weight_of(write) for write in writes]
@@ -46,7 +47,10 @@ def write_output(state: State, command: WriteOutput | WriteValues) -> BatchReply
     answers: list[Done | Refusal] = []
     for write, weight, large_size in zip(writes, weights, large_sizes, strict=True):
         weight_max = output.WRITE_WEIGHT_MAX + large_size
-        if weight <= weight_max:
+        if large_size > value_size_max(state):
+            text = f"value: {large_size} bytes; a value may have at most {value_size_max(state)}"
+            answers.append(refuse(ErrorCode.PAYLOAD_TOO_LARGE, text))
+        elif weight <= weight_max:
             answers.append(_write(state, write))
         else:
             answers.append(_too_heavy("a write", weight, weight_max))

@@ -71,7 +71,8 @@ def deliver(
     if not (queue and unique):
         text = "start: the task needs a unique key" if command.start else "unique: requires queue"
         return refuse(ErrorCode.INVALID_REQUEST, text)
-    if (refusal := waking.why_invalid(signal) or waking.why_too_large(signal.value)) is not None:
+    refusal = waking.why_invalid(signal) or waking.why_too_large(state, signal.value)
+    if refusal is not None:
         return refusal
     key, name = key_in(queue, unique), signal.name + SEPARATOR + signal.key
     if earlier := _earlier_receiver(state, key, name):

@@ -10,6 +10,7 @@ from taskq.limits import HIDE_ARGS_HEADER, LIST_LIMIT_MAX, MIB, WALL_MS_MAX
 from taskq.machine.flow.unique import find_hold, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
+from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.reads.causes import due_wall_ms
 from taskq.machine.reads.queries import is_stopping
 from taskq.machine.records import keys
@@ -47,7 +48,7 @@ from taskq.text.error_text import summary
 LOAD_COUNT = LIST_LIMIT_MAX
 # Steps in a page for people. Each may cost a read of its child.
 _SHOWN_COUNT: Final = 200
-# A page ends with the step that exceeds this.
+# A page ends before the step that would exceed this, unless that is its first.
 _PAGE_SIZE: Final = 2 * MIB
 # The values of these kinds are encoded as their task's payload is. Those of all others are JSON.
 _OF_FUNCTIONS: Final = ("step", "child")
@@ -74,6 +75,8 @@ def load_steps(state: State, question: LoadSteps, scope: KeyScope | None) -> Ste
         backoff_ms=task.backoff_ms,
         backoff_max_ms=task.backoff_max_ms,
         level=state.level,
+        result_size_max=value_size_max(state),
+        payload_size_max=state.settings.payload_size_max,
         passed=head.passed,
         lost_runs=task.expiries,
         fatal_error=_fatal_error(state, task),
@@ -172,10 +175,16 @@ def _head_of(state: State, task: Task) -> StepsHead:
 
 def _page(state: State, task: Task, head: StepsHead, after: int, count_max: int) -> StepPage:
     found: list[Step] = []
-    room, more = _PAGE_SIZE, None
+    room = _PAGE_SIZE
+    more: int | None = None
+    previous = after
     for position, step in state.memory(Workflows).steps_after(head, after):
-        found.append(_view(state, head, position, step))
         room -= len(step.value or b"") + len(step.error)
+        if found and room < 0:
+            more = previous
+            break
+        found.append(_view(state, head, position, step))
+        previous = position
         if position < head.last and (len(found) == count_max or room < 0):
             more = position
             break

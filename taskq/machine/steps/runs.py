@@ -12,6 +12,7 @@ from taskq.machine.flow.room import Bound, passed_bound, why_passed
 from taskq.machine.flow.rules import follow_name
 from taskq.machine.live.moves import stop_ttl
 from taskq.machine.live.state import State
+from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.ending import (
     cancel_now,
@@ -277,6 +278,7 @@ def why_no_workflow(task: Task) -> Refusal | None:
 
 def _why_refused(state: State, task: Task, wanted: _Wanted, count: int) -> Refusal | None:
     refusal = why_no_workflow(task) or _why_invalid(wanted, count)
+    refusal = refusal or _why_value_too_large(state, wanted)
     if refusal is not None:
         return refusal
     refusal = _why_too_large(wanted, 0)
@@ -320,6 +322,21 @@ def _why_invalid(wanted: _Wanted, count: int) -> Refusal | None:
     return refuse(ErrorCode.INVALID_REQUEST, text) if text else None
 
 
+def _why_value_too_large(state: State, wanted: _Wanted) -> Refusal | None:
+    for result in wanted.results:
+        size = len(result.value or b"")
+        if size <= steps.VALUE_SIZE_MAX:
+            continue
+        size_max = value_size_max(state)
+        is_wrapped = result.kind == StepKind.NOTE or result.kind in UNDO_STATES
+        if is_wrapped and state.runs(levels.ONE_SIZE_LIMIT):
+            size_max += steps.WRAPPING_SIZE_MAX
+        if size > size_max:
+            text = f'step "{result.name}": {size} bytes; a value may have at most {size_max}'
+            return refuse(ErrorCode.RESULT_TOO_LARGE, text)
+    return None
+
+
 def _why_too_large(wanted: _Wanted, reserve_percent: int) -> Refusal | None:
     names = [one.name for one in wanted.results] + [one.name for one in wanted.children]
     names += [one.name for one in wanted.timers]
@@ -328,12 +345,7 @@ def _why_too_large(wanted: _Wanted, reserve_percent: int) -> Refusal | None:
     texts = names + [one.task.name for one in wanted.children]
     count, size = len(names) - wanted.free_count, STEP_SIZE * len(names)
     for one in wanted.results:
-        if (own := len(one.value or b"")) > steps.VALUE_SIZE_MAX:
-            text = (
-                f'step "{one.name}": {own} bytes; a value may have at most {steps.VALUE_SIZE_MAX}'
-            )
-            return refuse(ErrorCode.RESULT_TOO_LARGE, text)
-        size += own
+        size += len(one.value or b"")
         texts += (one.error_type, cut(one.error, steps.ERROR_SIZE_MAX))
     size += len("".join(texts).encode())
     if wanted.head is not None:

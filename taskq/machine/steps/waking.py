@@ -12,6 +12,7 @@ from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.traffic import let_go
 from taskq.machine.live.state import State
+from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.rules.ending import begin_if_workflow
@@ -162,7 +163,7 @@ def signal(
     step = StoredStep(
         name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
     )
-    refusal = _why_ended(state, task, is_moved) or _why_no_room(task, head, step)
+    refusal = _why_ended(state, task, is_moved) or _why_no_room(state, task, head, step)
     if refusal is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
@@ -214,11 +215,12 @@ def why_invalid(command: Signal) -> Refusal | None:
     return None if command.key else refuse(ErrorCode.INVALID_REQUEST, "key: is required")
 
 
-def why_too_large(value: bytes) -> Refusal | None:
+def why_too_large(state: State, value: bytes) -> Refusal | None:
     """Refuses the value of a signal."""
-    if len(value) <= steps.VALUE_SIZE_MAX:
+    size_max = value_size_max(state)
+    if len(value) <= size_max:
         return None
-    text = f"value: {len(value)} bytes; a signal may have at most {steps.VALUE_SIZE_MAX}"
+    text = f"value: {len(value)} bytes; a signal may have at most {size_max}"
     return refuse(ErrorCode.PAYLOAD_TOO_LARGE, text)
 
 
@@ -240,8 +242,10 @@ def _why_ended(state: State, task: Task, is_moved: bool) -> Refusal | None:
     return None
 
 
-def _why_no_room(task: Task, head: StepsHead | None, step: StoredStep) -> Refusal | None:
-    refusal = why_too_large(step.value or b"")
+def _why_no_room(
+    state: State, task: Task, head: StepsHead | None, step: StoredStep
+) -> Refusal | None:
+    refusal = why_too_large(state, step.value or b"")
     if refusal is not None or head is None:
         return refusal
     count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX

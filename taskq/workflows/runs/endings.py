@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgpack
 
 from taskq.functions.failure import describe
-from taskq.messages.steps import Restart, StepResult
+from taskq.messages.steps import WRAPPING_SIZE_MAX, Restart, StepResult
 from taskq.typed.misfits import Anything
 from taskq.typed.shape import Mismatch, whole
 from taskq.workflows.runs.history import NOTE
+from taskq.workflows.runs.size_limits import clear_size_max
 from taskq.workflows.runs.undo_log import Happened
-from taskq.workflows.runs.values import CLEAR_SIZE_MAX, Schema, problem_of, schema_of_task
+from taskq.workflows.runs.values import Schema, problem_of, schema_of_task
 
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
@@ -35,18 +36,23 @@ class Ending(NamedTuple):
 def outcome_note(run: Run, ending: Ending) -> StepResult:
     """Returns the note that stores an outcome. Raises TypeError or ValueError if none can."""
     fields: list[Any]
+    content = b""
     if ending.how is Happened.RESTARTED:
-        fields = [ending.outcome.payload, ending.outcome.read]
+        content = ending.outcome.payload
+        fields = [content, ending.outcome.read]
     elif ending.how is Happened.FAILED:
         fields = [describe(ending.outcome)]
     elif ending.how is Happened.CANCELLED:
         fields = []
     else:
-        fields = list(_write_result(run, ending.outcome))
+        form, content = _write_result(run, ending.outcome)
+        fields = [form, content]
     packed = msgpack.packb(fields)
-    if len(packed) > CLEAR_SIZE_MAX:
-        limit = f"a workflow can keep {CLEAR_SIZE_MAX:,} while its undos run"
-        raise ValueError(f"the outcome has {len(packed):,} bytes, and {limit}")
+    size = max(len(content), len(packed) - WRAPPING_SIZE_MAX)
+    size_max = clear_size_max(run, size)
+    if size > size_max:
+        limit = f"a workflow can keep {size_max:,} while its undos run"
+        raise ValueError(f"the outcome has {size:,} bytes, and {limit}")
     return run.codec.result(_OUTCOME_NOTE, NOTE, packed)
 
 

@@ -315,7 +315,7 @@ class Exchange:
             return
         pages, self._pages = self._pages, []
         self.page = first = pages[0]._replace(steps=[])
-        self._run.host.level = first.level
+        self._run.host.learn(first)
         if not self._run.history.add(pages):
             self.wants_read = True
             return

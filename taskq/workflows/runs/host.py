@@ -9,8 +9,17 @@ from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 from taskq.client.identifier import new_task_id
+from taskq.client.runtime.loop_thread import Bell
+from taskq.functions.function import LOOK_SECS
 from taskq.functions.output import Outlet
-from taskq.messages.steps import NEW_STEPS_SUFFIX, RESUMED_HEADER, STEPS_SUFFIX, StepsStored
+from taskq.messages.steps import (
+    NEW_STEPS_SUFFIX,
+    RESUMED_HEADER,
+    STEPS_SUFFIX,
+    VALUE_SIZE_MAX,
+    StepPage,
+    StepsStored,
+)
 from taskq.results import ClaimedTask
 from taskq.workflows.runs.history import Histories
 
@@ -53,8 +62,32 @@ class Host:
         self.histories = Histories()
         # The cluster's feature level at the last read.
         self.level = 0
+        # Its limits at that read, but at least the size up to which runs leave the check to it.
+        self.result_size_max = VALUE_SIZE_MAX
+        self.payload_size_max = VALUE_SIZE_MAX
         # The queues and names of workflows that this process has told the cluster of.
         self.announced: set[tuple[str, str]] = set()
+
+    def learn(self, page: StepPage) -> None:
+        """Keeps what a page of steps says about the cluster."""
+        self.level = page.level
+        self.result_size_max = max(page.result_size_max, VALUE_SIZE_MAX)
+        self.payload_size_max = max(page.payload_size_max, VALUE_SIZE_MAX)
+
+
+def ask(host: Host, command: Any) -> Any:
+    """Sends a request, and blocks until it can return the reply, which may be an exception."""
+    replies: list[Any] = []
+    bell = Bell()
+
+    def done(reply: Any) -> None:
+        replies.append(reply)
+        bell.ring()
+
+    host.send(command, done)
+    while not replies:
+        bell.wait(LOOK_SECS)
+    return replies[0]
 
 
 def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:

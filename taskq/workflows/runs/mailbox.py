@@ -20,7 +20,7 @@ from weakref import ref
 
 from taskq.errors import NotAnswered
 from taskq.functions.rules import NoRetry
-from taskq.messages.steps import SEPARATOR, Step, StepResult, answer_name
+from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Step, StepResult, answer_name
 from taskq.warning import warn_once
 from taskq.workflows.inferred.shields import Caller
 from taskq.workflows.runs.history import (
@@ -32,6 +32,7 @@ from taskq.workflows.runs.history import (
     mark_of,
     read_of,
 )
+from taskq.workflows.runs.size_limits import clear_size_max
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -255,7 +256,8 @@ class Mailbox:
 
     def answer(self, name: str, packed: bytes, schema: Schema) -> None:
         """Answers the caller's last signal of this name, or else the one that an asyncio task has
-        read for the caller. Raises RuntimeError if there is none."""
+        read for the caller. Raises RuntimeError if there is none, and ValueError if the answer is
+        too large."""
         run, own = self._run, _last_taken.get({}).get((self._run.state.task_id, name))
         found = [one for one, reader in self._held_of(name) if reader.heir is run.cancel.caller()]
         if own is not None and own.name in self._owed:
@@ -267,6 +269,10 @@ class Mailbox:
             )
             raise run.final(RuntimeError(text))
         step = answer_name(name, found[0].number)
+        size_max = self._answer_size_max(step, len(packed))
+        if len(packed) > size_max:
+            problem = f"has {len(packed):,} bytes, and may have {size_max:,}"
+            raise run.final(ValueError(f"signal {name}: the answer {problem}"))
         del self._owed[found[0].name]
         self._held.pop(found[0].name, None)
         stored = run.steps.use(step, ANSWER, True)
@@ -274,6 +280,14 @@ class Mailbox:
             run.exchange.store(run.codec.result(step, ANSWER, packed))
         elif stored.outcome == OK and not run.steps.contradiction:
             self._compare_answer(name, stored, packed, schema)
+
+    def _answer_size_max(self, step: str, size: int) -> int:
+        """A replay goes by the stored answer, because the cluster's limit may have changed. If that
+        is small, the code has caught the error for a large one, and must get it again."""
+        stored = self._run.history.steps.get(step)
+        if stored is None or stored.outcome != OK:
+            return clear_size_max(self._run, size)
+        return size if stored.size > VALUE_SIZE_MAX else VALUE_SIZE_MAX
 
     def _compare_answer(self, name: str, stored: Step, packed: bytes, schema: Schema) -> None:
         """Warns if a replay answers differently, because its state is then another one, too."""

@@ -30,7 +30,6 @@ from taskq.messages.steps import (
     ERROR_SIZE_MAX,
     RESERVE_NOTE,
     STEP_COUNT_MAX,
-    VALUE_SIZE_MAX,
     Step,
     StepResult,
 )
@@ -45,8 +44,8 @@ from taskq.warning import warn_once
 from taskq.workflows.runs.errors import StepFailed
 from taskq.workflows.runs.exchange import without_space
 from taskq.workflows.runs.history import NOTE, OK, STEP, UNTYPED_STEP, note_of
+from taskq.workflows.runs.size_limits import clear_size_max, step_size_max
 from taskq.workflows.runs.values import (
-    CLEAR_SIZE_MAX,
     UNSET,
     Schema,
     problem_of,
@@ -98,8 +97,10 @@ def success_of(run: Run, name: str, value: Any, schema: Schema, *, is_strict: bo
         result = run.codec.result(name, *_written(value, schema, is_strict))
     except (Mismatch, ValueError, TypeError) as error:
         result = _misfit(run, name, value, schema, error)
-    if (size := len(result.value or b"")) > VALUE_SIZE_MAX:
-        text = f"the result has {size:,} bytes, and a step may have {VALUE_SIZE_MAX:,}"
+    size = len(result.value or b"")
+    size_max = step_size_max(run, size)
+    if size > size_max:
+        text = f"the result has {size:,} bytes, and a step may have {size_max:,}"
         return StepResult(name, STEP, None, "ValueError", text)
     if size > _RESERVE_VALUE_SIZE_MAX and run.exchange.has_note(RESERVE_NOTE):
         return without_space(name)
@@ -262,7 +263,7 @@ def store_defaults(
         packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
         if _count_steps(run) >= STEP_COUNT_MAX // 2:  # the rest is for the code's own
             unstable = f"a value after {STEP_COUNT_MAX // 2:,} steps"
-        elif 0 < len(packed) <= CLEAR_SIZE_MAX:
+        elif 0 < len(packed) <= clear_size_max(run, len(packed)):
             run.exchange.store(run.codec.result(name, NOTE, packed))
         else:
             unstable = "a value"

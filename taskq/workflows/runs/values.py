@@ -33,7 +33,7 @@ from taskq.functions.encryption import (
     place_of_payload,
     resealed,
 )
-from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX, Step, StepPage, StepResult
+from taskq.messages.steps import SEPARATOR, Step, StepPage, StepResult
 from taskq.typed.annotations import Shapes
 from taskq.typed.codec import Codec
 from taskq.typed.difference import differences
@@ -51,8 +51,6 @@ class _Unset(Enum):
 
 
 UNSET: Any = _Unset.UNSET
-# A clear value of this size fits a step, also if it is encrypted.
-CLEAR_SIZE_MAX = VALUE_SIZE_MAX - sealed.OVERHEAD
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 _MARKED = sealed.MARK[0]
 _SCHEMAS_MAX = 10_000
