@@ -3,6 +3,7 @@ ports."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from cluster.certificates.errors import Refusals
@@ -18,6 +19,7 @@ from cluster.replication.peers.trust import (
     trust_secret,
 )
 from cluster.replication.peers.whereabouts import FILE_NAME
+from taskq.limits import MIB
 from taskq.machine.settings import Settings
 
 if TYPE_CHECKING:
@@ -47,6 +49,13 @@ def settings_of(config: Config) -> Settings:
         steps_size_max=broker.steps_max_bytes,
         output_size_max=broker.output_max_bytes,
     )
+
+
+def earlier_settings_of(config: Config) -> Settings:
+    """The settings below the feature level `LARGE_DEFAULTS`. Members of older versions may still
+    lead then, and their default size limits are lower."""
+    omitted = {"payload_size_max", "result_size_max"} - config.broker.model_fields_set
+    return replace(settings_of(config), **dict.fromkeys(omitted, MIB))
 
 
 def disk_policy_of(config: Config) -> DiskPolicy:

@@ -57,12 +57,15 @@ broker:
   # Number of expired leases and worker crashes that a task survives. After one more it
   # becomes a dead letter. Allowed: an integer from 0 to 1000.
   #max_lease_expiries: 5
-  # Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE. Allowed: a
-  # size from 1 to 16320KiB, such as 1048576 or 1MiB.
-  #payload_size_max: 1MiB
-  # Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. Allowed: a size
-  # from 1 to 16320KiB, such as 1048576 or 1MiB.
-  #result_size_max: 1MiB
+  # Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE. Below feature
+  # level 5 the default is 1MiB. Allowed: a size from 1 to 16320KiB, such as 1048576 or
+  # 1MiB.
+  #payload_size_max: 3MiB
+  # Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. It also holds
+  # for steps, signals, answers and values, which may always have 1MiB. Below feature level
+  # 5 those have no more, and the default is 1MiB. Allowed: a size from 1 to 16320KiB, such
+  # as 1048576 or 1MiB.
+  #result_size_max: 3MiB
 
 # The data folder, durability and retention.
 persistence:
@@ -81,13 +84,15 @@ persistence:
   # How long finished tasks and their results are kept. Allowed: a number from 0 to 3650
   # (days).
   #completed_task_retention_days: 7
-  # Maximum total size of finished tasks. The oldest are deleted first. Maps have a separate
-  # limit of the same size. Allowed: a size from 0 to 1024TiB, such as 1048576 or 1MiB.
+  # Maximum total size of finished tasks. The oldest are deleted first. Tasks above 1MiB,
+  # maps, and values of maps above 1MiB each have a separate limit of the same size.
+  # Allowed: a size from 0 to 1024TiB, such as 1048576 or 1MiB.
   #retention_max_bytes: 1GiB
   # How long dead letters are kept. Allowed: a number from 0 to 3650 (days).
   #dead_letter_retention_days: 30
-  # Maximum total size of dead letters. The oldest are deleted first, after a warning.
-  # Allowed: a size from 0 to 1024TiB, such as 1048576 or 1MiB.
+  # Maximum total size of dead letters. The oldest are deleted first, after a warning. Those
+  # above 1MiB have a separate limit of the same size. Allowed: a size from 0 to 1024TiB,
+  # such as 1048576 or 1MiB.
   #dead_letter_max_bytes: 1GiB
   # Minimum time for which the id of a finished task is recognised as a duplicate. Allowed:
   # a number from 0 to 315360000 (seconds).

@@ -40,8 +40,6 @@ from taskq import limits
 KIB, MIB, GIB, TIB = 2**10, 2**20, 2**30, 2**40
 DAY_SECS = 86_400
 DAYS_MAX = limits.DURATION_MS_MAX // 1000 // DAY_SECS
-# What fits one frame beside ids, names and headers.
-CONTENT_SIZE_MAX = limits.FRAME_SIZE_MAX - limits.FRAME_MARGIN
 
 
 Name = Annotated[str, BeforeValidator(plain_text), Field(pattern=f"^{limits.NAME_PATTERN}$")]
@@ -168,16 +166,19 @@ class Broker(Group):
         1000,
     )
     payload_size_max: Size = size(
-        MIB,
-        "Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE.",
+        limits.CONTENT_SIZE_DEFAULT,
+        "Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE. Below feature"
+        " level 5 the default is 1MiB.",
         1,
-        CONTENT_SIZE_MAX,
+        limits.CONTENT_SIZE_MAX,
     )
     result_size_max: Size = size(
-        MIB,
-        "Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE.",
+        limits.CONTENT_SIZE_DEFAULT,
+        "Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. It also holds for"
+        " steps, signals, answers and values, which may always have 1MiB. Below feature level 5"
+        " those have no more, and the default is 1MiB.",
         1,
-        CONTENT_SIZE_MAX,
+        limits.CONTENT_SIZE_MAX,
     )
 
 
@@ -211,8 +212,8 @@ class Persistence(Group):
     )
     retention_max_bytes: Size = size(
         GIB,
-        "Maximum total size of finished tasks. The oldest are deleted first. Maps have a separate"
-        " limit of the same size.",
+        "Maximum total size of finished tasks. The oldest are deleted first. Tasks above 1MiB,"
+        " maps, and values of maps above 1MiB each have a separate limit of the same size.",
         0,
         1024 * TIB,
     )
@@ -221,7 +222,8 @@ class Persistence(Group):
     )
     dead_letter_max_bytes: Size = size(
         GIB,
-        "Maximum total size of dead letters. The oldest are deleted first, after a warning.",
+        "Maximum total size of dead letters. The oldest are deleted first, after a warning. Those"
+        " above 1MiB have a separate limit of the same size.",
         0,
         1024 * TIB,
     )

@@ -104,6 +104,12 @@ class FeatureLevel:
         self._is_leader = False
         self._founding_until = 0.0
         self._raises = 0  # proposals to raise the level that are not applied yet
+        self._proposed_level = 0  # the highest of those
+
+    @property
+    def coming(self) -> int:
+        """The level at which a command that is proposed now will be applied."""
+        return max(self._machine().level, self._proposed_level)
 
     def under_way(self) -> Refusal | None:
         """Refuses to add a node while the level is being raised: it was not checked for the new
@@ -132,9 +138,12 @@ class FeatureLevel:
 
         def delivered(value: Any) -> None:
             self._raises -= 1
+            if not self._raises:
+                self._proposed_level = 0
             done(value)
 
         self._raises += 1
+        self._proposed_level = max(self._proposed_level, level)
         self._propose(RaiseLevel(level), CallbackSink(delivered), None)
 
     # --- founding ---------------------------------------------------------------------------------

@@ -31,6 +31,7 @@ from cluster.storage.directory import DataDirectory
 from cluster.vitals import Vitals
 from taskq.commands import AddMember, Configure, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.levels import LARGE_DEFAULTS
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.records.view import MemoryView
 from taskq.machine.settings import Settings
@@ -49,7 +50,7 @@ STOP_NOTICE_SECS = 60.0
 
 class Replica:
     """One node's replicated state. `exports` opens the state on disk for backups. `group`: None for
-    a single broker."""
+    a single broker. `earlier_settings` replace `settings` below the level `LARGE_DEFAULTS`."""
 
     def __init__(
         self,
@@ -59,6 +60,7 @@ class Replica:
         settings: Settings,
         *,
         compact_secs: float | None,
+        earlier_settings: Settings | None = None,
         group: GroupSettings | None = None,
         environment: Environment | None = None,
     ) -> None:
@@ -67,6 +69,7 @@ class Replica:
         space.owed = self._owed_bytes
         space.merge_size = self._merge_size
         self._settings = settings
+        self._earlier_settings = earlier_settings or settings
         self._group = group
         self.shared_secrets = None if group is None else group.trust.secrets
         self._environment = environment or Environment()
@@ -269,10 +272,13 @@ class Replica:
                 )
             done()
 
-        if self.machine.settings == self._settings:
+        settings = self._settings
+        if self.level.coming < LARGE_DEFAULTS:
+            settings = self._earlier_settings
+        if self.machine.settings == settings:
             done()
         else:
-            self.propose(Configure(self._settings.as_map()), CallbackSink(configured), None)
+            self.propose(Configure(settings.as_map()), CallbackSink(configured), None)
 
     def _is_ready(self) -> None:
         if self._ready is not None and not self._ready.done():

@@ -17,7 +17,11 @@ _DAY_MS = 86_400_000
 
 @dataclass(frozen=True)
 class Settings:
-    """Sizes in bytes, times in milliseconds; all in cluster time."""
+    """Sizes in bytes, times in milliseconds; all in cluster time.
+
+    The defaults hold for a state that has no record of them, so changing one would change what old
+    entries do. The configuration has defaults of its own.
+    """
 
     queue_depth_threshold: int = 100_000
     queue_bytes_threshold: int = limits.KIB * limits.MIB

@@ -17,6 +17,7 @@ from taskq.checks import check_schedules, check_tasks
 from taskq.client.identifier import new_task_id
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.levels import LEVEL_MAX
+from taskq.limits import CONTENT_SIZE_DEFAULT
 from taskq.machine.live.state import CancelWanted
 from taskq.machine.machine import Applied, Machine
 from taskq.machine.reads.activity import aged
@@ -83,7 +84,8 @@ class Engine:
         # By arrival: first come, first served.
         self._claims: dict[WaitingRequest, None] = {}
         self._queries: dict[WaitingRequest, None] = {}
-        known = Settings().as_map()
+        size_max = CONTENT_SIZE_DEFAULT
+        known = Settings(payload_size_max=size_max, result_size_max=size_max).as_map()
         for name in settings:
             if name not in known:
                 raise ValueError(f"settings: {name!r} is not one of {', '.join(sorted(known))}")

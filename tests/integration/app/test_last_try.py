@@ -52,7 +52,7 @@ def crash():
 
 @app.task(name="large")
 def large():
-    return "x" * 2_000_000
+    return "x" * 4_000_000
 
 @app.task(name="blocked")
 def blocked():

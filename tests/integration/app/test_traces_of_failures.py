@@ -116,7 +116,7 @@ def test_on_failure_has_the_arguments_of_a_run_that_cannot_call_it(lab):
     key = taskq.Encrypted.create_key()
     lab.write(hooked=HOOKED)
     submit = (
-        "typed.submit(day, copies=3); stuck.submit(7); flow.submit(day); large.submit(2_000_000);"
+        "typed.submit(day, copies=3); stuck.submit(7); flow.submit(day); large.submit(4_000_000);"
         " batch.submit(day); batch.submit(day.replace(day=3))"
     )
     assert lab.start("hooked.py", KEY=key, SUBMIT=submit).wait(60) == 0, lab.log()

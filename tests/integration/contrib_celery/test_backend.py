@@ -95,7 +95,7 @@ def test_large_results(app: Any) -> None:
     group = app.GroupResult("group", [app.AsyncResult(name) for name in "abcdef"])
     assert [text[0] for text in group.get(PATIENCE)] == list("abcdef")
     with pytest.raises(EncodeError, match="result_size_max"):
-        app.backend.mark_as_done("id", "x" * 2_000_000)
+        app.backend.mark_as_done("id", "x" * 4_000_000)
 
 
 def test_a_member_that_runs_twice_counts_once(app: Any, connection: Any) -> None:

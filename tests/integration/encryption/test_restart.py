@@ -133,7 +133,7 @@ def test_usage_counts_a_clear_signal_that_is_still_needed(
 
 
 @pytest.mark.parametrize("keys", [[], [NEW]], ids=["clear", "encrypted"])
-@pytest.mark.parametrize("size", [MIB, FRAME_SIZE_MAX + 1])
+@pytest.mark.parametrize("size", [3 * MIB, FRAME_SIZE_MAX + 1])
 def test_arguments_that_are_too_large_lose_nothing(
     broker: Broker, make_app: MakeApp, keys: list[str], size: int
 ) -> None:

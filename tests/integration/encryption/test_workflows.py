@@ -17,8 +17,8 @@ from click.testing import CliRunner
 import taskq
 from taskq import sealed
 from taskq.cli.main import cli
-from taskq.limits import UNKNOWN_RELEASES_MAX
-from taskq.messages.steps import VALUE_SIZE_MAX, PutSteps, StepResult, Wait
+from taskq.limits import CONTENT_SIZE_DEFAULT, UNKNOWN_RELEASES_MAX
+from taskq.messages.steps import PutSteps, StepResult, Wait
 from taskq.testing import Broker
 from tests.integration.encryption.conftest import NEW, NEW_ID, OLD, OLD_ID, SECRET, MakeApp
 from tests.integration.workflows.conftest import error_of, state_of
@@ -305,15 +305,15 @@ def test_a_step_from_elsewhere_is_refused(
 
 def test_limits_count_the_overhead(broker: Broker, make_app: MakeApp) -> None:
     app = make_app(OLD)
-    fits = VALUE_SIZE_MAX - sealed.OVERHEAD - len('""')
+    fits = CONTENT_SIZE_DEFAULT - sealed.OVERHEAD - len('""')
     flow = app.workflow(name="flow")(lambda size: len(taskq.step("big", lambda: "x" * size)))
     small, large = flow.submit(fits), flow.submit(fits + 1)
     go.send(small, "x" * fits)
-    with pytest.raises(ValueError, match="1,048,577 bytes"):
+    with pytest.raises(ValueError, match="3145729 bytes"):
         go.send(small, "x" * (fits + 1))
     broker.run(app)
     assert small.result() == fits
-    assert "1,048,577 bytes" in error_of(large)
+    assert "3,145,729 bytes" in error_of(large)
 
 
 def test_graphs_with_all_kinds_of_parts(broker: Broker, make_app: MakeApp) -> None:

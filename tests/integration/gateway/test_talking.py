@@ -211,7 +211,7 @@ def test_a_rest_worker_sets_values_and_a_reader_waits_for_them(site):
         run.write("output, in the same sequence")
         run.write(values=[{"name": "stage", "value": (value := {"a": [1] * 20_000})}])
     assert waiting.result().json()["values"] == [{"name": "stage", "version": 2, "value": value}]
-    largest = "a" * (2**20 - len('""'))
+    largest = "a" * (3 * 2**20 - len('""'))
     run.write(values=[{"name": "stage", "value": largest}])
     assert site.rest.get(f"{run.path}/values", headers=boss).json()["omitted"] == ["stage"]
     named = site.rest.get(f"{run.path}/values?name=stage", headers=boss)

@@ -178,7 +178,7 @@ def test_arguments_that_are_too_large_fail_the_transaction(monkeypatch):
     monkeypatch.setattr(Dialer, "round", answer_before_the_adoption)
     options = {"url": broker.url, "outbox": True, "request_timeout": 29}  # for a new connection
     with pytest.raises(taskq.InvalidRequest, match="payload_size_max"), transaction.atomic():
-        Backend("default", {"OPTIONS": options}).enqueue(mail, ["x" * 2**21], {})
+        Backend("default", {"OPTIONS": options}).enqueue(mail, ["x" * 2**22], {})
     assert not OutboxRow.objects.exists()
 
 

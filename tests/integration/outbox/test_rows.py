@@ -224,7 +224,7 @@ def test_a_lane_at_its_cap_delays_no_other_lane(shop, db, url, monkeypatch):
 
 def test_refused_rows_block_nothing_and_can_be_dealt_with(shop, db, url, capsys, caplog):
     outbox.add(db, shop.ship.options(limits=["later"]).spec("limited"))
-    outbox.add(db, shop.ship.spec("x" * 2**21))
+    outbox.add(db, shop.ship.spec("x" * 2**22))
     outbox.add(db, shop.paid.spec("no such key", 1, app=shop.app))
     for _ in range(2):
         outbox.add(db, shop.ship.spec("overwritten"))

@@ -71,7 +71,7 @@ def test_hooks_and_carried_variables_reach_a_child_once(broker):
 
 
 def test_every_end_of_a_child_is_an_exception_in_its_parent(app, broker, work, day):
-    large = app.task(name="large")(lambda: "x" * (1 << 20))
+    large = app.task(name="large")(lambda: "x" * (3 << 20))
     day.options(unique="taken", delay=1000).submit(1)
 
     @app.workflow

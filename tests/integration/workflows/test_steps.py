@@ -365,9 +365,9 @@ def test_an_error_that_was_compensated_stays(app, broker, work):
 
 
 def test_a_value_that_is_too_large_is_stored_as_an_error(app, work):
-    handle = app.workflow(lambda: taskq.step("large", lambda: "x" * (1 << 20))).submit()
+    handle = app.workflow(lambda: taskq.step("large", lambda: "x" * (3 << 20))).submit()
     work()
-    assert "step 'large' failed with ValueError: the result has 1,048,578 bytes" in error_of(handle)
+    assert "step 'large' failed with ValueError: the result has 3,145,730 bytes" in error_of(handle)
 
 
 @pytest.mark.lengthy

@@ -8,6 +8,7 @@ import pytest
 import taskq
 from taskq import sealed
 from taskq.client.core import finish
+from taskq.limits import CONTENT_SIZE_DEFAULT
 from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
 from taskq.messages.steps import VALUE_SIZE_MAX
 from taskq.testing import Broker
@@ -114,7 +115,7 @@ def test_many_large_values_are_stored_before_the_end(app, broker):
     ("code", "text"),
     [
         (lambda: stage.set(5), "TypeError: value stage: it"),
-        (lambda: stage.set("x" * 2**20), "has 1,048,578 bytes, and may have 1,048,576"),
+        (lambda: stage.set("x" * (3 << 20)), "has 3,145,730 bytes, and may have 3,145,728"),
         (lambda: [taskq.Value(str(one)).set(1) for one in range(32)], "at most 32 values"),
         (lambda: stage.get("key"), "read it in a step"),
     ],
@@ -130,7 +131,7 @@ def test_a_mistake_leaves_the_earlier_value(app, broker, code, text):
 @pytest.mark.parametrize("kind", ["task", "workflow"])
 def test_a_value_may_be_as_large_as_the_result_of_a_step(broker, kind, is_encrypted):
     codec = taskq.Encrypted([taskq.Encrypted.create_key()]) if is_encrypted else "json"
-    size = VALUE_SIZE_MAX - sealed.OVERHEAD if is_encrypted else VALUE_SIZE_MAX
+    size = CONTENT_SIZE_DEFAULT - sealed.OVERHEAD if is_encrypted else CONTENT_SIZE_DEFAULT
     text = "x" * (size - len('""'))
 
     async def publish():

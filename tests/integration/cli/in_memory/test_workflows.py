@@ -98,7 +98,7 @@ def test_a_signal_by_unique_key_and_from_standard_input(shop: SimpleNamespace, t
         (["abcd", "go", "NaN"], "json cannot carry"),
         (["abcd", "a/b"], "must not contain /"),
         (["abcd", "go", "--key", ""], "--key: must have 1 to 200"),
-        (["abcd", "go", "--text", "x" * (1 << 20)], "is too large"),
+        (["abcd", "go", "--text", "x" * (16 << 20)], "is too large"),
         (["--unique", "k", "go"], "must be given together"),
         (["order", "go"], "not a valid UUID"),
     ],

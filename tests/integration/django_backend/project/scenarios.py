@@ -127,7 +127,7 @@ def test_arguments_do_not_take_the_room_of_the_return_value():
 def test_too_large_arguments_are_refused_before_the_commit():
     with transaction.atomic():
         with pytest.raises(taskq.InvalidRequest, match="payload_size_max"):
-            unserved.enqueue("x" * 2_000_000)
+            unserved.enqueue("x" * 4_000_000)
         later = unserved.enqueue()
     assert exists(later)
 

@@ -311,7 +311,7 @@ def test_the_lease_expires_if_a_refusal_is_ignored(pb: ModuleType, stub: Any) ->
     worker = Worker(pb, stub, "ignored", lease_ms=1500)
     worker.hear("begun")
     worker.say(credits=1)
-    worker.complete(worker.hear("task"), bytes(MIB + 1))
+    worker.complete(worker.hear("task"), bytes(3 * MIB + 1))
     assert worker.hear("answer").refusal.code == "RESULT_TOO_LARGE"
     assert worker.hear("stop").lost
     until(lambda: stub.QueryStatus(asked).lease_expiries == 1, "the lease has expired")
@@ -346,7 +346,7 @@ def _refused_then_failed(pb: ModuleType, stub: Any, queue: str, secs: float) -> 
     worker.hear("begun")
     worker.say(credits=1)
     task = worker.hear("task")
-    worker.complete(task, bytes(MIB + 1))
+    worker.complete(task, bytes(3 * MIB + 1))
     assert worker.hear("answer").refusal.code == "RESULT_TOO_LARGE"
     time.sleep(secs)
     error = "x" * 4 * ERROR_SIZE_MAX

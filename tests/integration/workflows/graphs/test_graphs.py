@@ -263,7 +263,7 @@ def test_mistakes_are_named_before_the_submit(app: taskq.App, shop: Shop) -> Non
         (lambda: graph.options(retries=1), TypeError, "retries"),
         (lambda: taskq.chain(shop.add, shop.add).submit(), TypeError, "missing a required"),
         (lambda: taskq.chain(shop.add.spec(1), lambda _: 2).submit(), TypeError, "must return"),
-        (lambda: graph.submit(shop.echo.spec("x" * 2**20)), ValueError, "may have 1,048,576"),
+        (lambda: graph.submit(shop.echo.spec("x" * (3 << 20))), ValueError, "at most 3145728"),
     ]:
         with pytest.raises(kind, match=text):
             call()

@@ -39,7 +39,6 @@ INVALID = [
     ({"parts": [PART | {"step": "a"}] * 2}, "parts[1].step: the name 'a' is used twice"),
     ({"parts": [PART], "result": {"$result": 1}}, "result: 1 is not the step or index"),
     ({"parts": [PART] * 20_000}, "the plan has 20,000 parts, and may have 19,997"),
-    ({"parts": [PART | {"args": ["x" * 2**20]}]}, "and may have 1,048,576"),
 ]
 
 
@@ -75,8 +74,6 @@ def test_an_invalid_plan_is_refused_and_runs_no_part(app: taskq.App, broker: Bro
         with pytest.raises(ValueError, match=r".") as refused:
             read_command(NewTask, request, {"queue": "default"})
         assert text in str(refused.value)
-        if "1,048,576" in text:
-            continue  # by default, no payload may be larger
         handle = submit(app, plan)
         assert broker.run(app) == 1
         assert error_of(handle).startswith("The graph is invalid: ")

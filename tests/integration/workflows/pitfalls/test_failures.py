@@ -120,13 +120,13 @@ def test_too_much_data_fails_once_and_the_task_can_be_read_and_deleted(app, brok
         for number in range(count):
             taskq.step(f"part {number}", make, size)
 
-    one, many = hoard.submit(2_000_000, 1), hoard.submit(1_000_000, 40)
+    one, many = hoard.submit(4_000_000, 1), hoard.submit(1_000_000, 40)
     for _ in range(2):
         broker.run(app)
         broker.advance(LATER)
-    assert "step 'part 0' failed with ValueError: the result has 2,000,002 bytes" in error_of(one)
+    assert "step 'part 0' failed with ValueError: the result has 4,000,002 bytes" in error_of(one)
     assert "at most" in error_of(many)
-    assert Counter(calls) == {2_000_000: 1, 1_000_000: 34}
+    assert Counter(calls) == {4_000_000: 1, 1_000_000: 34}
     assert "step 'part 33' failed with ValueError: the workflow has no space" in error_of(many)
     assert "part 32" in names_of_steps(app, many)
     assert app.client.delete_dead([one.id, many.id]) == [None, None]

@@ -59,7 +59,7 @@ def return_an_id():
 
 @task(max_retries=3, backoff=0.01)
 def return_too_much():
-    return "x" * 2_000_000
+    return "x" * 4_000_000
 
 
 @task
