@@ -175,6 +175,8 @@ REPEATED_NAMES = 5
 STEP_RESERVE = 5
 # A redrive also retries the children whose errors the workflow has not got.
 SAFE_REDRIVES = 5
+# A worker whose runs all wait can claim the tasks that they need, out of turn.
+CLAIMS_BY_ID = 5
 # Steps, results of children, signals, answers and named values may have `result_size_max` bytes.
 ONE_SIZE_LIMIT = 5
 # Large ended tasks and large values of maps have retention budgets of their own.

@@ -28,6 +28,7 @@ from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.functions.function import Ended
 from taskq.results import TaskState, TaskView
 from taskq.worker import worker as worker_module
+from taskq.worker.executors.blocked_runs import BlockedRuns
 from taskq.worker.executors.executor import CANCELLED, Runs, TaskRun
 from taskq.worker.worker import Worker
 
@@ -67,6 +68,7 @@ class Hands:
         self._chance = chance
         self._errands = errands
         self._running: dict[int, asyncio.TimerHandle] = {}
+        self.blocked = BlockedRuns(CONCURRENCY, lambda *_: None, lambda: False)
 
     async def start(self, runs: Runs) -> None:
         self._runs = runs
@@ -82,6 +84,9 @@ class Hands:
     def _end(self, token: int, ended: Ended) -> None:
         if self._running.pop(token, None) is not None:
             self._runs.run_ended(token, ended)
+
+    async def add_slot(self) -> None:
+        """No run waits here."""
 
     def claimable(self) -> int:
         return CONCURRENCY - len(self._running)

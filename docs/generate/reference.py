@@ -166,10 +166,12 @@ INSIDE = {
     "TaskSpec.command",
     "TaskSpec.delay",  # an option, which the signature shows
     "AsyncWorkerSession.pushed",
+    "AsyncWorkerSession.claim_by_id",
     "AsyncWorkerSession.lowest_unanswered",
     "TaskContext.wait_begins",
     "TaskContext.wait_ends",
     "TaskContext.set_stuck",
+    "TaskContext.raise_if_hopeless",
     "TaskContext.holds_up",
     "TaskContext.stuck_error",
     "TaskContext.deadlock_error",

@@ -7,15 +7,42 @@ requests themselves go on in the client's own thread.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Protocol, TypeVar
+from enum import IntEnum
+from typing import NamedTuple, Protocol, TypeVar
 from uuid import UUID
 
 from taskq.client.runtime.loop_thread import blocks_a_loop
 from taskq.client.runtime.real_sleep import real_sleep_async
 
 Error = TypeVar("Error", bound=BaseException)
+
+
+# A wait for a task whose time-out is at most this long is a poll. It gets no extra slot.
+POLL_SECONDS_MAX = 1.0
+
+
+class WaitTargetKind(IntEnum):
+    """What a run can wait for in the cluster."""
+
+    OUTCOME = 0  # the end of a task, or its answer to a signal
+    UPDATE = 1  # the next output or value of a task
+    CAPACITY = 2  # for a submit
+
+
+class WaitTarget(NamedTuple):
+    """One wait of a run."""
+
+    kind: WaitTargetKind
+    # The task that has to run for the wait to end; empty if the worker should not see to that.
+    task_id: bytes = b""
+
+
+def awaited_task(kind: WaitTargetKind, task_id: bytes, seconds: float) -> WaitTarget:
+    """Describes a wait for a task that has a time-out of `seconds`."""
+    return WaitTarget(kind, task_id if seconds > POLL_SECONDS_MAX else b"")
 
 
 class WaitingRun(Protocol):
@@ -41,11 +68,22 @@ class WaitingRun(Protocol):
     def is_stuck(self) -> bool:
         """Whether all runs of its worker wait for other tasks."""
 
-    def wait_begins(self, *, for_room: bool = False) -> None:
-        """The run waits for the end of another task, or for room."""
+    @property
+    def served_queues(self) -> Sequence[str]:
+        """The queues that its worker serves."""
 
-    def wait_ends(self, *, for_room: bool = False) -> None:
-        """It goes on."""
+    @property
+    def gets_extra_slot(self) -> bool:
+        """Whether its worker would run a task of those queues for it, if all runs wait."""
+
+    def wait_begins(self, awaited: WaitTarget) -> None:
+        """The run begins to wait."""
+
+    def wait_ends(self, awaited: WaitTarget) -> None:
+        """That wait is over."""
+
+    def raise_if_hopeless(self, task_id: bytes) -> None:
+        """Raises NoRetry if the test broker knows that the wait for this task cannot end."""
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
         """Whether a task with these terms may have to wait for the end of this run. `is_last`:
@@ -107,14 +145,22 @@ def room_seconds(seconds: float, retry_full: bool = False) -> float:
 
 async def pause_for_room(seconds: float) -> None:
     """Sleeps between two attempts of a submit. Inside a task, tells the worker that it waits."""
-    if (run := current_run.get(None)) is None:
+    with waiting_for(WaitTarget(WaitTargetKind.CAPACITY)):
         await real_sleep_async(seconds)
+
+
+@contextmanager
+def waiting_for(awaited: WaitTarget) -> Iterator[None]:
+    """Inside a task, tells the worker that the run waits during the block."""
+    run = current_run.get(None)
+    if run is None:
+        yield
         return
-    run.wait_begins(for_room=True)
+    run.wait_begins(awaited)
     try:
-        await real_sleep_async(seconds)
+        yield
     finally:
-        run.wait_ends(for_room=True)
+        run.wait_ends(awaited)
 
 
 def refuse_in_workflow(caller: str) -> None:

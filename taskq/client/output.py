@@ -15,6 +15,7 @@ from uuid import UUID
 from taskq import sealed
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, finish, for_caller, next_page, request
+from taskq.client.current_run import WaitTargetKind, awaited_task, waiting_for
 from taskq.client.timeouts import timed_out
 from taskq.errors import TaskqError
 from taskq.messages.output import EntryKind, LogPage, OutputPage, ReadLog, ReadOutput
@@ -155,7 +156,9 @@ class AsyncOutputStream:
                 follower.task_id = await self._arrival(core)
             wait = min(max(rest, 0.0), core.channel.wait_seconds(WAIT_SECONDS, follower.task_id))
             read = follower.request(math.ceil(wait * 1000))
-            self._items += follower.take(await request(core, read, wait + core.channel.timeout))
+            with waiting_for(awaited_task(WaitTargetKind.UPDATE, follower.task_id, self._seconds)):
+                page = await request(core, read, wait + core.channel.timeout)
+            self._items += follower.take(page)
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, after_pipeline, blocks, for_caller, switch
-from taskq.client.current_run import WaitingRun, current_run, runs_of
+from taskq.client.current_run import WaitingRun, WaitTargetKind, awaited_task, current_run, runs_of
 from taskq.client.network.direct import ANSWER_SECONDS
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.timeouts import explaining
@@ -51,7 +51,7 @@ async def wait_for_result(
     async def wait(own: Core) -> bytes | None:
         run = current_run.get(None) if seconds else None
         with (
-            nullcontext() if run is None else RunWait(own, run, task) as run_wait,
+            nullcontext() if run is None else RunWait(own, run, task, seconds) as run_wait,
             explaining(own, task, seconds, deadline),
         ):
             return await _ask_until_end(own, task, seconds, deadline, run_wait)
@@ -94,7 +94,7 @@ async def _ask_until_end(
         if loop.time() >= deadline:
             raise _still_running(task, timeout)
         if run is not None:
-            await run.look(view.state, min(deadline - loop.time(), channel.timeout))
+            await run.look(view, min(deadline - loop.time(), channel.timeout))
 
 
 def time_left(deadline: float) -> float:
@@ -109,15 +109,18 @@ def _still_running(task: bytes, timeout: float) -> TimeoutError:
 class RunWait:
     """The wait of a run for another task, as a context manager.
 
-    That task may lack a free slot, which the worker knows. Or it lacks room in a lane or limit, or
-    a unique key, that waiting runs have. From feature level 3 on the cluster finds that out, once
-    it has been told of the waits. Call `look` now and then while the task has not ended.
+    That task may lack a free slot, and the worker may be unable to make an extra one. Or it lacks
+    room in a lane or limit, or a unique key, that waiting runs have. From feature level 3 on the
+    cluster finds that out, once it has been told of the waits. Call `look` now and then while the
+    task has not ended. `seconds` is the time-out of the wait.
     """
 
-    def __init__(self, client: Core, run: WaitingRun, task_id: bytes) -> None:
+    def __init__(self, client: Core, run: WaitingRun, task_id: bytes, seconds: float) -> None:
         self._client = client
         self._run = run
         self._task_id = task_id
+        self._seconds = seconds
+        self._awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, seconds)
         self._note: NoteWait | None = None  # once it was sent
         self._is_noted = False
         self._is_refused = False
@@ -125,29 +128,44 @@ class RunWait:
         self.has_ended = False  # the task has
 
     def __enter__(self) -> RunWait:
-        self._run.wait_begins()
+        self._run.wait_begins(self._awaited)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._run.wait_ends()
+        self._run.wait_ends(self._awaited)
         if self._note is not None and not self.has_ended:
             try:
                 self._client.send(self._note._replace(waits=False)).add_done_callback(_ignore)
             except TaskqError:
                 pass  # the client is closed; the note ends with the run
 
-    async def look(self, state: int, seconds: float) -> None:
-        """The task is in this state. Raises if it will never end; takes at most `seconds`."""
+    def follow(self, task_id: bytes) -> None:
+        """The run now depends on this task, because its signal has moved there."""
+        awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, self._seconds)
+        if awaited != self._awaited:
+            self._run.wait_ends(self._awaited)
+            self._awaited = awaited
+            self._run.wait_begins(awaited)
+
+    def raise_if_hopeless(self) -> None:
+        """The part of `look` that needs no request."""
+        self._run.raise_if_hopeless(self._task_id)
+
+    async def look(self, task: TaskView, seconds: float) -> None:
+        """Raises if the task will never end. Takes at most `seconds`."""
+        self.raise_if_hopeless()
         try:
             async with asyncio.timeout(seconds):
-                error = await self._lacks_slot(state) or await self._deadlock()
+                error = await self._lacks_slot(task) or await self._deadlock()
         except (TaskqError, TimeoutError):
             return  # the wait itself finds out whether the cluster answers
         if error is not None:
             raise error
 
-    async def _lacks_slot(self, state: int) -> Exception | None:
-        if self._was_warned or not self._run.is_stuck or state != TaskState.READY:
+    async def _lacks_slot(self, task: TaskView) -> Exception | None:
+        if self._was_warned or not self._run.is_stuck or task.state != TaskState.READY:
+            return None
+        if self._run.gets_extra_slot and task.queue in self._run.served_queues:
             return None
         workers = [one async for page in self._client.pages(ListWorkers()) for one in page]
         if not all(worker.leased >= worker.concurrency for worker in workers):

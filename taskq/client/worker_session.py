@@ -36,6 +36,7 @@ from taskq.commands import (
 from taskq.errors import ConnectionFailed, TaskqError
 from taskq.limits import ERROR_SIZE_MAX, LANE_HEADER, LIMITS_HEADER, WAIT_MS_MAX
 from taskq.messages.flow import ReturnTasks
+from taskq.messages.needed import ClaimById
 from taskq.results import (
     Claimed,
     ClaimedTask,
@@ -203,29 +204,49 @@ class AsyncWorkerSession:
         number. Tasks that arrive after the call was cancelled or timed out are released. So are
         those of a cancelled claim whose answer is lost.
         """
-        self._renew()
         wait_ms = min(duration_ms(wait, "wait"), WAIT_MS_MAX)
         lease_ms = field_ms(lease, "lease", ClaimTask)
-        number = self._last_number + 1
-        lowest = next(iter(self._unanswered), number)
-        command = ClaimTask(
-            self.worker_id, number, lowest, list(queues), max_tasks, wait_ms, lease_ms
-        )
+        command = ClaimTask(*self._next_claim(), list(queues), max_tasks, wait_ms, lease_ms)
+        claimed = await self._send_claim(command, timeout, wait_ms / 1000)
+        if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
+            self.claim_size = claimed.max_tasks
+        return claimed.tasks
+
+    async def claim_by_id(
+        self,
+        queues: Sequence[str],
+        task_id: bytes,
+        *,
+        lease: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> list[ClaimedTask]:
+        """Claims one task of the queues out of turn. Returns no task if it cannot start now."""
+        lease_ms = field_ms(lease, "lease", ClaimById)
+        command = ClaimById(*self._next_claim(), list(queues), task_id, lease_ms)
+        return (await self._send_claim(command, timeout, 0.0)).tasks
+
+    def _next_claim(self) -> tuple[bytes, int, int]:
+        """The first fields of a claim: the worker, its number, and the lowest unanswered one."""
+        return self.worker_id, self._last_number + 1, self.lowest_unanswered
+
+    async def _send_claim(
+        self, command: ClaimTask | ClaimById, timeout: Duration | None, wait_secs: float
+    ) -> Claimed:
+        self._renew()
+        number = command.claim_number
         withdrawal: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future: asyncio.Future[Claimed] = self._client.send(
-            command, timeout, wait=wait_ms / 1000, late=self._release_late, withdrawal=withdrawal
+            command, timeout, wait=wait_secs, late=self._release_late, withdrawal=withdrawal
         )
         self._last_number = number
         self._unanswered[number] = None
         try:
-            with receiving(queues, self._name) as observed:
+            with receiving(command.queues, self._name) as observed:
                 claimed = await shielded(future)
                 tasks = observed(claimed.tasks)
-            if claimed.max_tasks < max_tasks or claimed.max_tasks > self.claim_size:
-                self.claim_size = claimed.max_tasks
             self._heard_at = _now()
             self._has_metered = self._has_metered or any(map(is_metered, tasks))
-            return tasks
+            return claimed if tasks is claimed.tasks else claimed._replace(tasks=tasks)
         except asyncio.CancelledError:
             # It may have been granted. Until its answer tells, the cluster must remember it.
             withdrawal.set_result(None)

@@ -26,7 +26,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, cast
 
 from taskq.client.calls.moment import Duration, field_ms
-from taskq.client.current_run import WorkflowRun, current_run, current_workflow
+from taskq.client.current_run import (
+    WaitTarget,
+    WaitTargetKind,
+    WorkflowRun,
+    current_run,
+    current_workflow,
+)
 from taskq.commands import ExtendLease
 from taskq.errors import TaskqError
 from taskq.functions.encryption import Key
@@ -42,8 +48,8 @@ _log = logging.getLogger("taskq.worker")
 
 # Asks for a longer lease: (token, milliseconds or None) to the milliseconds granted.
 Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
-# Says that the run with this token begins (True) or ends to wait for another task.
-Waits = Callable[[int, bool, bool], None]
+# Says that the run with this token begins (True) or ends a wait.
+Waits = Callable[[int, bool, WaitTarget], None]
 
 _ONLY_IN_STEPS = (
     "In a workflow, write() works only inside the function of a step, because all other code runs "
@@ -139,16 +145,19 @@ class TaskContext:
         "_has_starved",
         "_retries_left",
         "_state",
-        "_stuck_on",
         "_waits",
+        "_was_stuck",
         "args",
         "batch",
+        "gets_extra_slot",
         "headers",
         "is_stuck",
+        "is_wait_hopeless",
         "kwargs",
         "name",
         "queue",
         "room_until",
+        "served_queues",
         "stop_reason",
         "token",
     )
@@ -166,6 +175,7 @@ class TaskContext:
         waits: Waits | None = None,
         host: RunHost | None = None,
         retries_left: int | None = None,
+        served_queues: Sequence[str] = (),
     ) -> None:
         self._state = RunState(task_id, host)
         self._deadline_wall = deadline_wall
@@ -175,8 +185,12 @@ class TaskContext:
         self.stop_reason = ""
         # Set by the worker while all its runs wait for other tasks.
         self.is_stuck = False
-        # The worker's queues, from the first time that it was stuck.
-        self._stuck_on: Sequence[str] = ()
+        self._was_stuck = False
+        # The queues of the worker, and whether it would run an awaited task in an extra slot.
+        self.served_queues = served_queues
+        self.gets_extra_slot = False
+        # Set by the test broker while nothing can end the run's wait.
+        self.is_wait_hopeless = False
         self._has_starved = False
         # Its submits wait for room until this wall time, the middle of its time limit.
         self.room_until = math.inf if deadline_wall is None else (time.time() + deadline_wall) / 2
@@ -376,22 +390,32 @@ class TaskContext:
 
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
-    def wait_begins(self, *, for_room: bool = False) -> None:
-        """The run waits for the end of another task, or for room."""
+    def wait_begins(self, awaited: WaitTarget) -> None:
+        """The run begins to wait."""
         if self._waits is not None:
-            self._waits(self.token, True, for_room)
+            self._waits(self.token, True, awaited)
 
-    def wait_ends(self, *, for_room: bool = False) -> None:
-        """It goes on."""
-        self.is_stuck = False
+    def wait_ends(self, awaited: WaitTarget) -> None:
+        """That wait is over."""
+        if awaited.kind is not WaitTargetKind.UPDATE:
+            self.is_stuck = False
         if self._waits is not None:
-            self._waits(self.token, False, for_room)
+            self._waits(self.token, False, awaited)
 
-    def set_stuck(self, stuck: bool, queues: Sequence[str]) -> None:
-        """The worker, which serves these queues, says whether all its runs wait."""
+    def set_stuck(self, stuck: bool, gets_extra_slot: bool) -> None:
+        """The worker says whether all its runs wait, and whether this wait would get a slot."""
+        self.gets_extra_slot = gets_extra_slot
         self.is_stuck = stuck
-        if stuck:
-            self._stuck_on = queues
+        self._was_stuck |= stuck
+
+    def raise_if_hopeless(self, task_id: bytes) -> None:
+        """Raises NoRetry if the test broker knows that the wait for this task cannot end."""
+        if self.is_wait_hopeless:
+            raise NoRetry(
+                f"{self.name or 'This task'} waits for task {uuid.UUID(bytes=task_id)}, which"
+                " cannot continue: the test broker's time stands still while a task runs. Make the"
+                " waiting task a workflow (@app.workflow), which waits without a slot."
+            )
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
         """Whether a task with these terms may have to wait for the end of this run. If they share
@@ -401,7 +425,8 @@ class TaskContext:
         ours, theirs = self.headers.get(LIMITS_HEADER, ""), terms.get("limits", "")
         shares = bool(concurrency or set(limit_names(ours)) & set(limit_names(theirs)))
         self._has_starved |= shares and is_last
-        return queue in self._stuck_on or concurrency == "1" or (shares and self._has_starved)
+        is_behind_worker = self._was_stuck and queue in self.served_queues
+        return is_behind_worker or concurrency == "1" or (shares and self._has_starved)
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
         """What to raise because the awaited task finds no free slot."""

@@ -3,7 +3,18 @@
 Those of tasks, queues and nodes are in `commands.py` and `results.py`. All are in one registry.
 """
 
-from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
+from taskq.messages import (
+    actions,
+    catalogue,
+    flow,
+    mailbox,
+    maps,
+    needed,
+    output,
+    schedules,
+    search,
+    steps,
+)
 
 __all__ = [
     "actions",
@@ -11,6 +22,7 @@ __all__ = [
     "flow",
     "mailbox",
     "maps",
+    "needed",
     "output",
     "schedules",
     "search",

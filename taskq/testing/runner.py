@@ -1,4 +1,7 @@
-"""Runs the tasks of an app for `Broker.run`: one at a time, in the thread of the test."""
+"""Runs the tasks of an app for `Broker.run`: one at a time, in the thread of the test.
+
+While a run waits for another task, that task runs in a thread of its own.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,10 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
 from datetime import datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from taskq.client.blocking import Client
+from taskq.client.blocking import Client, WorkerSession
 from taskq.client.leases.held import Holding, LeasePhase
 from taskq.client.leases.holder import Report
 from taskq.client.runtime.loop_thread import loop_thread
@@ -19,9 +23,12 @@ from taskq.functions.context import Extend, TaskContext, enter
 from taskq.functions.function import Ended
 from taskq.functions.hooks.django import sparing_open_connections
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX
+from taskq.messages.needed import AWAITED_COUNT_MAX, FindNeededTask
 from taskq.messages.steps import Wait
 from taskq.results import ClaimedTask, TaskState
+from taskq.testing.extra_slot import ExtraSlot
 from taskq.worker.executors.batch_call import as_one, outcomes_of
+from taskq.worker.executors.blocked_runs import EXTRA_SLOTS_MAX, on_shared_loop
 from taskq.worker.executors.executor import TaskRun
 from taskq.worker.executors.shared_loop import SharedLoop
 from taskq.worker.executors.workload import Runnable, Workload
@@ -76,7 +83,7 @@ class Runner:
                             return count
                         self._wake_merged()
                         continue
-                count += self._run(tasks[0])
+                count += self._run(session, tasks[0], 0)
         finally:
             session.deregister()
 
@@ -94,8 +101,36 @@ class Runner:
         others = [task.queue for task in ready if find(task.name)]
         return list(dict.fromkeys(others + own))[:CLAIM_QUEUE_COUNT_MAX]
 
-    def _run(self, claimed: ClaimedTask) -> int:
-        """Runs a task and reports its end. Returns how many runs that were."""
+    def _run_needed(self, session: WorkerSession, depth: int, awaited: list[bytes]) -> int | None:
+        """Runs one task that the awaited ones depend on. Returns how many runs that were, or None
+        if there is nothing to do."""
+        queues = self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
+        needed = self._find_needed(awaited, queues)
+        if needed is None:
+            self._advance(0)
+            queues = self._queues_with_work()
+            needed = self._find_needed(awaited, queues)
+        if needed is not None:
+            tasks = loop_thread().run(session.core.claim_by_id(queues, needed))
+            return self._run(session, tasks[0], depth) if tasks else None
+        if not self._merged:
+            return None
+        self._wake_merged()
+        return 0
+
+    def _find_needed(self, awaited: list[bytes], queues: list[str]) -> bytes | None:
+        for start in range(0, len(awaited), AWAITED_COUNT_MAX):
+            question = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], queues)
+            task_id: bytes | None = self._client.call(question).task_id
+            if task_id is not None:
+                return task_id
+        return None
+
+    def _run(self, session: WorkerSession, claimed: ClaimedTask, depth: int) -> int:
+        """Runs a task, and the tasks that it waits for. Returns how many runs that were.
+
+        `depth` is the number of extra slots in use, including that of this task.
+        """
         task = self._workload.accept(claimed)
         if task is None:
             known = self._workload.names, self._workload.encryption
@@ -103,15 +138,29 @@ class Runner:
             return 0
         found = self._workload.find(task.name)
         assert found is not None, "an accepted task has a function"
-        one = as_one([task]) if found.rules.batch else task
-        context = TaskRun(one, 0.0, None).context(self._extend(task), None, self._host)
-        # No other task runs while this one waits.
-        context.set_stuck(True, [task.queue, *self._workload.queues])
+        run_needed = partial(self._run_needed, session, depth + 1)
+        extra_slot = ExtraSlot(run_needed if depth < EXTRA_SLOTS_MAX else None)
+        try:
+            ended = self._run_function(found, task, extra_slot)
+        finally:
+            extra_slot.close()
+        self._report_end(found, task, ended)
+        return 1 + extra_slot.join()
+
+    def _run_function(self, found: Runnable, task: ClaimedTask, extra_slot: ExtraSlot) -> Ended:
+        run = TaskRun(as_one([task]) if found.rules.batch else task, 0.0, None)
+        waits = on_shared_loop(extra_slot.changed) if found.is_async else extra_slot.changed
+        queues = [task.queue, *self._workload.queues]
+        context = extra_slot.context = run.context(self._extend(task), waits, self._host, queues)
+        # Only the tasks that it waits for can run before it has ended.
+        context.set_stuck(True, gets_extra_slot=False)
         self._running[task.token] = task.task_id
         try:
-            ended = self._workload.clean.run(self._call, found, context, one.payload)
+            return self._workload.clean.run(self._call, found, context, run.task.payload)
         finally:
             loop_thread().run(self._end(task.token))
+
+    def _report_end(self, found: Runnable, task: ClaimedTask, ended: Ended) -> None:
         if ended.error.startswith(KeyboardInterrupt.__name__):
             raise KeyboardInterrupt
         (ended,) = outcomes_of(ended, 1) if found.rules.batch else [ended]
@@ -126,7 +175,6 @@ class Runner:
         else:
             self._report(task, report)
             self._host.merges_wakes |= not isinstance(report, Wait)
-        return 1
 
     async def _end(self, token: int) -> None:
         stored = self._output.end(token)

@@ -25,6 +25,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 from uuid import UUID
 
@@ -58,6 +59,7 @@ from taskq.worker.executors.pace import AHEAD_MAX, Pace
 from taskq.worker.executors.process_pool import ProcessPool, Renewal
 from taskq.worker.executors.usage import Usage
 from taskq.worker.executors.workload import Work
+from taskq.worker.extra_slots import ExtraSlots
 from taskq.worker.failure_hooks import FailureHooks
 from taskq.worker.health import HealthPort
 from taskq.worker.logs.lines import configure
@@ -96,7 +98,8 @@ class Worker:
     - `tasks`: a `taskq.App`, a function, or the "module:name" of one.
     - `queues`: by default those that the app's tasks name. Earlier queues go first. With weights,
       such as `{"mails": 3, "reports": 1}`, they share the slots instead.
-    - `concurrency`: how many tasks run at a time.
+    - `concurrency`: how many tasks run at a time. If all of them wait for other tasks, those run
+      in [extra slots](app-reference.md#waiting-for-another-task).
     - `prefetch`: how many tasks it claims beyond those that can run now. By default it claims
       ahead only while runs are short. Such a task waits here while another worker may be free,
       and its time limit runs.
@@ -168,6 +171,7 @@ class Worker:
         # By token: when RunStopped is due in a run.
         self._limits: dict[int, asyncio.TimerHandle] = {}
         self._given_link = link
+        self._extra_slots: ExtraSlots | None = None
         self._schedules = work.load.schedules() if link is None else None
         self._catalogue = work.load.catalogue(self._schedules)
         self._safeguards = work.load.safeguards()  # of the names without a warning so far
@@ -380,10 +384,28 @@ class Worker:
             keeper.claim_from(tuple(self.queues))
             keeper.spawn(self._announce())
             keeper.spawn(self._release_prefetched())
+            self._serving_waits = keeper.spawn(self._serve_waits())
             await self._ending.wait()
             await self._shut_down()
         finally:
             await keeper.abandon()
+
+    async def _serve_waits(self) -> None:
+        """Runs awaited tasks in extra slots. A link of the program's own cannot claim them."""
+        if self._given_link is not None:
+            return
+        assert isinstance(self._link, SessionLink), "the worker has made its own link"
+        take = partial(self._take, is_extra=True)
+        self._extra_slots = ExtraSlots(
+            self._keeper,
+            self._link,
+            self._executor,
+            self._pace,
+            self.queues,
+            take,
+            self._give_back_all,
+        )
+        await self._extra_slots.serve()
 
     async def _announce(self) -> None:
         began = time.monotonic()
@@ -412,7 +434,7 @@ class Worker:
             return True  # its tasks may only gather: then no run will end and make more room
         return self._keeper.held.unfinished_count() + asked <= self._concurrency
 
-    def _take(self, tasks: list[ClaimedTask]) -> None:
+    def _take(self, tasks: list[ClaimedTask], *, is_extra: bool = False) -> None:
         assert self._loop is not None
         now = self._loop.time()
         cluster_id = self._client.channel.cluster_id if self._given_link is None else ""
@@ -425,6 +447,7 @@ class Worker:
             if (task := self.workload.accept(claimed, cluster_id)) is None:
                 known = self.workload.names, self.workload.encryption
                 self._keeper.report(unknown_release(claimed, *known))
+                self._free_extra_slot(claimed.token)
                 continue
             if task is not claimed:
                 self._keeper.held[task.token].task = task
@@ -432,7 +455,7 @@ class Worker:
                 del self._safeguards[task.name]
             if self._weights:
                 self._weights.taken(task)
-            if metering.is_expected and not self._may_keep(task):
+            if metering.is_expected and not is_extra and not self._may_keep(task):
                 self.run_given_back(task.token)
                 continue
             limit_ms = task.timeout_ms
@@ -440,7 +463,8 @@ class Worker:
             if limit_ms is not None:
                 deadline_wall = time.time() + limit_ms / 1000
                 self._set_limit(task.token, limit_ms / 1000)
-            self._executor.run(TaskRun(task, now, deadline_wall, metering.deadline(task)))
+            start_by = None if is_extra else metering.deadline(task)
+            self._executor.run(TaskRun(task, now, deadline_wall, start_by, is_extra))
 
     def _may_keep(self, task: ClaimedTask) -> bool:
         """Whether a claimed task may stay in a worker that expects lanes or limits."""
@@ -481,6 +505,11 @@ class Worker:
                 self._weights.ended(holding.task, secs)
         if self._limits and (limit := self._limits.pop(token, None)):
             limit.cancel()
+        self._free_extra_slot(token)
+
+    def _free_extra_slot(self, token: int) -> None:
+        if self._extra_slots is not None:
+            self._extra_slots.left(token)
 
     async def _release_prefetched(self) -> None:
         while True:
@@ -614,6 +643,8 @@ class Worker:
         keeper, running = self._keeper, self._keeper.held.unfinished_count
         keeper.claim_from()
         self._give_back_all()
+        if self._extra_slots is None or not self._extra_slots.drain():
+            self._serving_waits.cancel()
         # `taskq up` restarts a broker that was stopped with its worker, so outcomes wait for that.
         awaited = keeper.held.__len__ if signals.is_supervised else running
 
@@ -622,6 +653,7 @@ class Worker:
 
         await keeper.until(lambda: is_done() or not self._is_patient, None)
         await keeper.until(is_done, self._drain_secs)
+        self._serving_waits.cancel()
         if count := running():
             _log.warning("Releasing %d unfinished task(s).", count)
         self._is_killing = True

@@ -69,7 +69,7 @@ if LEVEL_MAX >= 4:
 if LEVEL_MAX >= 5:
     from tests.formats.random_commands import undos
 
-    SOURCES += [Source(undos.store, 5, (1, 8))]
+    SOURCES += [Source(undos.store, 5, (1, 8)), Source(tasks.claim_by_id, 5, (1, 6))]
 
 
 def make_log(seed, entry_count):

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, for_caller, switch
-from taskq.client.current_run import current_run
+from taskq.client.current_run import WaitTargetKind, awaited_task, current_run, waiting_for
 from taskq.client.output import WAIT_SECONDS
 from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
 from taskq.client.timeouts import timed_out
@@ -19,7 +19,7 @@ from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, TaskqErr
 from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepOutcome
-from taskq.results import TaskState
+from taskq.results import TaskState, TaskView
 
 # A request whose time is over still gets so long for its reply.
 _REPLY_SECONDS = 1.0
@@ -48,7 +48,10 @@ class TimeLimit:
         """The reply to a question that waits for the remaining time, or a part of it."""
         wait = min(self.left, core.channel.wait_seconds(least, question.task_id))
         waiting = question._replace(wait_ms=math.ceil(wait * 1000))
-        return await core.call(waiting, self.for_request(core, wait))
+        if isinstance(question, ReadAnswer):  # `RunWait` tells the worker of the whole ask
+            return await core.call(waiting, self.for_request(core, wait))
+        with waiting_for(awaited_task(WaitTargetKind.UPDATE, question.task_id, self.seconds)):
+            return await core.call(waiting, self.for_request(core, wait))
 
 
 async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) -> Answer:
@@ -58,7 +61,7 @@ async def wait_for_answer(core: Core, question: ReadAnswer, limit: TimeLimit) ->
         return await _read_answer(core, question, limit, None)
 
     async def in_run(own: Core) -> Answer:
-        with RunWait(own, run, question.task_id) as run_wait:
+        with RunWait(own, run, question.task_id, limit.seconds) as run_wait:
             return await _read_answer(own, question, limit, run_wait)
 
     return await switch(
@@ -96,15 +99,19 @@ async def _read_answer(
             )
             raise await timed_out(core, answer.task_id, limit.seconds, text)
         question = question._replace(task_id=answer.task_id)
-        if run is not None and await _is_ready(core, answer.task_id, limit):
-            await run.look(TaskState.READY, limit.for_request(core))
+        if run is not None:
+            run.follow(answer.task_id)
+            run.raise_if_hopeless()
+            if receiver := await _status_if_ready(core, answer.task_id, limit):
+                await run.look(receiver, limit.for_request(core))
 
 
-async def _is_ready(core: Core, task_id: bytes, limit: TimeLimit) -> bool:
+async def _status_if_ready(core: Core, task_id: bytes, limit: TimeLimit) -> TaskView | None:
     with suppress(TaskqError):  # the next read finds out whether the cluster answers
-        view = await core.call(QueryStatus(task_id), limit.for_request(core))
-        return bool(view.state == TaskState.READY)
-    return False
+        view: TaskView = await core.call(QueryStatus(task_id), limit.for_request(core))
+        if view.state == TaskState.READY:
+            return view
+    return None
 
 
 def not_answered(task_id: bytes, signal: str, why: str) -> NotAnswered:

@@ -13,8 +13,9 @@ import asyncio
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from taskq.client.leases.claims import WAIT_SECS, ClaimPlan, Claims
@@ -34,6 +35,7 @@ from taskq.results import ClaimedTask
 REPORTS_AHEAD_MAX = 1_000
 
 Queues = tuple[str, ...]
+SendClaim = Callable[[], Awaitable[list[ClaimedTask]]]
 
 _log = logging.getLogger("taskq.client")
 
@@ -154,9 +156,18 @@ class Keeper:
         )
 
     async def _claim(self, queues: list[str], count: int, wait_secs: float) -> list[ClaimedTask]:
+        return await self._valid_tasks(partial(self._link.claim, queues, count, wait_secs))
+
+    async def claim_with(self, claim: SendClaim) -> list[ClaimedTask]:
+        """Sends a claim of the caller's, whatever the holder's room, and keeps the leases of its
+        tasks. Repeats it after temporary errors, and raises the others."""
+        return self._hold(await self._valid_tasks(claim))
+
+    async def _valid_tasks(self, claim: SendClaim) -> list[ClaimedTask]:
+        """The tasks that a claim brings, without those whose leases have ended on the way."""
         began = self._contact.now()
         try:
-            tasks = await self._contact.repeat(self._link.claim, queues, count, wait_secs)
+            tasks = await self._contact.repeat(claim)
         except TaskqError as error:
             if not is_dismissal(error):
                 raise

@@ -131,6 +131,12 @@ class SessionLink:
             queues, max_tasks, wait=wait_secs, lease=self._lease_secs, timeout=timeout_secs
         )
 
+    async def claim_by_id(self, queues: Sequence[str], task_id: bytes) -> list[ClaimedTask]:
+        """Claims one task out of turn. A link that a program gives to its worker lacks this."""
+        return await self.session.claim_by_id(
+            queues, task_id, lease=self._lease_secs, timeout=CLAIM_TIMEOUT_SECS
+        )
+
     def claim_size(self) -> int:
         return self.session.claim_size
 

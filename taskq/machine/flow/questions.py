@@ -61,6 +61,13 @@ def what_holds(state: State, task: Task) -> Cause | None:
     return cause and cause._replace(queue=task.queue)
 
 
+def tasks_ahead(state: State, task: Task) -> list[bytes]:
+    """Some of the tasks with `until_end` for whose end a ready task of a line waits."""
+    line = state.memory(Flow).lines[task.line]
+    cause = _of_line(state, line)
+    return [] if cause is None else _tasks_ahead(state, line, cause)
+
+
 def _tasks_ahead(state: State, line: Line, cause: Cause) -> list[bytes]:
     """Some of the tasks with `until_end` for whose end a line waits."""
     flow = state.memory(Flow)

@@ -70,16 +70,29 @@ def why_no_claim(command: ClaimTask) -> Refusal | None:
 
 def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
     """Gives out ready tasks; a repeated claim returns those of its tasks that are still valid."""
-    worker = state.workers.contact(state, command.worker_id)
-    if isinstance(worker, Refusal):
-        return worker
     count_max: int = min(command.max_tasks, state.settings.max_batch_claim)
     count_max = min(count_max, CLAIM_COUNT_MAX)
-    state.workers.forget_claims(state, worker, command.lowest_unanswered)
+    claim = begin_claim(
+        state, command.worker_id, command.claim_number, command.lowest_unanswered, count_max
+    )
+    if not isinstance(claim, Claim):
+        return claim
+    _take(state, claim, command, min(count_max, LEASES_PER_WORKER_MAX - claim.worker.leased))
+    return end_claim(state, claim, count_max)
+
+
+def begin_claim(
+    state: State, worker_id: bytes, number: int, lowest_unanswered: int, count_max: int
+) -> Claim | Granted | Refusal:
+    """Returns a new claim without tasks, or the answer to one that is repeated or refused."""
+    worker = state.workers.contact(state, worker_id)
+    if isinstance(worker, Refusal):
+        return worker
+    state.workers.forget_claims(state, worker, lowest_unanswered)
     state.workers.changed(worker)
-    if worker.leaving or command.claim_number < worker.claim_floor:
+    if worker.leaving or number < worker.claim_floor:
         return Granted([], count_max)
-    remembered = worker.claims.get(command.claim_number)
+    remembered = worker.claims.get(number)
     if remembered is not None:
         for lease in remembered.leases.values():
             state.leases.task_of(lease)
@@ -89,15 +102,22 @@ def claim_task(state: State, command: ClaimTask) -> Granted | Refusal:
     if len(worker.claims) >= CLAIMS_REMEMBERED_MAX:
         text = f"{CLAIMS_REMEMBERED_MAX} claims of this worker are unanswered"
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
-    room = LEASES_PER_WORKER_MAX - worker.leased
-    if room <= 0:
+    if worker.leased >= LEASES_PER_WORKER_MAX:
         text = f"this worker holds {LEASES_PER_WORKER_MAX} tasks, which is the maximum"
         return refuse(ErrorCode.TOO_MANY_CLAIMS, text, 1_000)
-    claim = Claim(worker, command.claim_number, state.wall, state.elapsed)
-    _take(state, claim, command, min(count_max, room))
+    return Claim(worker, number, state.wall, state.elapsed)
+
+
+def end_claim(state: State, claim: Claim, count_max: int) -> Granted:
+    """Stores a claim that has got all its tasks, and returns its answer."""
     if claim.leases:
         state.leases.add(claim)
     return Granted(list(claim.leases.values()), count_max)
+
+
+def lease_ms_in(state: State, queue: Queue, asked_ms: int | None) -> int:
+    """The length of a lease on a task of the queue."""
+    return asked_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
 
 
 def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> None:
@@ -111,7 +131,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
         queue = state.queues.find(name)
         if queue is None or queue.paused:
             continue
-        lease_ms = command.lease_ms or queue.lease_ms or state.settings.lease_ms or LEASE_MS_DEFAULT
+        lease_ms = lease_ms_in(state, queue, command.lease_ms)
         upcoming = queue.window.upcoming
         has_lines = state.watches_all and state.flow.concerns(state, name)
         if claim.leases:
@@ -141,7 +161,7 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                 if not task.line:
                     queue.window.push(task.place, task.id)
                 return
-            _grant(state, claim, task, lease_ms)
+            grant(state, claim, task, lease_ms)
         if not (expired_max and aside_max):
             state.readied.add(name)  # there may be more behind: whoever waits should look again
 
@@ -177,7 +197,8 @@ def _in_turn(state: State, queue: Queue, plain: Task | None) -> Task | None:
     return task
 
 
-def _grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
+def grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
+    """Adds a ready task to a claim, under a new lease."""
     stop_ttl(state, task)
     if task.line:
         state.flow.take(state, task)

@@ -17,6 +17,7 @@ from taskq.machine.steps import (
     answers,
     deferral,
     mailbox,
+    needed,
     questions,
     records,
     restarting,
@@ -55,6 +56,7 @@ from taskq.machine.store.task import (
 )
 from taskq.messages import steps
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
+from taskq.messages.needed import ClaimById, FindNeededTask
 from taskq.messages.undos import FINISHED_STATES, UndoState
 
 _NOTHING_DUE: Final = NEVER, NEVER
@@ -289,6 +291,7 @@ STEPS = Feature(
         steps.RedriveFrom: rewinding.redrive_from,
         Deliver: mailbox.deliver,
         DeliverFromRun: mailbox.deliver_from_run,
+        ClaimById: needed.claim_by_id,
     },
     questions={
         steps.ReadSteps: questions.read_steps,
@@ -296,6 +299,7 @@ STEPS = Feature(
         steps.FindKey: questions.find_key,
         steps.FindReceiver: questions.find_receiver,
         ReadAnswer: answers.read_answer,
+        FindNeededTask: needed.find_needed_task,
     },
     awaited={ReadAnswer: answers.awaited},
     scope_rules={

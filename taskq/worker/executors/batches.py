@@ -70,6 +70,8 @@ class Batches:
         self._by_token: dict[int, _Batch] = {}
         # How many tasks for batches have come since the last other task.
         self._streak = 0
+        self.blocked = executor.blocked
+        self.add_slot = executor.add_slot
         self.has_overdue = executor.has_overdue
         self.kill = executor.kill
         self.close = executor.close
@@ -88,7 +90,8 @@ class Batches:
         found = self._workload.find(name)
         if found is None or not found.rules.batch:
             self._streak = 0
-            self._start_those_before(run)
+            if not run.is_extra:
+                self._start_those_before(run)
             self._pass(run)
             return
         self._streak += 1
@@ -97,10 +100,15 @@ class Batches:
             wait_secs = found.rules.batch_wait_ms / 1000
             timer = asyncio.get_running_loop().call_later(wait_secs, self._begin, name)
             batch = self._gathering[name] = _Batch(name, found.rules.batch, timer)
-        batch.runs[run.task.token] = run
+        if run.is_extra:  # the first token is that of the run, which gets the extra slot
+            batch.runs = {run.task.token: run, **batch.runs}
+        else:
+            batch.runs[run.task.token] = run
         batch.size += len(run.task.payload)
         self._by_token[run.task.token] = batch
-        if len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
+        if run.is_extra:  # no further task would be claimed for the batch
+            self._start(self._gathering.pop(name))
+        elif len(batch.runs) >= batch.count_max or batch.size >= PAYLOADS_SIZE_MAX:
             self._begin(name)
 
     def _begin(self, name: str) -> None:
@@ -115,7 +123,8 @@ class Batches:
         if runs := list(batch.runs.values()):
             deadline = min((run.deadline_wall for run in runs if run.deadline_wall), default=None)
             now = asyncio.get_running_loop().time()
-            self._pass(TaskRun(as_one([run.task for run in runs]), now, deadline))
+            is_extra = batch.first.is_extra
+            self._pass(TaskRun(as_one([run.task for run in runs]), now, deadline, None, is_extra))
 
     def _pass(self, run: TaskRun) -> None:
         self._passed[run.task.token] = run.task.name

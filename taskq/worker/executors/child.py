@@ -29,6 +29,7 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any
 
+from taskq.client.current_run import WaitTarget
 from taskq.client.runtime.green import raise_in_main
 from taskq.client.runtime.parent import KILL, end_with_parent
 from taskq.client.runtime.real_sleep import real_sleep
@@ -83,7 +84,7 @@ def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
     first = parent.receive()
     if not first:
         return
-    _, mark, levels = first[0]
+    _, mark, levels, queues = first[0]
     os.environ[MARK_VARIABLE] = mark
     shared = SharedLoop()
     try:
@@ -98,7 +99,7 @@ def _serve(parent: Parent, load: Callable[[], Workload]) -> None:
         parent.send([pipe.BROKEN, str(error)])
         return
     parent.send([pipe.READY, sentry.is_active()])
-    PoolChild(workload, parent, signals, shared).serve(first[1:])
+    PoolChild(workload, parent, signals, shared, queues).serve(first[1:])
 
 
 class Signals:
@@ -219,7 +220,12 @@ class PoolChild:
     """The loops of a pool process."""
 
     def __init__(
-        self, workload: Workload, parent: Parent, signals: Signals, shared: SharedLoop
+        self,
+        workload: Workload,
+        parent: Parent,
+        signals: Signals,
+        shared: SharedLoop,
+        queues: list[str],
     ) -> None:
         self._workload = workload
         self._parent = parent
@@ -238,6 +244,7 @@ class PoolChild:
         self._numbers = itertools.count()
         self._asked: dict[int, tuple[Any, Done]] = {}  # each with the shape of its reply
         self._shared = shared
+        self._queues = queues
 
     def serve(self, first: list[list[Any]]) -> None:
         """Runs tasks until the parent closes its end."""
@@ -283,6 +290,7 @@ class PoolChild:
             self._waits,
             self._host,
             left,
+            self._queues,
         )
         interruption = self._signals.interruption
         self._current = context
@@ -391,13 +399,13 @@ class PoolChild:
 
     # --- waiting for other tasks ----------------------------------------------------------------
 
-    def _waits(self, token: int, begins: bool, for_room: bool) -> None:
-        self._parent.send([pipe.WAITS, token, begins, for_room])
+    def _waits(self, token: int, begins: bool, awaited: WaitTarget) -> None:
+        self._parent.send([pipe.WAITS, token, begins, int(awaited.kind), awaited.task_id])
 
-    def _set_stuck(self, token: int, stuck: bool, queues: list[str]) -> None:
+    def _set_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
         context = self._current
         if context is not None and context.token == token:
-            context.set_stuck(stuck, queues)
+            context.set_stuck(stuck, gets_extra_slot)
 
     # --- the steps of workflows -----------------------------------------------------------------
 

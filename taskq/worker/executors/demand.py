@@ -27,11 +27,17 @@ def needed_count(ready: Sequence[PoolProcess]) -> int:
     return len(ready)
 
 
+def unneeded_extra(ready: Sequence[PoolProcess], size: int, now: float) -> list[PoolProcess]:
+    """The processes that should exit because they were started for extra slots."""
+    return [process for process in ready[size:] if _has_long_been_idle(process, now)]
+
+
 def unneeded(ready: Sequence[PoolProcess], now: float) -> list[PoolProcess]:
     """The processes that should exit. Tasks go to the first idle process, so the last ones do."""
     idle = [process for process in ready if not process.line]
-    return [
-        process
-        for process in idle[IDLE_KEPT_COUNT:]
-        if now - process.since >= max(IDLE_SECS, IDLE_TIMES_START * process.start_secs)
-    ]
+    return [process for process in idle[IDLE_KEPT_COUNT:] if _has_long_been_idle(process, now)]
+
+
+def _has_long_been_idle(process: PoolProcess, now: float) -> bool:
+    idle_secs_max = max(IDLE_SECS, IDLE_TIMES_START * process.start_secs)
+    return not process.line and now - process.since >= idle_secs_max

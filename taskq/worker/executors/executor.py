@@ -7,10 +7,8 @@ run() --> in line --> running --> run_ended()
 
 from __future__ import annotations
 
-import threading
 import time
-from collections import Counter
-from collections.abc import Callable
+from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
 from taskq.functions.context import Extend, TaskContext, Waits
@@ -18,6 +16,7 @@ from taskq.functions.function import Ended
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.target import WorkerError
 from taskq.results import ClaimedTask
+from taskq.worker.executors.blocked_runs import BlockedRuns
 from taskq.worker.output.sender import OutputSender
 from taskq.workflows.runs.host import Done, Host
 
@@ -78,6 +77,8 @@ class TaskRun(NamedTuple):
     deadline_wall: float | None
     # See `taskq/worker/metering.py`.
     start_by: Deadline | None = None
+    # Whether it starts at once, although all slots are taken; see `taskq/worker/extra_slots.py`.
+    is_extra: bool = False
 
     def is_overdue(self, now: float) -> bool:
         """Whether it has waited for too long; `now` is of the loop's clock."""
@@ -86,7 +87,11 @@ class TaskRun(NamedTuple):
         return now - self.arrived > PREFETCH_TIMEOUT_SECS
 
     def context(
-        self, extend: Extend | None, waits: Waits | None = None, host: Host | None = None
+        self,
+        extend: Extend | None,
+        waits: Waits | None = None,
+        host: Host | None = None,
+        served_queues: Sequence[str] = (),
     ) -> TaskContext:
         """What the function may ask."""
         task = self.task
@@ -102,6 +107,7 @@ class TaskRun(NamedTuple):
             waits=waits,
             host=host,
             retries_left=task.retries_left,
+            served_queues=served_queues,
         )
 
 
@@ -142,11 +148,17 @@ class Runs(Protocol):
 class Executor(Protocol):
     """Runs functions, a limited number at a time. Every method is called on the worker's loop."""
 
+    # Its runs that wait for the cluster.
+    blocked: BlockedRuns
+
     async def start(self, runs: Runs) -> None:
         """Makes ready. Raises WorkerError if the functions cannot be loaded."""
 
     def run(self, run: TaskRun) -> None:
         """Takes a task into its line."""
+
+    async def add_slot(self) -> None:
+        """Makes ready for one more extra run. Raises WorkerError."""
 
     def claimable(self) -> int:
         """How many more tasks it wants to have."""
@@ -171,47 +183,3 @@ class Executor(Protocol):
 
     def child_pids(self) -> list[int]:
         """Processes whose CPU time and memory count as the worker's."""
-
-
-class BlockedRuns:
-    """The runs of a worker that wait for other tasks or for room. If all do, none may ever go on.
-    Any thread may call it.
-
-    `slots`: how many runs there can be. `tell(token, stuck)` is called for each run that waits when
-    this changes. `is_stopping()`: whether the worker will soon give its runs back.
-    """
-
-    def __init__(
-        self, slots: int, tell: Callable[[int, bool], None], is_stopping: Callable[[], bool]
-    ) -> None:
-        self._slots = slots
-        self._tell = tell
-        self._is_stopping = is_stopping
-        self._lock = threading.Lock()
-        # A run may wait for several things at once.
-        self._for_tasks: Counter[int] = Counter()
-        self._for_room: Counter[int] = Counter()
-
-    def changed(self, token: int, begins: bool, for_room: bool) -> None:
-        """The run with this token begins to wait, or goes on."""
-        with self._lock:
-            waiting = self._for_room if for_room else self._for_tasks
-            waiting[token] += 1 if begins else -1
-            if waiting[token] <= 0:
-                del waiting[token]
-            self._tell_all()
-
-    def ended(self, token: int) -> None:
-        """The run has ended, perhaps while it waited."""
-        if self._for_tasks or self._for_room:
-            with self._lock:
-                if self._for_tasks.pop(token, 0) + self._for_room.pop(token, 0):
-                    self._tell_all()
-
-    def _tell_all(self) -> None:
-        """A wait for room ends by itself, so it makes no wait for a task hopeless."""
-        for token in self._for_tasks:
-            self._tell(token, len(self._for_tasks) >= self._slots)
-        is_full = len(self._for_tasks.keys() | self._for_room.keys()) >= self._slots
-        for token in self._for_room.keys() - self._for_tasks.keys():
-            self._tell(token, is_full or self._is_stopping())

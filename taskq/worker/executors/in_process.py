@@ -20,15 +20,15 @@ from concurrent.futures import Future
 from typing import Any
 
 from taskq.client.runtime.real_sleep import real_sleep_async
-from taskq.functions.context import TaskContext, enter
+from taskq.functions.context import TaskContext, Waits, enter
 from taskq.functions.function import Ended, failed
 from taskq.functions.hooks import sentry
 from taskq.functions.hooks.around import in_thread
 from taskq.functions.interruption import CANCELLED_REASON, STOPPING_REASON, ThreadInterruption
 from taskq.functions.target import WorkerError
+from taskq.worker.executors.blocked_runs import BlockedRuns, on_shared_loop
 from taskq.worker.executors.executor import (
     CANCELLED,
-    BlockedRuns,
     Runs,
     StartCheck,
     TaskRun,
@@ -49,14 +49,15 @@ CLOSE_SECS = 1.0
 
 class InProcess:
     """At most `concurrency` coroutines and as many threads; together they take no more tasks than
-    that. `stop` cancels a coroutine at once; for other functions see `_Threads`."""
+    that, except in extra slots. `stop` cancels a coroutine at once; for other functions see
+    `_Threads`."""
 
     def __init__(self, workload: Workload, concurrency: int, pace: Pace, grace_secs: float) -> None:
         self._workload = workload
         self._concurrency = concurrency
         self._pace = pace
-        self._blocked = BlockedRuns(concurrency, self._tell_stuck, self._is_stopping)
-        self._threads = _Threads(workload, concurrency, self._pace, self._blocked, grace_secs)
+        self.blocked = BlockedRuns(concurrency, self._tell_stuck, self._is_stopping)
+        self._threads = _Threads(workload, concurrency, self._pace, self.blocked, grace_secs)
         self._tasks: dict[int, asyncio.Task[Ended]] = {}
         self._shared = SharedLoop()
         self._filling = False
@@ -72,7 +73,8 @@ class InProcess:
         filter_replays()
         self._threads.start(runs)
         self._runs = runs
-        self._line = _Line(runs, self._pace, self._blocked, self._cancel_soon)
+        waits = on_shared_loop(self.blocked.changed)
+        self._line = _Line(runs, self._pace, self.blocked, waits, self._cancel_soon)
         sentry.ignore_log()
         self._guard = Guard()
         self._mark_before = os.environ.get(MARK_VARIABLE)
@@ -85,34 +87,41 @@ class InProcess:
         if not found.is_async:
             self._threads.run(run)
             return
+        if run.is_extra:
+            self._shared.loop().call_soon_threadsafe(self._begin, run, self._line.begin(run))
+            return
         self._line.put(run)
         if not self._filling:
             self._filling = True
             self._shared.loop().call_soon_threadsafe(self._fill)
 
+    async def add_slot(self) -> None:
+        """See `Executor`. A thread or a coroutine is made when its task comes."""
+
     def _is_stopping(self) -> bool:
         return self._runs.is_stopping()
 
-    def _tell_stuck(self, token: int, stuck: bool) -> None:
-        self._line.set_stuck(token, stuck)
-        self._threads.line.set_stuck(token, stuck)
+    def _tell_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
+        if context := self._line.context(token) or self._threads.line.context(token):
+            context.set_stuck(stuck, gets_extra_slot)
 
     # --- on the loop of the coroutines ----------------------------------------------------------
 
     def _fill(self) -> None:
         self._filling = False
-        loop = asyncio.get_running_loop()
         while len(self._tasks) < self._concurrency and (taken := self._line.take()) is not None:
-            run, context = taken
-            task = loop.create_task(
-                self._call(run, context),
-                name=f"task-{context.id}",
-                context=self._workload.clean.new(),
-            )
-            self._tasks[context.token] = task
-            # Not in the coroutine itself: cancelled before its first step, it would never run.
-            began = time.monotonic()
-            task.add_done_callback(functools.partial(self._ended, context, began))
+            self._begin(*taken)
+
+    def _begin(self, run: TaskRun, context: TaskContext) -> None:
+        task = asyncio.get_running_loop().create_task(
+            self._call(run, context),
+            name=f"task-{context.id}",
+            context=self._workload.clean.new(),
+        )
+        self._tasks[context.token] = task
+        # Not in the coroutine itself: cancelled before its first step, it would never run.
+        began = time.monotonic()
+        task.add_done_callback(functools.partial(self._ended, context, began))
 
     async def _call(self, run: TaskRun, context: TaskContext) -> Ended:
         enter(context)
@@ -218,10 +227,16 @@ class _Threads:
     def start(self, runs: Runs) -> None:
         """Makes ready, on the worker's loop."""
         self._loop = asyncio.get_running_loop()
-        self.line = _Line(runs, self._pace, self._blocked, self._stop)
+        self.line = _Line(runs, self._pace, self._blocked, self._blocked.changed, self._stop)
 
     def run(self, run: TaskRun) -> None:
         """See `Executor`."""
+        if run.is_extra:
+            arguments = (run, self.line.begin(run))
+            threading.Thread(
+                target=self._run_one, args=arguments, name="taskq-task-extra", daemon=True
+            ).start()
+            return
         self.line.put(run)
         self._wakeups.put(True)
         if self._count < self._concurrency:
@@ -234,19 +249,20 @@ class _Threads:
     def _serve(self) -> None:
         while self._wakeups.get():
             taken = self.line.take()
-            if taken is None:
-                continue  # it was given back
-            run, context = taken
-            interruption = self._interruptions[context.token] = ThreadInterruption()
-            began = time.monotonic()
-            try:
-                ended = self._workload.clean.run(self._call, run, context, interruption)
-            except BaseException as error:  # noqa: BLE001 - whatever it was: the slot must be free again
-                ended = failed(error)
-            if os.getpid() != self._process:
-                os._exit(0)  # the function has forked; the outcome is the parent's
-            del self._interruptions[context.token]
-            self.line.done(context, ended, time.monotonic() - began)
+            if taken is not None:  # else it was given back
+                self._run_one(*taken)
+
+    def _run_one(self, run: TaskRun, context: TaskContext) -> None:
+        interruption = self._interruptions[context.token] = ThreadInterruption()
+        began = time.monotonic()
+        try:
+            ended = self._workload.clean.run(self._call, run, context, interruption)
+        except BaseException as error:  # noqa: BLE001 - whatever it was: the slot must be free again
+            ended = failed(error)
+        if os.getpid() != self._process:
+            os._exit(0)  # the function has forked; the outcome is the parent's
+        del self._interruptions[context.token]
+        self.line.done(context, ended, time.monotonic() - began)
 
     def _call(self, run: TaskRun, context: TaskContext, interruption: ThreadInterruption) -> Ended:
         enter(context)
@@ -275,16 +291,22 @@ class _Line:
     lock makes "waits" and "runs" one question, so that a cancellation meets exactly one of them.
 
     `on_stop` is called with the token of a run that should stop, and whether at once. `blocked` is
-    that of all lines of the worker.
+    that of all lines of the worker, and runs tell it of their waits through `waits`.
     """
 
     def __init__(
-        self, runs: Runs, pace: Pace, blocked: BlockedRuns, on_stop: Callable[[int, bool], None]
+        self,
+        runs: Runs,
+        pace: Pace,
+        blocked: BlockedRuns,
+        waits: Waits,
+        on_stop: Callable[[int, bool], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._runs = runs
         self._pace = pace
         self._blocked = blocked
+        self._waits = waits
         self._on_stop = on_stop
         self._host = _host_of(runs, self._loop)
         self._lock = threading.Lock()
@@ -302,6 +324,16 @@ class _Line:
         """Takes a task in."""
         with self._lock:
             self._waiting.append(run)
+
+    def begin(self, run: TaskRun) -> TaskContext:
+        """Takes a task that runs from now on, without waiting for a slot."""
+        with self._lock:
+            return self._begin(run)
+
+    def _begin(self, run: TaskRun) -> TaskContext:
+        context = run.context(self._extend, self._waits, self._host, self._runs.queues)
+        self._running[run.task.token] = context
+        return context
 
     @property
     def held(self) -> int:
@@ -346,11 +378,6 @@ class _Line:
         """The context of a run that goes on."""
         return self._running.get(token)
 
-    def set_stuck(self, token: int, stuck: bool) -> None:
-        """Tells a run whether its wait for another task can end. For any thread."""
-        if context := self._running.get(token):
-            context.set_stuck(stuck, self._runs.queues)
-
     # --- for the threads and the loop that run them ---------------------------------------------
 
     def _extend(self, token: int, lease_ms: int | None) -> Future[int]:
@@ -365,8 +392,7 @@ class _Line:
             if not self._waiting:
                 return None
             run = self._waiting.popleft()
-            context = run.context(self._extend, self._blocked.changed, self._host)
-            self._running[run.task.token] = context
+            context = self._begin(run)
         self._progress_at = self._loop.time()
         return run, context
 

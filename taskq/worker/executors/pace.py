@@ -27,6 +27,8 @@ class Pace:
         self._typical = float("inf")
         # Lowered while tasks come that must start as soon as they are claimed.
         self.ahead_max = AHEAD_MAX
+        # False while the worker's runs keep waiting for other tasks. It overrides `prefetch`.
+        self.may_claim_ahead = True
 
     def ended(self, name: str, secs: float) -> None:
         """A run of a task of this name took so long."""
@@ -50,7 +52,9 @@ class Pace:
         """
         slots = self._concurrency - missing
         stalled = held >= slots and silent_secs > HORIZON_SECS
-        if self._prefetch is not None:
+        if not self.may_claim_ahead:
+            ahead = 0
+        elif self._prefetch is not None:
             ahead = self._prefetch
         elif stalled:
             ahead = 0

@@ -1,11 +1,11 @@
 """What the worker and its pool processes say to each other: msgpack arrays, one after the other.
 
-    parent -> child   [LOAD, mark, log levels]               first, once
+    parent -> child   [LOAD, mark, log levels, queues]       first, once
                       [RUN, token, task id, queue, name, attempt, headers, payload, deadline,
                        retries left, start by]
                       [CANCEL, token, reason]                the run that goes on should stop
                       [STOP, token]                          raise RunStopped in it
-                      [STUCK, token, stuck, queues]          whether its wait for a task can end
+                      [STUCK, token, stuck, gets extra slot] whether its wait for a task can end
                       [RECALL]                               give back what has not been started
                       [EXTENDED, token, lease ms or None, code, text]
                       [ANSWER, number, draining, reply or None, code, text]
@@ -18,7 +18,7 @@
                                                              `secs` is None if it was late to start
                       [BACK, tokens]                         the answer to RECALL
                       [EXTEND, token, lease ms or None]
-                      [WAITS, token, begins, for room]       begins or ends to wait
+                      [WAITS, token, begins, kind, task id]  begins or ends to wait
                       [ASK, number, type, fields]            a request of a workflow's run
                       [LOG, fields]                          a log record
                       [PUT, token, kind, step, value]        output, progress or a kept line

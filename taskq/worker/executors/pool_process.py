@@ -8,6 +8,7 @@ import signal
 from collections import deque
 from typing import Any, Protocol, cast
 
+from taskq.client.current_run import WaitTarget, WaitTargetKind
 from taskq.client.runtime.parent import KILL, send_signal
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError
@@ -30,10 +31,15 @@ LAST_WORDS_SECS = 0.5
 class Owner(Protocol):
     """Hears what a process says."""
 
+    # The queues that the worker serves.
+    queues: list[str]
+
     def ended(
         self, process: PoolProcess, run: TaskRun, secs: float | None, ended: Ended
     ) -> None: ...
-    def waits(self, process: PoolProcess, token: int, begins: bool, for_room: bool) -> None: ...
+    def waits(
+        self, process: PoolProcess, token: int, begins: bool, awaited: WaitTarget
+    ) -> None: ...
     def logged(self, fields: dict[str, Any]) -> None: ...
     def came_back(self, process: PoolProcess, tokens: list[int]) -> None: ...
     def extension_wanted(self, process: PoolProcess, token: int, lease_ms: int | None) -> None: ...
@@ -79,7 +85,7 @@ class PoolProcess(asyncio.SubprocessProtocol):
         began = self._loop.time()
         await self._launcher.launch(self, self.mark)
         try:
-            self.send([pipe.LOAD, self.mark, levels()])
+            self.send([pipe.LOAD, self.mark, levels(), self._owner.queues])
             await self._until_ready()
         except BaseException:
             await self.end(0.0)
@@ -210,7 +216,10 @@ class PoolProcess(asyncio.SubprocessProtocol):
             elif kind == pipe.EXTEND:
                 self._owner.extension_wanted(self, *fields)
             elif kind == pipe.WAITS:
-                self._owner.waits(self, *fields)
+                token, begins, awaited_kind, task_id = fields
+                self._owner.waits(
+                    self, token, begins, WaitTarget(WaitTargetKind(awaited_kind), task_id)
+                )
             elif kind == pipe.LOG:
                 self._owner.logged(fields[0])
             elif kind == pipe.IMPORTED:

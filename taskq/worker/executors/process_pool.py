@@ -4,7 +4,8 @@ A process that dies fails the task that it ran with the reason and is replaced. 
 one line, until a process is free; short ones are sent ahead, so that a process need not wait for
 the parent between two of them, and called back if the one before turns out long.
 
-A pool of forked processes starts with one, and follows the demand up to its size.
+A pool of forked processes starts with one, and follows the demand up to its size. Any pool exceeds
+its size by the processes for extra slots, which exit when they have long been idle.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NamedTuple
 
+from taskq.client.current_run import WaitTarget
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.errors import TaskqError
 from taskq.functions.function import Ended
@@ -24,7 +26,8 @@ from taskq.functions.target import WorkerError
 from taskq.registry import MESSAGES
 from taskq.telemetry.points import process_died
 from taskq.worker.executors import demand, pipe
-from taskq.worker.executors.executor import CANCELLED, BlockedRuns, Runs, TaskRun, ended_in_line
+from taskq.worker.executors.blocked_runs import BlockedRuns
+from taskq.worker.executors.executor import CANCELLED, Runs, TaskRun, ended_in_line
 from taskq.worker.executors.launcher import Launcher
 from taskq.worker.executors.pace import Pace
 from taskq.worker.executors.pool_process import PoolProcess
@@ -81,7 +84,7 @@ class ProcessPool:
         self._count = 1 if launcher.is_forking else size
         self._renewal = renewal
         self.logged = log
-        self._blocked = BlockedRuns(size, self._tell_stuck, self._is_stopping)
+        self.blocked = BlockedRuns(size, self._tell_stuck, self._is_stopping)
         self._pace = pace
         self._grace_secs = cancel_grace_secs
         self._line: deque[TaskRun] = deque()
@@ -91,6 +94,7 @@ class ProcessPool:
         self._unwanted: set[int] = set()  # to be stopped, sent ahead to a process
         self._chores: set[asyncio.Task[None]] = set()
         self._additions: set[asyncio.Task[None]] = set()  # the chores that start a process
+        self._shrinking: asyncio.Task[None] | None = None
         self._sending = False
         self._recall: asyncio.TimerHandle | None = None
         self._giving_back = False
@@ -102,6 +106,7 @@ class ProcessPool:
     async def start(self, runs: Runs) -> None:
         """Starts one process, to see whether the functions load, then the others."""
         self._runs = runs
+        self.queues = runs.queues
         self._loop = asyncio.get_running_loop()
         self._progress_at = self._loop.time()
         self._guard = Guard()
@@ -116,7 +121,7 @@ class ProcessPool:
             await self.close()
             raise
         if self._launcher.is_forking:
-            self._do(self._shrink())
+            self._shrinking = self._do(self._shrink())
 
     async def _start_one(self) -> None:
         process = PoolProcess(self, self._launcher)
@@ -130,7 +135,7 @@ class ProcessPool:
 
     def _grow(self) -> None:
         """Starts more processes if the demand asks for them."""
-        if self._count == self._size or self._is_stopping():
+        if self._count >= self._size or self._is_stopping():
             return
         needed = min(demand.needed_count(self._processes), self._size)
         while self._count < needed:
@@ -141,7 +146,11 @@ class ProcessPool:
         """Lets the processes exit that have long been idle."""
         while True:
             await real_sleep_async(demand.CHECK_SECS)
-            for process in demand.unneeded(self._processes, self._loop.time()):
+            now = self._loop.time()
+            unneeded = demand.unneeded_extra(self._processes, self._size, now)
+            if self._launcher.is_forking and not unneeded:
+                unneeded = demand.unneeded(self._processes, now)
+            for process in unneeded:
                 _log.debug("Pool process %d is idle and exits.", process.pid)
                 self._count -= 1
                 self._retire(process)
@@ -155,14 +164,38 @@ class ProcessPool:
     def run(self, run: TaskRun) -> None:
         """See `Executor`."""
         self._held += 1
-        self._line.append(run)
+        if run.is_extra:
+            self._line.appendleft(run)
+        else:
+            self._line.append(run)
         self._send_soon()
+
+    async def add_slot(self) -> None:
+        """See `Executor`. Starts a process, unless one is idle or about to be."""
+        while self._additions and self._idle_process() is None:
+            await asyncio.wait(self._additions, return_when=asyncio.FIRST_COMPLETED)
+        if (idle := self._idle_process()) is not None:
+            idle.since = self._loop.time()  # so that it does not exit before its task comes
+            return
+        try:
+            await self._start_one()
+        except OSError as error:
+            raise WorkerError(str(error)) from error
+        self._count += 1
+        if self._shrinking is None:
+            self._shrinking = self._do(self._shrink())
+
+    def _idle_process(self) -> PoolProcess | None:
+        for process in self._processes:
+            if not process.line and not self._is_spent(process):
+                return process
+        return None
 
     def claimable(self) -> int:
         """See `Executor`. Nothing is claimed for a process that is not ready."""
         if not self._processes:
             return 0
-        missing = self._size - len(self._processes)
+        missing = max(0, self._size - len(self._processes))
         return self._pace.claimable(self._held, self._loop.time() - self._progress_at, missing)
 
     def has_overdue(self) -> bool:
@@ -253,7 +286,7 @@ class ProcessPool:
         touched: set[PoolProcess] = set()
         while self._line:
             secs = self._pace.expect(self._line[0].task.name)
-            process = self._free(secs, now)
+            process = self._idle_process() if self._line[0].is_extra else self._free(secs, now)
             if process is None:
                 break
             process.run(self._line.popleft(), secs, now)
@@ -269,7 +302,7 @@ class ProcessPool:
     def _free(self, secs: float, now: float) -> PoolProcess | None:
         """The process that a task which will take `secs` should go to; None: it waits."""
         best: PoolProcess | None = None
-        for process in self._processes:
+        for process in self._processes[: self._size]:  # the others are for extra slots
             if self._is_spent(process):
                 continue
             if not process.line:
@@ -352,7 +385,7 @@ class ProcessPool:
         return task
 
     def _end(self, token: int, ended: Ended, secs: float = 0.0) -> None:
-        self._blocked.ended(token)
+        self.blocked.ended(token)
         self._held -= 1
         self._runs.run_ended(token, ended, secs)
 
@@ -380,18 +413,18 @@ class ProcessPool:
         if self._is_spent(process) and not process.line:
             self._renew(process)
 
-    def waits(self, process: PoolProcess, token: int, begins: bool, for_room: bool) -> None:
+    def waits(self, process: PoolProcess, token: int, begins: bool, awaited: WaitTarget) -> None:
         """A function waits for another task or for room, or goes on."""
         if process.line and process.line[0].task.token == token:
-            self._blocked.changed(token, begins, for_room)
+            self.blocked.changed(token, begins, awaited)
 
     def _is_stopping(self) -> bool:
         return self._runs.is_stopping()
 
-    def _tell_stuck(self, token: int, stuck: bool) -> None:
+    def _tell_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
         for process in self._processes:
             if process.line and process.line[0].task.token == token:
-                process.send([pipe.STUCK, token, stuck, self._runs.queues])
+                process.send([pipe.STUCK, token, stuck, gets_extra_slot])
 
     def _take_back(self, back: list[TaskRun]) -> None:
         """Puts runs into the line again, first of all; or ends them where they are not wanted."""

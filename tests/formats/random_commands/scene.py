@@ -7,9 +7,8 @@ exist at the feature level from which `random_log.py` uses it.
 import random
 from collections import Counter
 
-from taskq import commands
 from taskq.errors import ErrorCode, Refusal
-from taskq.results import BatchReply
+from taskq.results import BatchReply, Claimed
 from tests.formats.observed import Observed
 
 try:
@@ -136,7 +135,7 @@ class Scene:
         if all(isinstance(answer, Refusal) for answer in answers):
             return
         self.accepted.append(command)
-        if isinstance(command, commands.ClaimTask):
+        if isinstance(reply, Claimed):
             for task_id, token, *_ in reply.tasks:
                 self.runs.append((task_id, token))
                 self.task_ids.append(task_id)

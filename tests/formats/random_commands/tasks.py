@@ -64,6 +64,13 @@ def claim(scene):
     )
 
 
+def claim_by_id(scene):
+    from taskq.messages.needed import ClaimById
+
+    ordinary = claim(scene)
+    return ClaimById(*ordinary[:4], scene.recent_id(), ordinary.lease_ms)
+
+
 def end_run(scene):
     """Returns the outcome of one run, or those of several."""
     if scene.chance(0.15):

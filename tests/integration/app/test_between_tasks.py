@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from taskq import TaskFailed, TaskState
 from tests.integration.app.lab import Lab
 
 EXECUTORS = ["process", "thread", "coroutine"]
@@ -51,19 +50,6 @@ async def leave_coroutine():
 def leave_thread():
     threading.Thread(target=time.sleep, args=(600,), name="endless-thread").start()
 
-@app.task
-def part(n): return n
-
-@app.task
-def whole(): return sum(part.submit(n).result() for n in range(3))
-
-@app.task
-async def whole_async(): return sum([await part.submit(n) for n in range(3)])
-
-@app.task
-def whole_by_client():
-    with taskq.Client() as client:
-        return client.submit(os.environ["Q"], b"", name="state.part").result() and None
 kept = []
 @app.task
 def leak(size):
@@ -104,25 +90,6 @@ def test_what_goes_on_in_the_background_is_named_at_the_end(lab: Lab, executor: 
     assert worker.wait(30) == 0
     assert "Background task endless_audit is cancelled" in lab.log()
     assert executor != "process" or "Background thread endless-thread is killed" in lab.log()
-
-
-@pytest.mark.parametrize("executor", EXECUTORS)
-@pytest.mark.parametrize("task", ["state.whole", "state.whole_async", "state.whole_by_client"])
-@pytest.mark.slow
-def test_a_wait_that_can_never_end_is_an_error(lab: Lab, executor: str, task: str) -> None:
-    work(lab, executor)
-    handle = lab.submit(task)
-    with pytest.raises(TaskFailed, match=f"{task} waits for the result of task .* --concurrency"):
-        handle.result(timeout=30)
-    assert handle.status().state is TaskState.DEAD
-
-
-@pytest.mark.parametrize("executor", EXECUTORS)
-@pytest.mark.slow
-def test_a_wait_with_a_free_slot_is_none(lab: Lab, executor: str) -> None:
-    work(lab, executor, concurrency=2)
-    assert lab.result("state.whole") == 3
-    assert lab.result("state.whole_async") == 3
 
 
 @pytest.mark.slow

@@ -713,14 +713,6 @@ def test_all_of_it_is_encrypted(broker):
     assert b"swordfish" not in repr(stored).encode()
 
 
-@pytest.mark.slow
-def test_a_task_that_takes_the_last_slot_cannot_ask(app, broker):
-    flow = app.workflow(name="flow", unique=True)(lambda: list(added.each()))
-    handle = app.task(name="asks")(lambda: added.ask(flow.spec(), 1, start=True)).submit()
-    broker.run(app)
-    assert "every slot of the worker is taken" in error_of(handle)
-
-
 def test_a_step_that_a_signal_has_stopped_keeps_its_output(app, broker):
     @app.workflow
     async def flow():

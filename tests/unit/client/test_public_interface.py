@@ -42,7 +42,11 @@ def test_every_public_thing_says_what_it_is():
 def test_the_blocking_face_has_every_method_with_the_same_arguments():
     pairs = (
         (taskq.AsyncClient, taskq.Client, {"send", "channel", "pages"}),
-        (AsyncWorkerSession, blocking.WorkerSession, {"pushed", "lowest_unanswered"}),
+        (
+            AsyncWorkerSession,
+            blocking.WorkerSession,
+            {"pushed", "lowest_unanswered", "claim_by_id"},
+        ),
         (AsyncTaskHandle, TaskHandle, set()),
     )
     for core, face, inner in pairs:

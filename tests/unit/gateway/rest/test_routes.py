@@ -15,7 +15,7 @@ from cluster.gateway.rest.openapi import fixed_fields, openapi
 from taskq import commands
 from taskq.commands import ClaimTask, ListTasks, SubmitTask
 from taskq.fields import file_of
-from taskq.messages import catalogue, flow, mailbox, output, schedules, steps
+from taskq.messages import catalogue, flow, mailbox, needed, output, schedules, steps
 from taskq.registry import MESSAGES, ROUTES, Sort
 from taskq.results import ClaimedTask
 
@@ -30,6 +30,8 @@ LEFT_OUT = {
     commands.SubmitTasks: "`tasks` in the body of a submit",
     flow.Enqueue: "a submit with terms such as `unique`, or with `atomic`",
     flow.ReturnTasks: "only workers that claim ahead send it",
+    needed.FindNeededTask: "only a worker whose runs all wait sends it",
+    needed.ClaimById: "only a worker whose runs all wait sends it",
     flow.NoteWait: "only clients inside a worker's run send it",
     **dict.fromkeys(
         (

@@ -10,6 +10,7 @@ from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.messages.actions import Action, ActOnIds
+from taskq.messages.needed import FindNeededTask
 from taskq.terms import NO_TERMS, limit_names
 from tests.unit.machine.flow.twins import WORKER, Twins
 from tests.unit.machine.test_never_raises import check_legal
@@ -104,14 +105,9 @@ class Life:
             first = min(o.place for o in free if (o.terms or NO_TERMS).lane == lane)
             best = max(one.priority for one in free)
             assert not is_plain or (task.priority, task.place) == (best, first)
-            if task.id in self.first_runs:
-                continue
-            running.append(task)
-            if task.terms and task.terms.until_end:
-                start = (twins.now, queue, lane, task.terms.lane_rate)
-                self.first_runs[task.id] = run.token, start
-            if task.terms and task.terms.lane_rate:
-                self.starts.append((twins.now, queue, lane, task.terms.lane_rate))
+            if task.id not in self.first_runs:
+                running.append(task)
+                self.note_start(task, run)
         if len(runs) < count:
             free = [one.id for one in ready.values() if self.may_start(one, running, ready)]
             assert all("is reserved" in twins.why(task_id, queue) for task_id in free)
@@ -119,6 +115,32 @@ class Life:
         keys = [(one.queue, one.terms.unique) for one in running if one.terms and one.terms.unique]
         assert len(keys) == len(set(keys))
         self.runs += runs
+
+    def note_start(self, task, run):
+        terms = task.terms or NO_TERMS
+        start = (self.twins.now, task.queue, terms.lane, terms.lane_rate)
+        if terms.until_end:
+            self.first_runs[task.id] = run.token, start
+        if terms.lane_rate:
+            self.starts.append(start)
+
+    def claim_needed(self):
+        twins = self.twins
+        queues = [self.pick("q", "r")]
+        awaited = self.pick(*self.ids[-10:])
+        tasks = tasks_of(twins.view)
+        running = [task for task in tasks if task.state == LEASED or task.id in self.first_runs]
+        ready = {task.id: task for task in tasks if task.state == READY and task.queue in queues}
+        needed = twins.machine.ask(FindNeededTask([awaited], queues)).task_id
+        if awaited in ready and self.may_start(ready[awaited], running, ready):
+            assert needed or self.is_reserved()
+        for run in twins.claim_by_id(needed or awaited, queues, 1_000):
+            task = ready.pop(run.task_id)
+            assert task.id == needed
+            assert self.may_start(task, running, ready)
+            if task.id not in self.first_runs:
+                self.note_start(task, run)
+            self.runs.append(run)
 
     def end(self):
         if self.runs:
@@ -173,6 +195,7 @@ class Life:
     [
         *enumerate([2, 2, 3, 3, 3, 3, 3]),
         *[pytest.param(seed, 4, marks=pytest.mark.slow) for seed in range(7, 12)],
+        (12, 5),
     ],
 )
 def test_a_life(seed, level, monkeypatch):
@@ -181,6 +204,7 @@ def test_a_life(seed, level, monkeypatch):
     twins = life.twins
     steps = [life.submit, life.claim, life.end] * 3 + [life.wait, life.act] * (level > 2)
     steps += [life.give_back] * (level > 3)
+    steps += [life.claim_needed] * 3 * (level > 4)
     for _ in range(250):
         life.pick(*steps, life.operate, life.limit, life.block, life.ask)()
         life.forget_ended()

@@ -8,6 +8,7 @@ from taskq.machine.machine import Machine
 from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.needed import ClaimById
 from taskq.terms import Terms
 from taskq.text.waiting_text import waiting_text
 from tests.unit.machine.whole import check_whole
@@ -93,6 +94,11 @@ class Twins:
         return self.do(
             commands.ClaimTask(WORKER, number, number, [queue], count, 0, lease_ms)
         ).tasks
+
+    def claim_by_id(self, task_id, queues=("q",), lease_ms=None):
+        self.numbers += 1
+        number = self.numbers
+        return self.do(ClaimById(WORKER, number, number, list(queues), task_id, lease_ms)).tasks
 
     def payloads(self, count=1_000):
         return b"".join(task.payload for task in self.claim(count))

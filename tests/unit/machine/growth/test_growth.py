@@ -14,7 +14,18 @@ from taskq import commands as c
 from taskq.levels import CATALOGUE, LEVEL_MAX, RUNNING_CODE
 from taskq.machine.machine import HANDLERS, QUESTIONS
 from taskq.machine.store import task_index
-from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
+from taskq.messages import (
+    actions,
+    catalogue,
+    flow,
+    mailbox,
+    maps,
+    needed,
+    output,
+    schedules,
+    search,
+    steps,
+)
 from taskq.results import TaskState
 from tests.unit.machine.growth.lane_rates import RateWorld
 from tests.unit.machine.growth.output import PIECE, OutputWorld
@@ -137,6 +148,7 @@ ROWS = {
         [w.task("lanes", {"unique": w.one("lane"), "debounce_ms": "1"})]
     ),
     "ClaimTask": lambda w: w.claim("ready"),
+    "ClaimById": lambda w: needed.ClaimById(*w.claim("ready")[:4], w.one("ready")),
     "ClaimTask drained": lambda w: w.claim("done"),
     "ClaimTask lanes": lambda w: w.claim("lanes"),
     "ClaimTask limits": lambda w: w.claim("limits"),
@@ -221,6 +233,7 @@ STEP_ROWS = {
     "ListWaits": lambda w: search.ListWaits(limit=1),
     "LoadSteps": lambda w: steps.LoadSteps(*w.workflow()),
     "FindKey": lambda w: steps.FindKey("lanes", w.new_key("lanes")),
+    "FindNeededTask": lambda w: needed.FindNeededTask([w.one("sleeping")], ["ready"]),
     "ExplainTasks suspended": lambda w: c.ExplainTasks([w.one("sleeping")]),
     "PutSteps": lambda w: steps.PutSteps(*w.workflow(), [["new"]], [["child", w.task("children")]]),
     "Wait": lambda w: steps.Wait(*w.workflow(), 0, 1, timers=[["nap", DAY]]),

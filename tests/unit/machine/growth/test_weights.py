@@ -15,7 +15,7 @@ from taskq.levels import LEVEL_MAX
 from taskq.limits import ADVANCE_LIMIT, BATCH_COUNT_MAX, ENTRY_WEIGHT, KIB, LEASES_PER_WORKER_MAX
 from taskq.machine.machine import HANDLERS, Machine
 from taskq.machine.schedules.planner import Planner
-from taskq.messages import actions, catalogue, flow, maps, output, schedules, steps
+from taskq.messages import actions, catalogue, flow, maps, needed, output, schedules, steps
 from taskq.registry import MESSAGE_OF, weigh
 from tests.unit.machine.flow.twins import NotingView
 from tests.unit.machine.growth.states import DAY, WORKER, World, counted
@@ -135,6 +135,7 @@ LARGEST = {
     "SubmitTasks": lambda w: c.SubmitTasks([w.task(w.new_name()) for _ in range(FULL)]),
     "Enqueue": lambda w: flow.Enqueue([w.termed() for _ in range(FULL)], True),
     "ClaimTask": lambda w: w.claim(w.queue_of(2 * FULL, ttl_ms=DAY), 10**6),
+    "ClaimById": lambda w: needed.ClaimById(*w.claim(queue := w.queue_of(FULL))[:4], w.one(queue)),
     "TaskResults": lambda w: c.TaskResults(
         [[*run, True] for run in w.runs(terms={"notify": "http://127.0.0.1/"})]
     ),
