@@ -43,7 +43,7 @@ from taskq.client.submission import (
     make_command,
     task_in,
 )
-from taskq.client.submitter import send_submits, send_until_room
+from taskq.client.submitter import exceed_caps, send_submits, send_until_room, send_within_caps
 from taskq.client.terms import with_upgrade_hint
 from taskq.client.views import (
     Failures,
@@ -209,7 +209,7 @@ class AsyncClient(Core):
         """A thread first sends it by itself, which is quicker, unless it is in a run that
         `send_until_room` has to name or to tell of a wait."""
         in_run = current_run.get(None) is not None
-        if blocks(self) and not (in_run and (retry_full or type(request) is Enqueue)):
+        if seconds and blocks(self) and not (in_run and (retry_full or type(request) is Enqueue)):
             try:
                 return self.channel.request(request, seconds, retry_full=bool(retry_full))
             except QueueFull:
@@ -219,7 +219,7 @@ class AsyncClient(Core):
 
     async def _send_on_loop(self, request: Any, seconds: float, retry_full: bool) -> Any:
         send = partial(send_until_room, command=request, seconds=seconds, retry_full=retry_full)
-        return await on_loop(self, send, seconds)
+        return await on_loop(self, send, seconds or self.channel.timeout)
 
     async def submit_atomic(
         self,
@@ -253,20 +253,26 @@ class AsyncClient(Core):
         error that kept it out.
 
         `timeout` is for all tasks together. With `retry_full`, tasks that found no room are sent
-        again within it.
+        again within it. `timeout=0` sends them once, as in `submit`.
         """
         seconds = deadline_of(self, timeout)
         refuse_in_workflow("Client.submit_many")
         commands = [as_command(task) for task in tasks]
 
         async def send_all(own: Core) -> list[Any]:
-            send, room = partial(send_submits, own), room_seconds(seconds, retry_full)
-            return await submit_all(
+            if not seconds:
+                send = partial(send_within_caps, own)
+                return await submit_all(sent.commands, send, own.channel.timeout)
+            deadline = time.monotonic() + seconds
+            send = partial(send_submits, own)
+            room = room_seconds(seconds, retry_full)
+            answers = await submit_all(
                 sent.commands, send, seconds, room_seconds=room, sleep=pause_for_room
             )
+            return await exceed_caps(own, sent.commands, answers, deadline)
 
         with sending(commands, self.channel.name) as sent:
-            answers = sent(await on_loop(self, send_all, seconds))
+            answers = sent(await on_loop(self, send_all, seconds or self.channel.timeout))
         return [
             AsyncTaskHandle(self, *answer)
             if isinstance(answer, tuple)

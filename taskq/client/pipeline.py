@@ -25,7 +25,7 @@ from taskq.client.current_run import pause_for_room, room_seconds
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submitter import Sending, send_submits
+from taskq.client.submitter import Sending, exceed_caps, send_submits, send_within_caps
 from taskq.client.terms import with_upgrade_hint
 from taskq.errors import (
     ConnectionFailed,
@@ -187,7 +187,7 @@ class PipelineSender:
         self.failures: list[FailedSubmit] = []
         self.stop_reason = ""  # why nothing more is sent
         self.pid = os.getpid()
-        self._send = partial(send_submits, core)
+        self._core = core
         self._seconds = seconds
         self._retry_full = retry_full
         self._stall = StallTimeout(core.channel.timeout, is_deadline=False)
@@ -335,7 +335,10 @@ class PipelineSender:
         deadline = now() + room_seconds(seconds, retry_full)
         left = seconds
         while True:
-            answers = await self._request([one.command for one in rest], left)
+            commands = [one.command for one in rest]
+            answers = await self._request(commands, left)
+            if seconds and not passing:  # the run has no time left to wait
+                answers = await exceed_caps(self._core, commands, answers, time.monotonic())
             for (one, before), answer in zip(list(rest.items()), answers, strict=True):
                 is_doubted = isinstance(before, OutcomeUnknown) and isinstance(answer, TaskqError)
                 rest[one] = before if is_doubted else answer
@@ -346,6 +349,7 @@ class PipelineSender:
                 break
             pause = max(RETRY_SECONDS, *(getattr(one, "retry_after", 0.0) for one in answers))
             if now() + pause >= deadline:
+                await self._exceed_caps(rest)
                 break
             self._changed.set()
             await pause_for_room(pause)
@@ -354,6 +358,16 @@ class PipelineSender:
         for one, refusal in rest.items():
             self._settle(one, refusal)
             self.stop_reason = self.stop_reason or f"an earlier submit has failed: {refusal}"
+
+    async def _exceed_caps(self, refused: dict[PipelinedSubmit, Any]) -> None:
+        """Settles and removes those of the refused submits that may exceed their caps now."""
+        submits = list(refused)
+        commands = [submit.command for submit in submits]
+        answers = await exceed_caps(self._core, commands, list(refused.values()), time.monotonic())
+        for submit, answer in zip(submits, answers, strict=True):
+            if not isinstance(answer, TaskqError):
+                self._settle(submit, answer)
+                del refused[submit]
 
     async def _request(self, commands: list[Any], seconds: float) -> list[Any]:
         with sending(commands, self.channel.name) as sent:
@@ -370,7 +384,10 @@ class PipelineSender:
 
     async def _submit(self, commands: list[Any], seconds: float) -> list[Any]:
         try:
-            return await submit_all(commands, self._send, seconds)
+            if not seconds:
+                send = partial(send_within_caps, self._core)
+                return await submit_all(commands, send, self.channel.timeout)
+            return await submit_all(commands, partial(send_submits, self._core), seconds)
         except ConnectionFailed as error:  # the client is closed
             return [error] * len(commands)
 

@@ -56,7 +56,8 @@ class SubmitArguments(SubmitOptions, _Content):
 
     `timeout` is the deadline of this request, as in every method of a client; `run_timeout`
     limits one run of the task. With `retry_full`, the request waits for room within `timeout`
-    before it raises QueueFull; inside a task it always does. The other keywords are the
+    before it raises QueueFull; inside a task it does so by default. `timeout=0` never waits for
+    room or exceeds a cap, and has the client's usual deadline. The other keywords are the
     [options of a task](reference.md#options-of-a-task).
 
     Raises ValueError or TypeError if an argument is invalid.

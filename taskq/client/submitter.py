@@ -1,7 +1,10 @@
 """Sends submits. Inside the run of a task, that takes more than one request.
 
 A submit with a unique key names its run, so that it does not join itself. A submit that a cap
-refuses waits for room, unless its own run holds up the tasks that would make the room.
+refuses waits for room, unless its own run holds up the tasks that would make the room. That cannot
+always be seen, so after a wait in vain it exceeds the caps of the queues that its worker serves.
+
+A submit with the time-out 0 does none of this, and raises QueueFull at once.
 """
 
 from __future__ import annotations
@@ -14,13 +17,14 @@ from functools import partial
 from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
-from taskq.client.calls.batch import RETRY_SECONDS
+from taskq.client.calls.batch import RETRY_SECONDS, submit_all
 from taskq.client.current_run import WaitingRun, current_run, pause_for_room, room_seconds, runs_of
 from taskq.client.network.channel import Channel
+from taskq.client.runtime.loop_thread import blocks_a_loop
 from taskq.client.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
-from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.results import BatchReply
 from taskq.terms import SUBMITTER, write_tokens
 
@@ -50,12 +54,67 @@ def send_submits(client: Sending, command: Any, seconds: float) -> asyncio.Futur
     return asyncio.ensure_future(_attempt(client, run, command, seconds))
 
 
+def send_within_caps(client: Sending, command: Any, seconds: float) -> asyncio.Future[Any]:
+    """`send_submits` for a submit with the time-out 0, which accepts the refusal of any cap."""
+    if (run := current_run.get(None)) is None:
+        return client.send(command, seconds)
+    return asyncio.ensure_future(_send_from(client, run, command, seconds))
+
+
 async def send_until_room(client: Sending, command: Any, seconds: float, retry_full: bool) -> Any:
     """The reply to such a request. It waits for room with `retry_full`, and inside a run."""
+    if not seconds:
+        return await send_within_caps(client, command, client.channel.timeout)
     if (run := current_run.get(None)) is None:
         return await client.send(command, seconds, retry_full=retry_full)
     room = room_seconds(seconds, retry_full)
-    return await _until_room(partial(_attempt, client, run), command, seconds, room)
+    deadline = time.monotonic() + seconds
+    try:
+        return await _until_room(partial(_attempt, client, run), command, seconds, room)
+    except (QueueFull, OutcomeUnknown) as error:
+        exempt = _exempted(command, partial(_may_exceed, run)) if names_a_cap(error) else None
+        if exempt is None:
+            raise
+        try:
+            return await _send_from(client, run, exempt, _time_for_last_attempt(deadline))
+        except QueueFull:
+            raise error from None  # the first error tells whether an answer was lost
+
+
+async def exceed_caps(
+    client: Sending, commands: list[Any], answers: list[Any], deadline: float
+) -> list[Any]:
+    """The final answers to submits that have waited for room. Inside a run, those that a cap still
+    refuses are sent once more, exempt from it. `deadline` is a time of `time.monotonic`."""
+    run = current_run.get(None)
+    if run is None:
+        return answers
+    refused = [
+        position
+        for position, answer in enumerate(answers)
+        if isinstance(answer, TaskqError)
+        and names_a_cap(answer)
+        and _may_exceed(run, commands[position])
+    ]
+    exempt: list[Any] = [past_caps(commands[position]) for position in refused]
+    send = partial(send_within_caps, client)
+    last_answers = await submit_all(exempt, send, _time_for_last_attempt(deadline))
+    final = list(answers)
+    for position, answer in zip(refused, last_answers, strict=True):
+        if not isinstance(answer, QueueFull):
+            final[position] = answer
+    return final
+
+
+def _may_exceed(run: WaitingRun, task: Submit) -> bool:
+    """Whether a submit whose wait is over may exceed its caps. One that blocks an event loop has
+    not waited."""
+    return task.queue in run.served_queues and not blocks_a_loop.get()
+
+
+def _time_for_last_attempt(deadline: float) -> float:
+    """With `retry_full`, the wait has used up the time-out, but the answer needs a moment."""
+    return max(deadline - time.monotonic(), _LAST_SECONDS)
 
 
 async def _attempt(client: Sending, run: WaitingRun, command: Any, secs: float) -> Any:
@@ -117,10 +176,15 @@ async def _until_room(
 
 def _unblocked(command: Any, run: WaitingRun, secs: float) -> Enqueue | None:
     """The request in which the tasks that the run holds up pass the caps; None if it has none."""
+    is_last = room_seconds(secs) < _LAST_SECONDS
+    return _exempted(command, lambda task: run.holds_up(task.queue, task.terms, is_last=is_last))
+
+
+def _exempted(command: Any, is_exempt: Callable[[NewTask], bool]) -> Enqueue | None:
+    """The request with the chosen tasks exempt from caps; None if no task is chosen."""
     is_single = type(command) is SubmitTask
     given = [NewTask(*task) for task in ([command] if is_single else command.tasks)]
-    holds_up = partial(run.holds_up, is_last=room_seconds(secs) < _LAST_SECONDS)
-    tasks = [past_caps(one) if holds_up(one.queue, one.terms) else one for one in given]
+    tasks = [past_caps(task) if is_exempt(task) else task for task in given]
     return None if tasks == given else Enqueue(tasks, getattr(command, "atomic", is_single))
 
 

@@ -105,3 +105,63 @@ def test_a_blocking_submit_in_a_coroutine_does_not_wait():
         handle = greet.submit()
         broker.run(app)
         assert handle.result(timeout=0) is None
+
+
+ORDERED = """
+app = taskq.App(queue=os.environ["Q"], timeout=0.5)
+receipt = app.task(name="receipt")(lambda: None).options(delay=600)
+
+def in_pipeline():
+    with app.pipeline():
+        receipt.submit()
+
+WAYS = {
+    "single": receipt.submit,
+    "retry_full": lambda: app.client.submit_spec(receipt.spec(), retry_full=True),
+    "many": lambda: app.submit_many([receipt.spec()])[0].id,
+    "atomic": lambda: app.client.submit_atomic([receipt.spec()]),
+    "piped": in_pipeline,
+}
+
+@app.task(name="book")
+def book():
+    for submit in WAYS.values():
+        submit()
+"""
+
+
+@pytest.mark.lengthy
+def test_a_submit_that_has_waited_in_vain_exceeds_the_cap_of_a_served_queue(lab):
+    lab.write(jobs=ORDERED)
+    lab.client.create_queue(lab.queue, max_waiting=2)
+    lab.client.submit(lab.queue, delay=600)
+    handle = lab.submit("book")
+    lab.client.create_queue(lab.queue, max_waiting=1)
+    lab.work("jobs:app", "--executor=thread")  # its other slots are free, so it is not stuck
+    assert handle.result(timeout=30) is None
+    assert len(list(lab.client.tasks(queue=lab.queue, name="receipt"))) == 5
+
+
+@pytest.mark.parametrize(
+    ("settings", "cap"), [({"queue_depth_threshold": 1}, 0), ({}, 1)], ids=["cluster", "cap"]
+)
+def test_a_submit_with_the_timeout_0_is_refused_at_once(settings, cap):
+    with Broker(settings=settings) as broker, taskq.App(broker.url, timeout=600) as app:
+        preview = app.task(name="preview")(lambda: None)
+
+        @app.task(max_retries=0)
+        def publish():
+            app.client.submit_spec(preview.spec(), timeout=0)
+            with pytest.raises(taskq.QueueFull):
+                app.client.submit_spec(preview.spec(), timeout=0)
+            with pytest.raises(taskq.QueueFull):
+                app.client.submit_atomic([preview.spec()], timeout=0)
+            with pytest.raises(taskq.PipelineFailed), app.pipeline(timeout=0):
+                preview.submit()
+            (outcome,) = app.submit_many([preview.spec()], timeout=0)
+            return type(outcome).__name__
+
+        app.client.create_queue("default", max_waiting=cap)
+        handle = publish.submit()
+        assert broker.run(app) == 2
+        assert handle.result(timeout=0) == "QueueFull"
