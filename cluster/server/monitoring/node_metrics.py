@@ -21,6 +21,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import CONTENT_TYPE_LATEST
 
 from cluster.server.connections.tcp import BrokerServer
+from cluster.server.monitoring.cap_refusals import CapRefusals
 from cluster.server.monitoring.http_port import Page
 from cluster.server.monitoring.state_metrics import TaskMetrics, WebhookBacklog, cumulative
 from cluster.server.requests.counters import LATENCY_BOUNDS
@@ -47,6 +48,7 @@ class Metrics:
         self.registry.register(MemberMetrics(replica.cluster_status))
         self.registry.register(self._tasks)
         self.registry.register(WebhookBacklog(replica))
+        self.registry.register(CapRefusals(replica))
         ProcessCollector(registry=self.registry)
         GCCollector(registry=self.registry)
         self._turn = asyncio.Lock()

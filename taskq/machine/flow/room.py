@@ -9,7 +9,13 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.live.state import State
 from taskq.machine.rules.schedule import is_far
-from taskq.machine.rules.submit import CAP_RETRY_AFTER_MS, is_delayed, why_capped, why_full
+from taskq.machine.rules.submit import (
+    CAP_RETRY_AFTER_MS,
+    is_delayed,
+    refuse_at_cap,
+    why_capped,
+    why_full,
+)
 from taskq.machine.store.task import Draft, Task
 from taskq.messages.flow import NewTask
 
@@ -19,9 +25,9 @@ def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | 
     new, lane = draft.task, _lane_of(draft.task)
     if draft.is_past_caps:
         return why_full(state, 1, new.size, is_delayed(state, draft))
-    refusal = why_capped(state, new.queue, 1) if replaced is None else None
+    refusal = refuse_at_cap(state, new.queue, 1) if replaced is None else None
     if lane and (replaced is None or _lane_of(replaced) != lane):
-        refusal = refusal or _why_lane_capped(state, new.queue, lane, 1)
+        refusal = refusal or _refuse_at_lane_cap(state, new.queue, lane, 1)
     return refusal or why_full(state, 1, new.size, is_delayed(state, draft))
 
 
@@ -30,10 +36,10 @@ def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
     refusal = None
     capped = [one.task for one in drafts if not one.is_past_caps]
     for queue, count in Counter([one.queue for one in capped]).items():
-        refusal = refusal or why_capped(state, queue, count)
+        refusal = refusal or refuse_at_cap(state, queue, count)
     lanes = Counter([(one.queue, _lane_of(one)) for one in capped])
     for (queue, lane), count in lanes.items():
-        refusal = refusal or _why_lane_capped(state, queue, lane, count)
+        refusal = refusal or _refuse_at_lane_cap(state, queue, lane, count)
     for delayed in (False, True):
         if sizes := [one.task.size for one in drafts if is_delayed(state, one) == delayed]:
             refusal = refusal or why_full(state, len(sizes), sum(sizes), delayed)
@@ -74,6 +80,14 @@ def why_passed(state: State, bound: Bound, count: int = 0, size: int = 0) -> Ref
 
 def _lane_of(task: Task) -> str:
     return "" if task.terms is None else task.terms.lane
+
+
+def _refuse_at_lane_cap(state: State, queue: str, name: str, count: int) -> Refusal | None:
+    """As `refuse_at_cap`, for the cap of a lane."""
+    refusal = _why_lane_capped(state, queue, name, count)
+    if refusal is not None:
+        state.queues.count_cap_refusal(queue, count)
+    return refusal
 
 
 def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal | None:

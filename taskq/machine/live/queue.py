@@ -153,7 +153,16 @@ class Queue:
 class Queues:
     """All queues by name."""
 
-    __slots__ = ("_budget", "_changed", "_last", "_names", "_view", "by_name", "spare")
+    __slots__ = (
+        "_budget",
+        "_changed",
+        "_last",
+        "_names",
+        "_view",
+        "by_name",
+        "cap_refusals",
+        "spare",
+    )
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -163,6 +172,9 @@ class Queues:
         self.by_name: dict[str, Queue] = {}
         self._last: Queue | None = None  # that `find` returned: mostly it is asked for again
         self.spare = SpareQueues(self.by_name)
+        # By queue, the tasks that caps have refused since the node's metrics last emptied this. It
+        # is not stored, so `apply` must never depend on it.
+        self.cap_refusals: dict[str, int] = {}
         for key, record in view.scan(keys.QUEUE, None, QUEUE_COUNT_MAX):
             self._add(key[1:].decode(), record)
 
@@ -175,6 +187,10 @@ class Queues:
         self.spare.add(queue)
         insort(self._names, name)
         return queue
+
+    def count_cap_refusal(self, name: str, count: int) -> None:
+        """The cap of a queue, or of one of its lanes, has refused so many tasks."""
+        self.cap_refusals[name] = self.cap_refusals.get(name, 0) + count
 
     def find(self, name: str) -> Queue | None:
         """The queue, or None."""

@@ -47,7 +47,7 @@ def submit(state: State, draft: Draft) -> Refusal | None:
     task = draft.task
     if state.tasks.knows(task.id):
         return None
-    refusal = why_invalid(state, draft) or why_capped(state, task.queue, 1)
+    refusal = why_invalid(state, draft) or refuse_at_cap(state, task.queue, 1)
     refusal = refusal or why_full(state, 1, task.size, is_delayed(state, draft))
     if refusal is None and state.step_counts.is_used:
         refusal = why_held_back(state, task)
@@ -140,6 +140,14 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
         return None
     text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
+
+
+def refuse_at_cap(state: State, name: str, count: int) -> Refusal | None:
+    """`why_capped` for tasks that are being submitted, whose refusal is counted."""
+    refusal = why_capped(state, name, count)
+    if refusal is not None:
+        state.queues.count_cap_refusal(name, count)
+    return refusal
 
 
 def why_full(state: State, count: int, size: int, delayed: bool = False) -> Refusal | None:

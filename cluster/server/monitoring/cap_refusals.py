@@ -1,0 +1,84 @@
+"""Reports the submits that the cap of a queue or lane has refused, in the log and as a metric."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+
+import structlog
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from cluster.server.requests.replica import ReplicaPort
+from taskq.machine.machine import Applied
+
+log = structlog.get_logger("cluster.server.monitoring.cap_refusals")
+
+# The first refusal is logged at once. Later ones are summed up, and logged this often.
+LOG_SECS = 60.0
+# So many queues get a line each time. The others share one.
+LOGGED_QUEUE_COUNT_MAX = 10
+
+
+class CapRefusals:
+    """A collector. Each node counts the refusals while it leads, so a sum over nodes is right."""
+
+    def __init__(self, replica: ReplicaPort) -> None:
+        self._replica = replica
+        # Refused tasks by queue: since the node has started, and since the last lines in the log.
+        self._totals: Counter[str] = Counter()
+        self._unlogged: Counter[str] = Counter()
+        self._is_log_due_later = False
+        replica.subscribe(self._applied)
+
+    def _applied(self, _applied: Applied) -> None:
+        refused = self._replica.machine.state.queues.cap_refusals
+        if not refused:
+            return
+        if self._replica.is_leader():
+            self._totals.update(refused)
+            self._unlogged.update(refused)
+            if not self._is_log_due_later:
+                self._log()
+        refused.clear()
+
+    def _log(self) -> None:
+        self._is_log_due_later = bool(self._unlogged)
+        if not self._unlogged:
+            return
+        for queue, count in self._unlogged.most_common(LOGGED_QUEUE_COUNT_MAX):
+            log.warning(
+                "submits were refused at the cap of a queue or of one of its lanes. Add workers, or"
+                " raise the cap with `taskq queues create`",
+                queue=queue,
+                count=count,
+            )
+            del self._unlogged[queue]
+        if self._unlogged:
+            log.warning(
+                "submits were refused at the caps of further queues",
+                queues=len(self._unlogged),
+                count=self._unlogged.total(),
+            )
+        self._unlogged.clear()
+        self._forget_deleted_queues()
+        asyncio.get_running_loop().call_later(LOG_SECS, self._log)
+
+    def _forget_deleted_queues(self) -> None:
+        """Keeps the number of series within that of the queues."""
+        if self._replica.unavailable() is None:
+            for name in self._totals.keys() - self._replica.machine.state.queues.by_name.keys():
+                del self._totals[name]
+
+    def collect(self) -> Iterator[Metric]:
+        """One family. A capped queue starts at 0, so that its first refusal is an increase."""
+        counts = dict(self._totals)
+        if self._replica.unavailable() is None:
+            for queue in self._replica.machine.state.queues.by_name.values():
+                if queue.max_waiting or queue.lane_max_waiting:
+                    counts.setdefault(queue.name, 0)
+        about = "Tasks that the cap of a queue or of one of its lanes has refused, at each attempt."
+        family = CounterMetricFamily("tq_queue_cap_refusals", about, labels=["queue"])
+        for name, count in sorted(counts.items()):
+            family.add_metric([name], count)
+        yield family
