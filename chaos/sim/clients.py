@@ -14,9 +14,10 @@ from typing import Any
 from chaos.checkers import repeated_claim
 from chaos.sim.caller import HASTY_CHANCE, HASTY_SECS, RATE_MAX, TIMEOUT_SECS, Caller
 from chaos.sim.clocks import WALL_START_SECS
-from chaos.sim.tasks import BACKOFF_MS, QUEUES, ageing_queues, new_task, submitted
+from chaos.sim.tasks import BACKOFF_MS, LARGE_SIZE, QUEUES, ageing_queues, new_task, submitted
 from chaos.sim.world import World
 from taskq import commands
+from taskq.messages.maps import GetKeys, Pair, SetKey
 from taskq.results import TaskState
 
 LEASE_MS = (1_000, 1_500, 3_000)
@@ -25,6 +26,7 @@ HEARTBEAT_MS = 1_500
 WAIT_MS = (0, 0, 0, 300, 1_500)
 # Now and then a producer submits so many in a row, so that a queue forms.
 BURST, BURST_CHANCE = 7, 0.1
+LARGE_MAP = "large"
 
 
 @dataclass(frozen=True)
@@ -54,11 +56,32 @@ class Crowd(ABC):
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
         """Starts them all."""
-        for number, actor in enumerate(self._actors()):
-            chance = self._world.generator("client", number)
-            task = loop.create_task(actor(self._make_caller(chance), chance))
-            task.add_done_callback(self._ended)
-            self.tasks.append(task)
+        for actor in self._actors():
+            self._start_actor(loop, actor)
+
+    def _start_actor(self, loop: asyncio.AbstractEventLoop, actor: Actor) -> None:
+        chance = self._world.generator("client", len(self.tasks))
+        task = loop.create_task(actor(self._make_caller(chance), chance))
+        task.add_done_callback(self._ended)
+        self.tasks.append(task)
+
+    def send_large_value(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Starts one more client, which sends a large value through any node."""
+        self._start_actor(loop, self._large_sender)
+
+    async def _large_sender(self, caller: Caller, chance: random.Random) -> None:
+        """Stores the value in a map, and reads it back. That fits every workload."""
+        key = chance.randbytes(8).hex()
+        value = chance.randbytes(LARGE_SIZE)
+        args = {"key": key}
+        store = SetKey(LARGE_MAP, key, value)
+        call, _ = await caller.call("set large", store, args, _nothing, TIMEOUT_SECS)
+        if not call.ok:
+            return
+        fetch = GetKeys(LARGE_MAP, [key])
+        call, found = await caller.call("get large", fetch, args, _nothing, TIMEOUT_SECS)
+        if call.ok and [Pair(*pair).value for pair in found.pairs] != [value]:
+            self._world.violate(f"P1: the large value {key} was not read as it was stored")
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
@@ -111,6 +134,14 @@ class Actors(Crowd):
                 spec = chance.choice(self._specs) if again else self._new_spec(chance)
                 timeout_secs = self._timeout(chance)
                 await caller.call("submit", spec, submitted(spec), _nothing, timeout_secs)
+
+    async def _large_sender(self, caller: Caller, chance: random.Random) -> None:
+        """Submits the value as a task, so that it also travels to a worker."""
+        spec = new_task(chance, WALL_START_SECS + self._world.now)
+        # The first queue needs no `CreateQueue` before its tasks.
+        spec = spec._replace(queue=QUEUES[0], payload=chance.randbytes(LARGE_SIZE))
+        call, _ = await caller.call("submit", spec, submitted(spec), _nothing, TIMEOUT_SECS)
+        self._world.counts["large tasks"] += call.ok
 
     def _new_spec(self, chance: random.Random) -> commands.SubmitTask:
         spec = new_task(chance, WALL_START_SECS + self._world.now)

@@ -28,10 +28,12 @@ RESEND_SECS = (0.01, 0.4)
 class Wire:
     """One direction. `slow`: factor on delay and transfer time; `cut`: nothing gets through.
 
+    `rate`: the bytes per second of each connection between nodes on a narrow wire, else 0.
     `held`: what a partition holds up; it is sent again at `clear_at`, before anything newer.
     """
 
     slow: float = 1.0
+    rate: float = 0.0
     cut: bool = False
     clear_at: float = 0.0
     held: list[Callable[[], object]] = field(default_factory=list)
@@ -104,3 +106,4 @@ class Fabric:
         for source, target in sorted(self._wires):
             self.heal(source, target)
             self._wires[source, target].slow = 1.0
+            self._wires[source, target].rate = 0.0

@@ -14,6 +14,7 @@ from chaos.sim.caller import RATE_MIN
 from chaos.sim.hunts import Hunts
 from chaos.sim.lines import CLIENT
 from chaos.sim.plan import Fault
+from chaos.sim.tasks import LARGE_SIZE
 from chaos.sim.world import World
 from cluster.storage.log.flags import loss_in
 from taskq.errors import Refusal
@@ -30,13 +31,16 @@ DAMAGES = (
     *("log-end", "log-middle", "log-cut", "log-gone", "log-table", "state-end", "state-middle"),
     *("state-gone", "state-table", "witness", "witness-slot"),
 )
+# A large value takes this long on a narrow wire. The election time-out is one second.
+CROSSING_SECS = (0.8, 2.0, 3.5)
 # With durability `interval` they lose what was acknowledged.
 _LOSES_UNSYNCED = frozenset({"kill", "power", "failing disk", "full disk"})
 
 
 class Faults:
     """Carries faults out on machines. `operator` changes the members, where spare machines are
-    there. `owes(machine)`: whether the cluster counts on what its disk holds."""
+    there. `owes(machine)`: whether the cluster counts on what its disk holds.
+    `send_large_value()` makes a client send one."""
 
     def __init__(
         self,
@@ -48,7 +52,9 @@ class Faults:
         lazy: bool = False,
         operator: Operator | None = None,
         owes: Callable[[Machine], bool] = lambda machine: True,
+        send_large_value: Callable[[], None] = lambda: None,
     ) -> None:
+        self._send_large_value = send_large_value
         self._lazy = lazy
         self._wall_may_go_back = wall_may_go_back
         self._operator = operator
@@ -195,6 +201,11 @@ class Faults:
         other = others[fault.number % len(others)]
         self._cut([(one.name, other)], fault.secs)
 
+    def _one_way_to_clients(self, one: Machine, fault: Fault) -> None:
+        """The node gets the clients' requests and its answers are held up, or the reverse."""
+        pair = (one.name, CLIENT) if fault.number % 2 else (CLIENT, one.name)
+        self._cut([pair], fault.secs)
+
     def _split(self, one: Machine, fault: Fault) -> None:
         ours = [machine.name for machine in self._group(one, self._majority - 1)]
         theirs = [one.name for one in self._machines if one.name not in ours]
@@ -219,6 +230,26 @@ class Faults:
                 self._fabric.wire(source, target).slow = 1.0
 
         self._after(fault.secs, mend)
+
+    def _large_value(self, one: Machine, fault: Fault) -> None:
+        self._send_large_value()
+
+    def _narrow_wires(self, machine: Machine, fault: Fault) -> str:
+        """A large value is sent while the machine's wires to the other nodes carry few bytes."""
+        crossing_secs = CROSSING_SECS[fault.number % len(CROSSING_SECS)]
+        wires = [self._fabric.wire(machine.name, other) for other in self._others(machine)]
+        wires += [self._fabric.wire(other, machine.name) for other in self._others(machine)]
+        for wire in wires:
+            wire.rate = LARGE_SIZE / crossing_secs
+
+        def widen() -> None:
+            for wire in wires:
+                wire.rate = 0.0
+
+        # The value may cross twice: to the leader, and from there to the followers.
+        self._after(crossing_secs + fault.secs, widen)
+        self._send_large_value()
+        return f"a large value takes {crossing_secs} s"
 
     def _break(self, one: Machine, fault: Fault) -> bool | None:
         if one.process is None:

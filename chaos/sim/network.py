@@ -22,6 +22,8 @@ from cluster.replication.peers.trust import Trust
 
 # How often a crashed process takes with it what its system has not sent yet.
 RESET_CHANCE = 0.3
+# On a narrow wire, a part of a large message arrives this often. Seconds.
+PART_SECS = 0.2
 
 
 def _ignore(_: Any) -> None:
@@ -54,7 +56,21 @@ class Link:
             fabric.world.after(self.source.timings.stall_secs, self._review)
         delay = fabric.delay(source, target, len(message))
         self.arrives = max(self.arrives, now + delay)
+        if rate := fabric.wire(source, target).rate:
+            self._send_in_parts(len(message) / rate)
         fabric.carry(source, target, self.arrives, lambda: self._arrive(message))
+
+    def _send_in_parts(self, secs: float) -> None:
+        """Occupies the connection for `secs`, so that later messages wait behind this one."""
+        for number in range(1, int(secs / PART_SECS) + 1):
+            arrives = self.arrives + number * PART_SECS
+            self.fabric.carry(self.source.machine, self.target.machine, arrives, self._arrive_part)
+        self.arrives += secs
+
+    def _arrive_part(self) -> None:
+        target = self.target
+        if self.target_open and target.alive and not self.reset:
+            target.loop.call_soon(target.receive_part, self)
 
     def _is_blocked(self) -> bool:
         there, back = self.source.machine, self.target.machine
@@ -123,6 +139,7 @@ class SimNetwork:
         on_connected: Callable[[str], None] = _ignore,
         on_disconnected: Callable[[str], None] = _ignore,
         *,
+        on_part: Callable[[str], None] = _ignore,
         on_hello: Callable[[Introduction], None] = _ignore,
         on_silence: Callable[[str], None] = _ignore,
         on_failure: Callable[[BaseException], None] = _ignore,
@@ -137,6 +154,7 @@ class SimNetwork:
         self._on_message = on_message
         self._on_connected = on_connected
         self._on_disconnected = on_disconnected
+        self._on_part = on_part
         self._on_hello = on_hello
         self._on_silence = on_silence
         self._on_failure = on_failure
@@ -326,6 +344,13 @@ class SimNetwork:
             link.unread.append(message)
         else:
             self._tell(self._on_message, peer_id, message)
+
+    def receive_part(self, link: Link) -> None:
+        """A part of a large message arrived."""
+        peer_id = link.peer.node_id
+        if self._admitted.get(peer_id) is link and link.target_open:
+            self.fabric.world.counts["parts of messages"] += 1
+            self._tell(self._on_part, peer_id)
 
     def silence(self, link: Link) -> None:
         """A peer's connection is gone."""

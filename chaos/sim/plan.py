@@ -33,7 +33,10 @@ WEIGHTS = {
     "isolate": 2,
     "isolate one way": 2,
     "one way": 2,
+    "one way to clients": 1,
     "split": 1,
+    "large value": 1,
+    "narrow wires": 2,
     "slow wire": 1,
     "slow machine": 1,
     "break": 2,
@@ -82,7 +85,7 @@ LAZY_WEIGHTS = {
     in {
         *("kill", "power", "stop", "pause", "isolate", "isolate one way", "one way", "slow wire"),
         *("slow machine", "break", "slow disk", "failing disk", "full disk", "wipe", "transfer"),
-        "burden",
+        *("burden", "one way to clients", "large value", "narrow wires"),
         *("clock jump", "clock rate", "clocks"),
     }
 }

@@ -29,6 +29,7 @@ MUST_HAPPEN = (
     *("terms led", "snapshot installed", "unsynced write", "partition healed", "transferred"),
     *("recovered", "loss found", "kill", "power cut", "pause", "write failed", "disks compared"),
     *("members changed", "fault: members"),
+    *("large tasks", "get large ok", "parts of messages", "fault: one way to clients"),
     *("fault: stop", "maps compared", "orders compared", "complete ok", "stale status ok"),
     *("keys met", "rate used up", "concurrency used up", "lane used up", "due times checked"),
     *("lane rate used up", "BlockTasks ok", "PauseRun ok", "ReturnTasks ok", "RedriveDead ok"),

@@ -133,7 +133,11 @@ class Run:
             operator=self.operator,
             owes=self._owes,
             wall_may_go_back=lambda: self.checks.oracle.machine.runs(2),
+            send_large_value=self._send_large_value,
         )
+
+    def _send_large_value(self) -> None:
+        self.loop.call_soon(self.actors.send_large_value, self.loop)
 
     def _owes(self, machine: Machine) -> bool:
         """Whether it is a member, or may be as some node has it."""

@@ -18,6 +18,9 @@ DELAY_MS = (300, 800, 2_000)
 TTL_MS = (400, 1_500, 5_000)
 # "Run at", from what a right clock shows.
 RUN_AT_SECS = (-10.0, 1.0, 5.0)
+# Values and wires are to scale: real sizes would only cost processor time. A large value is a
+# hundred times the size of the others, and takes seconds on a narrow wire.
+LARGE_SIZE = 32_000
 
 
 def ageing_queues() -> list[CreateQueue]:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from chaos.sim.plan import LAST_SECS, WEIGHTS, draw
+from chaos.sim.plan import LAST_SECS, WEIGHTS, Fault, draw
 from chaos.sim.seed import run_seed
 from chaos.sim.world import World
 
@@ -22,6 +22,16 @@ def test_promises_are_kept_through_a_minute_of_calls_and_faults(seed: int) -> No
     assert one.virtual_secs >= 60
     assert one.counts["calls"] >= 300
     assert len(one.faults) >= 10
+
+
+@pytest.mark.slow
+def test_large_values_on_narrow_wires_cost_no_leader() -> None:
+    faults = [Fault(at, "narrow wires", 0, 3.0, 2) for at in (10.0, 30.0)]
+    outcome = run_seed(0, faults, nodes=3, founders=0)
+    assert not outcome.broken
+    assert outcome.counts["large tasks"] == len(faults)
+    assert outcome.counts["parts of messages"] > 0
+    assert outcome.counts["terms led"] == 1
 
 
 @pytest.mark.slow
