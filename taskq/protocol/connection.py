@@ -133,6 +133,11 @@ class ClientConnection:
         self.opened = False
         self.hello: HelloReply | None = None
 
+    @property
+    def arriving_size(self) -> int:
+        """The full size of the frame that has begun to arrive; 0 if there is none."""
+        return self._frames.arriving_size
+
     def greet(self, client: str, key: str | None) -> bytes:
         """The first frame to send."""
         _, frame = self.request(Hello([PROTOCOL_VERSION], client, key))

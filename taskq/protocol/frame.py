@@ -40,6 +40,11 @@ class FrameReader:
         """Bytes of an incomplete frame held."""
         return len(self._rest)
 
+    @property
+    def arriving_size(self) -> int:
+        """The full size of that frame, as far as it is known yet; 0 if there is none."""
+        return self._wanted if self._rest else 0
+
     def allow(self, size_max: int) -> None:
         """Changes the largest payload that is accepted: small before Hello, full after."""
         self._size_max = size_max

@@ -1,6 +1,6 @@
 """One connection to one node: pipelined requests, coalesced writes, flow control, pings.
 
-    connecting --HelloReply--> open --drain()--> draining --last answer--> closed
+    connecting --HelloReply--> open --drain()--> draining --see `drain`--> closed
          \\______________________ lost (error, silence, end) ______________/
 
 It takes unsent calls while the socket accepts bytes and the node accepts requests. It
@@ -55,6 +55,12 @@ SUSPECT_SECONDS = 0.6
 # How often the connection is checked while there are such requests, and for LIVELY_SECONDS after.
 LOOK_SECONDS = 0.15
 LIVELY_SECONDS = 1.0
+# A connection that the link has left keeps its waiting calls this long, for answers on their way.
+HAND_OVER_SECONDS = 0.5
+# A ping waits behind a request of this size, and buffers on the way hide how far that has come.
+# So the node may be silent for as long as the request takes at SLOWEST_RATE, in bytes per second.
+LARGE_SIZE = 256 * KIB
+SLOWEST_RATE = 32 * KIB
 
 # Raised for fields that no frame can carry.
 _UNPACKABLE = (ProtocolError, TypeError, ValueError, OverflowError)
@@ -102,13 +108,16 @@ class Connection(asyncio.Protocol):
         self._in_flight: dict[int, list[Call]] = {}  # the calls of each request; a ping has none
         self._in_flight_max = 1
         self._parked = 0  # requests in flight that the node may hold back
+        self._large_sizes: dict[int, int] = {}  # the bytes of each large request in flight
         self._withdrawals: list[bytes] = []  # frames that are not written yet
         self._can_withdraw = True  # false once the node has said that it lacks the message
         self._paused = False
         self._draining = False
+        self._hands_over = False  # whether it is draining, and no longer keeps waiting calls
         self._ended = False
         self._pump_handle: asyncio.Handle | None = None
         self._tick_handle: asyncio.TimerHandle | None = None
+        self._hand_over_handle: asyncio.TimerHandle | None = None
         self._received = self._awaiting_since = self._urgent_since = self._pinged = 0.0
         self._tick_at = 0.0
         self._buffered = 0
@@ -118,6 +127,22 @@ class Connection(asyncio.Protocol):
     @property
     def usable(self) -> bool:
         return self.hello is not None and not self._draining and not self._ended
+
+    @property
+    def has_waiting_calls(self) -> bool:
+        """Whether a claim or read is in flight that the node may hold back."""
+        return self._parked > 0
+
+    @property
+    def carries_large_value(self) -> bool:
+        """Whether a request that is sent now, or its answer, may have to wait behind a large
+        one."""
+        return bool(self._large_sizes) or self._wire.arriving_size >= LARGE_SIZE
+
+    @property
+    def may_be_uploading(self) -> bool:
+        """Whether a large request can explain the node's silence."""
+        return self._quiet_seconds(self._loop.time()) < self._upload_seconds()
 
     def wake(self) -> None:
         """Called when a call is unsent. The calls of one round of the loop go into one write,
@@ -131,7 +156,13 @@ class Connection(asyncio.Protocol):
             self._pump()
 
     def drain(self) -> None:
-        """Sends nothing more, and closes when every call is answered."""
+        """Sends nothing more, and closes when every call is answered.
+
+        Waiting calls get only a moment for that, and then go back to the owner. The node may be
+        cut off from the leader, and would hold them until their deadlines.
+        """
+        if not self._draining and not self._ended:
+            self._hand_over_handle = self._loop.call_later(HAND_OVER_SECONDS, self._hand_over)
         self._draining = True
         self._end_if_drained()
 
@@ -164,13 +195,14 @@ class Connection(asyncio.Protocol):
         if self._ended:
             return
         self._ended = True
-        for handle in (self._pump_handle, self._tick_handle):
+        for handle in (self._pump_handle, self._tick_handle, self._hand_over_handle):
             if handle is not None:
                 handle.cancel()
         if self._transport is not None:
             self._transport.abort()
         calls = [call for some in self._in_flight.values() for call in some]
         self._in_flight.clear()
+        self._large_sizes.clear()
         if not self.opened.done():
             self.opened.set_exception(error)
             self.opened.exception()  # retrieved here, in case no caller waits for it any more
@@ -251,6 +283,8 @@ class Connection(asyncio.Protocol):
         # If this raises, `abort` gives the calls back to the owner.
         answers = split(calls, value) if calls else []
         del self._in_flight[request_id]
+        if self._large_sizes:
+            self._large_sizes.pop(request_id, None)
         if not calls and type(value) is PingReply:
             self._owner.leader_seen(self, value.leader)
         elif not calls and type(value) is Refusal and value.code == ErrorCode.UNKNOWN_MESSAGE.value:
@@ -380,6 +414,8 @@ class Connection(asyncio.Protocol):
         wait_ms = max(1, min(int((calls[0].deadline - now) * 1000), DURATION_MS_MAX))
         request_id, frame = self._wire.request(command, wait_ms)
         self._enter(request_id, calls)
+        if len(frame) >= LARGE_SIZE:
+            self._large_sizes[request_id] = len(frame)
         return frame
 
     def _enter(self, request_id: int, calls: list[Call]) -> None:
@@ -404,8 +440,8 @@ class Connection(asyncio.Protocol):
         if buffered < self._buffered:  # the node is reading a large frame
             self._received = now
         self._buffered = buffered
-        quiet = now - max(self._received, self._awaiting_since) if self._in_flight else 0.0
-        if quiet >= 4 * self._tick_seconds:
+        quiet = self._quiet_seconds(now)
+        if quiet >= 4 * self._tick_seconds and not self.may_be_uploading:
             self.abort(ConnectionFailed(f"the node was silent for {quiet:.1f} s"))
             return
         urgent = len(self._in_flight) > self._parked
@@ -415,10 +451,26 @@ class Connection(asyncio.Protocol):
             self.ping()
         if unanswered >= SUSPECT_SECONDS:
             self._owner.suspected(self)
+            if self._ended:
+                return
         lively = urgent or now - self._urgent_since < LIVELY_SECONDS
         self._tick_in(min(LOOK_SECONDS, self._tick_seconds) if lively else self._tick_seconds)
         if self.is_overflow:
             self._end_if_drained()
+
+    def _quiet_seconds(self, now: float) -> float:
+        """How long the node has been silent although it owes answers."""
+        if not self._in_flight:
+            return 0.0
+        return now - max(self._received, self._awaiting_since)
+
+    def _upload_seconds(self) -> float:
+        """How long the large requests that somebody still waits for may take on a slow link."""
+        size = 0
+        for request_id, request_size in self._large_sizes.items():
+            if not all(call.future.done() for call in self._in_flight[request_id]):
+                size += request_size
+        return size / SLOWEST_RATE
 
     def _tick_in(self, seconds: float) -> None:
         if self._tick_handle is not None:
@@ -426,9 +478,18 @@ class Connection(asyncio.Protocol):
         self._tick_at = self._loop.time() + seconds
         self._tick_handle = self._loop.call_later(seconds, self._tick)
 
+    def _hand_over(self) -> None:
+        self._hands_over = True
+        self._end_if_drained()
+
     def _end_if_drained(self) -> None:
-        if all(call.future.done() for calls in self._in_flight.values() for call in calls):
-            self.abort(ConnectionFailed("closed"))
+        # A large reply that has begun to arrive is not asked for a second time.
+        keeps_waiting_calls = not self._hands_over or self._wire.arriving_size >= LARGE_SIZE
+        for calls in self._in_flight.values():
+            for call in calls:
+                if not call.future.done() and (keeps_waiting_calls or not call.parks):
+                    return
+        self.abort(ConnectionFailed("closed"))
 
 
 def _cannot_be_sent(call: Call, error: Exception) -> InvalidRequest:

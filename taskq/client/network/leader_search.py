@@ -3,8 +3,9 @@
 - If a node names another node as the leader, the link moves there.
 - If a node names no leader that can be reached, it is asked again later.
 - If a node is silent, or knows no leader for long, the other nodes are asked.
+- While calls wait at a node, it is asked regularly. Their silence shows nothing by itself.
 
-A node that does not lead forwards requests, so all of this saves time; requests succeed without it.
+A node that does not lead forwards requests. So this only saves time, unless the node is cut off.
 """
 
 from __future__ import annotations
@@ -28,8 +29,11 @@ _log = logging.getLogger("taskq.client")
 SEEK_SECONDS = 0.5
 SEEK_SECONDS_MAX = 10.0
 # If a node knows no leader, the others are asked after this long: most elections are over by then.
-# The time doubles as well.
+# The time doubles as well; while calls wait, only up to WATCH_SECONDS.
 LEADERLESS_SECONDS = 0.25
+# While claims or reads wait at a node, it is asked this often who leads. So they reach a new leader
+# within three seconds, even if their node hangs or never learns of the election.
+WATCH_SECONDS = 1.0
 # Clients that hear of a new leader at the same moment move there at random moments within this
 # time.
 MOVE_SECONDS = 0.1
@@ -39,7 +43,7 @@ ASK_SECONDS = 0.5
 
 class LeaderSearch:
     """Asks nodes for the leader, and connects to it. `current()` returns the connection in use;
-    `adopt(connection)` replaces it."""
+    `adopt(connection)` replaces it. `has_waiting_calls()`: whether any claim or read waits."""
 
     def __init__(
         self,
@@ -47,11 +51,14 @@ class LeaderSearch:
         dialer: Dialer,
         current: Callable[[], Connection | None],
         adopt: Callable[[Connection], None],
+        has_waiting_calls: Callable[[], bool],
     ) -> None:
         self._loop = loop
         self._dialer = dialer
         self._current = current
         self._adopt = adopt
+        self._has_waiting_calls = has_waiting_calls
+        self._watching: asyncio.TimerHandle | None = None
         self._moving: asyncio.Task[None] | None = None
         self._looking: asyncio.Task[None] | None = None
         self._seeking: asyncio.TimerHandle | None = None
@@ -73,7 +80,23 @@ class LeaderSearch:
             task.cancel()
         if self._seeking is not None:
             self._seeking.cancel()
+        if self._watching is not None:
+            self._watching.cancel()
         self._forget_leaderless()
+
+    def watch(self) -> None:
+        """Asks the connected node regularly who leads, for as long as calls wait."""
+        if self._watching is None and not self._stopped:
+            self._watching = self._loop.call_later(WATCH_SECONDS, self._ask_again)
+
+    def _ask_again(self) -> None:
+        self._watching = None
+        if not self._has_waiting_calls():
+            return
+        self.watch()
+        connection = self._current()
+        if connection is not None and connection.usable and self._dialer.others(connection):
+            connection.ping()  # its answer names the leader, and without one the node is suspected
 
     # --- what nodes tell ---------------------------------------------------------------------
 
@@ -164,7 +187,10 @@ class LeaderSearch:
             if self._leaderless[0] is connection:
                 return
             self._forget_leaderless()
-        pause = self._leaderless_seconds + jitter().uniform(0, MOVE_SECONDS)
+        pause = self._leaderless_seconds
+        if self._has_waiting_calls():
+            pause = min(pause, WATCH_SECONDS)
+        pause += jitter().uniform(0, MOVE_SECONDS)
         timer = self._loop.call_later(pause, self._look_further, connection)
         self._leaderless = connection, timer
         self._leaderless_seconds = min(2 * self._leaderless_seconds, SEEK_SECONDS_MAX)
@@ -198,6 +224,8 @@ class LeaderSearch:
         stays = before.node_id in (now.node_id, now.leader) or now.term < before.term
         if leaderless and (not now.leader or self._leaderless is None):
             stays = True  # the other node knows no leader either, or this one has found it
+        if not leaderless and now.term == before.term and left.may_be_uploading:
+            stays = True  # the upload would begin again, and that node would seem silent, too
         if self._current() is not left or not left.usable or stays:
             other.drain()
             return

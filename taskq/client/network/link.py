@@ -6,7 +6,7 @@
 
 It owns unsent calls and the deadlines, reconnects, and repeats calls. Each call has one future.
 Its only tasks are those that connect. Waiting reads that do not fit on the connection go to
-`Overflow`.
+`Overflow`, and heartbeats that would wait behind a large value to `Bypass`.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from taskq.client.calls.deadlines import Deadlines
 from taskq.client.calls.refusals import Earlier
 from taskq.client.current_run import current_workflow
 from taskq.client.network.address import Address, ClusterUrl
+from taskq.client.network.bypass import URGENT_COMMANDS, Bypass
 from taskq.client.network.connection import Connection
 from taskq.client.network.credential import Credential
 from taskq.client.network.dial import Dialer, Reach
@@ -96,7 +97,9 @@ class Link:
         )
         self._dialing: asyncio.Task[None] | None = None
         self._deadlines = Deadlines(loop, self._expired)
-        self._search = LeaderSearch(loop, self._dialer, lambda: self._connection, self._adopt)
+        self._search = LeaderSearch(
+            loop, self._dialer, lambda: self._connection, self._adopt, self._has_waiting_calls
+        )
         # A node that is full closes connections with such a name to make room for other clients.
         spare = (SPARE_PREFIX + client)[:200]  # the longest that Hello takes
         self.overflow = Overflow(
@@ -105,6 +108,13 @@ class Link:
             lambda main: self._dialer.connect_beside(
                 main, Connection(loop, self._unsent, self, spare, key.now(), is_overflow=True)
             ),
+        )
+        self._bypass = Bypass(
+            loop,
+            lambda main, unsent: self._dialer.connect_beside(
+                main, Connection(loop, unsent, self, spare, key.now())
+            ),
+            self._send_again,
         )
         self.direct = Direct(loop, lambda: self._connection, spare, key, tls)
         if reach is not None:
@@ -169,17 +179,26 @@ class Link:
             call.next_attempt(earlier.sent_at, earlier.cluster_id)
             if earlier.unknown:
                 call.lose()
-        if call.parks and not call.changes_state:
-            self.read_count += 1
-            future.add_done_callback(partial(self._read_ended, call))
+        if call.parks:
+            self._search.watch()
+            if not call.changes_state:
+                self.read_count += 1
+                future.add_done_callback(partial(self._read_ended, call))
         self._deadlines.add(call, timeout)
-        self._unsent.add(call)
         connection = self._connection
-        if connection is not None and connection.usable:
-            connection.wake()
-        else:
+        if connection is None or not connection.usable:
+            self._unsent.add(call)
             self._dial()
+        elif type(command) not in URGENT_COMMANDS or not self._bypass.take(call, connection):
+            self._unsent.add(call)
+            connection.wake()
         return call
+
+    def _has_waiting_calls(self) -> bool:
+        """Whether any claim or read waits, or is about to."""
+        if self.read_count or self._unsent.claims:
+            return True
+        return self._connection is not None and self._connection.has_waiting_calls
 
     def _read_ended(self, call: Call, future: asyncio.Future[Any]) -> None:
         """Frees the place of a cancelled read. If its deadline has passed, the node does that."""
@@ -202,7 +221,8 @@ class Link:
 
     async def close(self) -> None:
         """Ends all calls and connections; nothing can be sent any more."""
-        dialing = [task for task in (self._dialing, self.overflow.opening) if task is not None]
+        tasks = (self._dialing, self.overflow.opening, self._bypass.opening)
+        dialing = [task for task in tasks if task is not None]
         self.end()
         await asyncio.gather(*dialing, *self._search.tasks, return_exceptions=True)
         await real_sleep_async(0)  # transports close their sockets in the next round
@@ -216,6 +236,7 @@ class Link:
         self.direct.stop()
         self._search.stop()
         self._dialer.stop()
+        self._bypass.abort(error)
         if self._dialing is not None:
             self._dialing.cancel()
         for connection in (self._connection, *self._draining):
@@ -296,7 +317,13 @@ class Link:
 
     def leader_seen(self, connection: Connection, leader: str) -> None:
         """Called when the answer to a ping names the leader."""
-        self._search.seen(connection, leader)
+        if not leader and connection in self._draining and self._knows_leader():
+            connection.abort(ConnectionFailed("the node knew no leader, and another node did"))
+        else:
+            self._search.seen(connection, leader)
+
+    def _knows_leader(self) -> bool:
+        return self.hello is not None and bool(self.hello.leader)
 
     def announced(self, connection: Connection, hello: HelloReply) -> None:
         """Called when a node announces a new leader."""
@@ -304,7 +331,16 @@ class Link:
 
     def suspected(self, connection: Connection) -> None:
         """Called when a node that owes answers is silent."""
-        self._search.suspected(connection)
+        if connection in self._draining and self._has_missed_election(connection):
+            connection.abort(ConnectionFailed("the node was silent, and another node answered"))
+        else:
+            self._search.suspected(connection)
+
+    def _has_missed_election(self, connection: Connection) -> bool:
+        """Whether the node in use has named a later term than the node of this connection."""
+        if self.hello is None or connection.hello is None:
+            return False
+        return connection.hello.term < self.hello.term
 
     def overflowed(self, connection: Connection) -> None:
         """Called when a connection has no place for further reads that may wait."""
@@ -320,14 +356,20 @@ class Link:
     # --- connecting --------------------------------------------------------------------------
 
     def _resume(self) -> None:
+        if self._unsent.claims:
+            self._search.watch()
         if self._connection is not None and self._connection.usable:
             self._connection.wake()
         else:
             self._dial()
 
     def _send_again(self, call: Call) -> None:
-        if not call.future.done() and not self.closed:
-            self._unsent.add(call)
+        if call.future.done():
+            return
+        self._unsent.add(call)
+        if self.closed:
+            self._give_up(ConnectionFailed("the client was closed"))
+        else:
             self._resume()
 
     def _dial(self) -> None:
@@ -384,7 +426,9 @@ class Link:
 
     def _use(self, connection: Connection | None) -> None:
         self._connection = connection
-        self.overflow.abort(ConnectionFailed("the client has left the node"))
+        error = ConnectionFailed("the client has left the node")
+        self.overflow.abort(error)
+        self._bypass.abort(error)
 
     def _adopt(self, connection: Connection) -> None:
         old = self._connection

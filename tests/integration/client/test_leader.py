@@ -258,7 +258,8 @@ async def test_a_parked_claim_does_not_make_its_node_suspect():
             await asyncio.sleep(1.0)
             await submitted_within(client, 0.1)
             await asyncio.sleep(0.3)
-            assert (b.connection_count, a.count(c.Ping)) == (0, 0)
+            assert b.connection_count == 0
+            assert a.count(c.Ping) == 1, "once a second, to ask who leads"
             claiming.cancel()
 
 
