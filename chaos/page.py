@@ -27,6 +27,7 @@ FAMILIES = {
         "ring",
     ),
     "slow, lossy or flapping links": ("delay", "loss", "flapping"),
+    "a task of 3 MiB on a link of 20 Mbit/s": ("large value",),
     "disk full, or failing to read, write or sync": ("full disk", "failing"),
     "disk slow or stalled": ("slow disk", "stalled disk"),
     "files damaged: flipped bits, cut or unreadable": ("flipped bits", "cut files", "unreadable"),
@@ -65,6 +66,8 @@ GOALS = {
     "leader-pause": Goal(2.0),
     "transfer": Goal(0.1),
 }
+# Waiting calls are answered again within this time after an election. Seconds.
+RESUMED_GOAL_SECS = 3.0
 
 
 def counts_for(row: Row, version: str) -> bool:
@@ -173,7 +176,23 @@ def _failover(row: Row) -> tuple[str, str]:
     return (
         f"{row['fault'].replace('-', ' ')}, {row['times']} times",
         f"gap: median {median(gaps) * 1000:,.0f} ms, worst {max(gaps) * 1000:,.0f} ms"
-        + _goal(GOALS.get(row["fault"]), gaps),
+        + _goal(GOALS.get(row["fault"]), gaps)
+        + _resumed(row),
+    )
+
+
+def _resumed(row: Row) -> str:
+    """How soon waiting calls were answered after the elections; empty if that was not measured."""
+    claim = row.get("claim_resumed")
+    result = row.get("result_resumed")
+    if not claim or not result:
+        return ""
+    worst = max(claim["max"], result["max"])
+    _, load_average = row["load_average"]
+    return (
+        f"; after the election, a waiting claim resumes in a median of {claim['p50'] * 1000:,.0f}"
+        f" ms and a result in {result['p50'] * 1000:,.0f} ms, worst {worst * 1000:,.0f} ms"
+        f"{_goal(Goal(RESUMED_GOAL_SECS), [worst])}; load average up to {load_average:.0f}"
     )
 
 

@@ -26,7 +26,7 @@ from chaos.live.cluster import LiveCluster, NotWhole
 from chaos.live.feature_load import FeatureLoad
 from chaos.live.giving_out import give_out
 from chaos.live.ground import LINKS, Ground
-from chaos.live.load import Load
+from chaos.live.load import LARGE_SIZE, Load
 from chaos.live.nemeses import Aim
 from chaos.live.nemesis import Scene
 from chaos.live.node import NodeDied
@@ -40,7 +40,7 @@ from chaos.live.workflow_load import WorkflowLoad
 from taskq import AsyncClient
 from taskq.errors import TaskqError
 
-SETTINGS = {"broker.queue_depth_threshold": 10_000_000}
+SETTINGS = {"broker.queue_depth_threshold": 10_000_000, "broker.payload_size_max": LARGE_SIZE}
 # In every second round: the log is cut between the faults, a node that was away for some seconds
 # comes back by a snapshot, and tables are merged all the time.
 CUTTING = {
@@ -130,7 +130,7 @@ async def carry_out(round_: Round, on_strike: Callable[[Strike], None] = lambda 
         features = FeatureLoad(cluster.url, round_.seed)
         round_.workflows, round_.features = workflows.seen, features.seen
         probe = Probe(cluster.url, recorder)
-        scene = Scene(cluster, random.Random(round_.seed))
+        scene = Scene(cluster, random.Random(round_.seed), load.submit_large)
         striker = Striker(
             scene,
             probe,

@@ -1,8 +1,11 @@
 """`python -m chaos.live.failover`: how long a cluster does not serve when something happens to it.
 
 Three real processes under load, and a probe that submits every 10 ms, begun before the fault. Time
-without service is the longest gap between acknowledged probes. At the end everything is read out
-and the history is judged; all nodes must hold the same.
+without service is the longest gap between acknowledged probes. A second probe keeps a claim and a
+read waiting, and tells how long after an election they are answered again. At the end everything
+is read out and the history is judged; all nodes must hold the same.
+
+Faults that cut links run the nodes in network namespaces, which needs root.
 """
 
 from __future__ import annotations
@@ -33,6 +36,8 @@ from chaos.live.alike import differences
 from chaos.live.cluster import LiveCluster
 from chaos.live.failover_record import summary
 from chaos.live.faults import FAULTS, PLANNED
+from chaos.live.ground import LINKS
+from chaos.live.grounds import ground_of
 from chaos.live.load import Load
 from chaos.live.nemesis import Scene
 from chaos.live.probe import Probe
@@ -40,6 +45,7 @@ from chaos.live.readout import read_out
 from chaos.live.recorder import Recorder
 from chaos.live.strikes import CALM_SECS, SETTLE_SECS, Strike, Striker
 from chaos.live.unserved import without_service
+from chaos.live.waiting_probe import WaitingProbe
 from chaos.record import append
 from taskq import AsyncClient
 
@@ -69,6 +75,8 @@ class Run:
     history: History = field(default_factory=History)
     strikes: list[Strike] = field(default_factory=list)
     acks: list[float] = field(default_factory=list)
+    claimed: list[float] = field(default_factory=list)  # when waiting claims were answered
+    read: list[float] = field(default_factory=list)  # when awaited results arrived
     elected: list[float] = field(default_factory=list)
     late: list[tuple[float, float]] = field(default_factory=list)
     failed: list[Call] = field(default_factory=list)
@@ -94,11 +102,14 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
     recorder = Recorder(run.history)
     hasty = 0.0 if run.planned else HASTY
     settings = {**SETTINGS, **({"broker.advertise": NOWHERE} if run.scattered else {})}
-    with LiveCluster(run.home, settings={**settings, **run.settings}) as cluster:
+    cuts_links = any(LINKS in FAULTS[fault][0].needs for fault in run.plan)
+    ground = ground_of("namespaces" if cuts_links else "processes", run.seed)
+    with LiveCluster(run.home, settings={**settings, **run.settings}, ground=ground) as cluster:
         cluster.start()
         await cluster.whole()
         load = Load(cluster.urls, recorder, run.seed, run.pace_secs, hasty)
         probe = Probe(cluster.url, recorder)
+        waiting = WaitingProbe(cluster.url, probe.client)
         striker = Striker(
             Scene(cluster, random.Random(run.seed)),
             probe,
@@ -108,6 +119,7 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
         )
         load.start()
         probe.start()
+        waiting.start()
         for fault in run.plan:
             if run.stopped:
                 break
@@ -116,13 +128,17 @@ async def run_failover(run: Run, on_strike: Callable[[], None] = lambda: None) -
             load.check()
             on_strike()
         await load.stop()
+        await waiting.stop()
         await probe.stop()
         async with AsyncClient(cluster.url) as client:
             ids = {call.args["id"] for call in run.history.of("submit")}
             run.history.final = await read_out(client, ids)
+        waiting.leave_out(run.history.final)
         run.violations = await differences(cluster)
         run.elected = elections(cluster)
     run.acks, run.late = probe.acks, probe.late
+    run.claimed = waiting.claimed
+    run.read = waiting.read
     run.failed = without_service(run.history, planned=run.planned)
     run.violations += violations(run.history)
     run.wall_secs = time.monotonic() - started

@@ -21,7 +21,8 @@ def summary(run: Run) -> dict[str, Any]:
     """One line about a run of one fault. Times in seconds: `gaps` of each strike and, before it,
     `calm` ones; `elected`: from the fault to the election, `found`: from that to the first
     acknowledgement, where there was an election; `late`: how much too late a probe was sent in the
-    time of its gap; `whole`: until all nodes were as before."""
+    time of its gap; `whole`: until all nodes were as before; `claim_resumed`, `result_resumed`:
+    from the election to the next answer to a waiting claim, and to a wait for a result."""
     history, strikes = run.history, run.strikes
     gaps = [one.gap(run.acks) for one in strikes]
     calm = [longest_gap(run.acks, one.at - run.calm_secs, one.at - APART_SECS) for one in strikes]
@@ -40,6 +41,8 @@ def summary(run: Run) -> dict[str, Any]:
         "calm": spread(calm),
         "elected": spread(elected for elected, _ in parts),
         "found": spread(found for _, found in parts),
+        "claim_resumed": spread(_resumed(run, run.claimed)),
+        "result_resumed": spread(_resumed(run, run.read)),
         "late": spread(_late(run, one) for one in strikes),
         "whole": spread(one.whole - one.at for one in strikes),
         "probes": len(run.acks),
@@ -55,6 +58,18 @@ def summary(run: Run) -> dict[str, Any]:
 
 def _late(run: Run, strike: Strike) -> float:
     return max((secs for when, secs in run.late if strike.at <= when <= strike.until), default=0.0)
+
+
+def _resumed(run: Run, answers: list[float]) -> list[float]:
+    """For each strike with an election, the time from that to the next of these answers."""
+    found = []
+    for strike in run.strikes:
+        parts = _parts(run, strike)
+        if parts is not None and answers:
+            elected_secs, _ = parts
+            elected_at = strike.at + elected_secs
+            found.append(first_after(answers, elected_at) - elected_at)
+    return found
 
 
 def _parts(run: Run, strike: Strike) -> tuple[float, float] | None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from chaos.live.nemesis import ALL, FOLLOWER, LEADER, MAJORITY, Nemesis
+from chaos.live.network_faults import ISOLATION, MUTE
 from chaos.live.process_faults import (
     KILL,
     PAUSE,
@@ -13,9 +15,14 @@ from chaos.live.process_faults import (
     WIPE_RELIED_ON,
 )
 
+# A partition outlasts the time in which waiting calls must resume, so healing it cannot help them.
+CUT_SECS = (8.0, 8.0)
+
 FAULTS: Mapping[str, tuple[Nemesis, str]] = {
     "leader-crash": (KILL, LEADER),
     "leader-pause": (PAUSE, LEADER),
+    "leader-mute": (replace(MUTE, lasts_secs=CUT_SECS), LEADER),
+    "leader-unplugged": (replace(ISOLATION, lasts_secs=CUT_SECS), LEADER),
     "follower-crash": (KILL, FOLLOWER),
     "follower-pause": (PAUSE, FOLLOWER),
     "majority-crash": (KILL, MAJORITY),

@@ -50,6 +50,10 @@ class Links(Protocol):
         +- `jitter_secs`, each by itself, and the part `loss` of them vanishes. Of two such harms on
         one way the older counts; a cut counts before both."""
 
+    def narrow(self, names: Iterable[str], bits_per_sec: int) -> Mend:
+        """These members send at most so fast, to other members and clients together. Only one such
+        harm may lie on a member."""
+
 
 class Ground:
     """Processes on 127.0.0.1: nothing to make, no links. Others derive from it.

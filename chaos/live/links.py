@@ -115,6 +115,23 @@ class NamespaceLinks:
             self._hold(harm, _receivers(harm))
             return self._imposed(harm)
 
+    def narrow(self, names: Iterable[str], bits_per_sec: int) -> Mend:
+        """As `Links.narrow`. Unlike other harms it is done at the sender, as by its own uplink."""
+        senders = list(names)
+        bucket = ("tbf", "rate", f"{bits_per_sec}bit", "burst", "32kb", "latency", "100ms")
+        self._shape(senders, ("replace", "dev", "eth0", "root", *bucket))
+        return lambda: self._shape(senders, ("delete", "dev", "eth0", "root"))
+
+    def _shape(self, names: Iterable[str], words: Iterable[str]) -> None:
+        """Runs `tc qdisc` with these words on the hosts."""
+        command = ("tc", "qdisc", *words)
+        with self._lock:
+            for name in self._present(name for name in names if name in self._hosts):
+                process = self._start(name, command)
+                _, errors = process.communicate()
+                if process.returncode and self._hosts[name].there:
+                    raise OSError(f"the link of {name}: {errors.strip()}")
+
     def close(self) -> None:
         """Ends all programs; the rules stay, where the namespaces do."""
         with self._lock:

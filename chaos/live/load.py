@@ -18,6 +18,7 @@ from taskq import AsyncClient, AsyncWorkerSession, ClaimedTask, TaskSpec
 from taskq.client.identifier import new_task_id
 from taskq.client.worker_session import completed
 from taskq.commands import QueryStatus
+from taskq.limits import MIB
 from taskq.results import TaskState
 
 QUEUES = ["chaos-a", "chaos-b", "chaos-c"]
@@ -29,6 +30,7 @@ HEARTBEAT_SECS = 1.0
 BACKOFF_SECS = 0.2
 # Ids that repeats, cancels and questions draw from: the newest.
 KNOWN_COUNT = 3_000
+LARGE_SIZE = 3 * MIB
 
 
 def payload_of(task_id: bytes) -> bytes:
@@ -92,6 +94,17 @@ class Load:
         fields = {name: getattr(spec, name) for name in TaskSpec.__slots__}
         request = client.submit(**fields, timeout=self._timeout())
         await self._recorder.run(client, "submit", _submitted(spec), request, _nothing)
+
+    async def submit_large(self) -> None:
+        """Submits a task of `LARGE_SIZE`, which the workers take like any other."""
+        task_id = new_task_id()
+        payload = self._random.randbytes(LARGE_SIZE)
+        spec = TaskSpec(
+            queue=QUEUES[0], payload=payload, priority=255, backoff=BACKOFF_SECS, task_id=task_id
+        )
+        client = self._clients[0]
+        request = client.submit_many([spec])
+        await self._recorder.batch(client, "submit", [_submitted(spec)], request, _nothing)
 
     async def _batches(self, client: AsyncClient) -> None:
         while await self._go_on():

@@ -24,10 +24,14 @@ WHOLE_SECS = 120.0
 
 @dataclass
 class Scene:
-    """What a nemesis has to do with: the cluster (with its ground) and chance from the seed."""
+    """What a nemesis has to do with: the cluster (with its ground) and chance from the seed.
+
+    `submit_large()` submits a task with a large payload, if the load has such tasks.
+    """
 
     cluster: LiveCluster
     chance: random.Random
+    submit_large: Callable[[], Awaitable[None]] | None = None
 
     async def whole(self) -> None:
         """Waits until the cluster has recovered. Raises NotWhole, NodeDied."""

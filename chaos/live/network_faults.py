@@ -1,4 +1,4 @@
-"""Harm to the ways between members: cut in all the shapes that a network finds, late, lossy.
+"""Harm to the ways between members: cut in all the shapes that a network finds, late, lossy, slow.
 
 Clients reach every member all the time, but for `isolated`.
 """
@@ -12,10 +12,23 @@ from functools import partial
 from itertools import pairwise, permutations
 
 from chaos.live.ground import CLIENTS, LINKS, Mend, Way
-from chaos.live.nemesis import ALL, FOLLOWER, LEADER, MAJORITY, MINORITY, Harm, Nemesis, Scene
+from chaos.live.nemesis import (
+    ALL,
+    FOLLOWER,
+    LEADER,
+    MAJORITY,
+    MINORITY,
+    Harm,
+    Missed,
+    Nemesis,
+    Scene,
+)
 
 # How long the flapping link is up, or down: shorter and longer than an election time-out.
 FLAP_SECS = (0.05, 1.2)
+# A leader needs over two seconds, more than any election time-out, to send a large payload to two
+# followers.
+SLOW_BITS_PER_SEC = 20_000_000
 
 
 @asynccontextmanager
@@ -76,6 +89,24 @@ async def flapping(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]:
     finally:
         over.set()
         await flaps
+
+
+@asynccontextmanager
+async def large_value_on_slow_link(scene: Scene, names: tuple[str, ...]) -> AsyncIterator[None]:
+    """A large task is submitted while the members send slowly. That must cause no election."""
+    if scene.submit_large is None:
+        raise Missed("this load has no large tasks")
+    term = await _term(scene)
+    async with harmed(partial(scene.cluster.ground.links.narrow, names, SLOW_BITS_PER_SEC)):
+        await scene.submit_large()
+        yield
+    assert await _term(scene) == term, "a large value on a slow link caused an election"
+
+
+async def _term(scene: Scene) -> int:
+    status = await scene.cluster.status(await scene.cluster.leader())
+    assert status is not None, "the leader does not answer"
+    return status.term
 
 
 # --- which ways -----------------------------------------------------------------------------------
@@ -154,8 +185,9 @@ HEAVY_LOSS = _worse("loss 20 %", _worsening(loss=0.2))
 DELAY_AND_LOSS = _worse(
     "delay 100 ± 50 ms, loss 5 %", _worsening(delay_secs=0.1, jitter_secs=0.05, loss=0.05)
 )
+LARGE_VALUE = _worse("large value on a slow link", large_value_on_slow_link)
 
 NETWORK_FAULTS = (
     *(PARTITION, SHATTER, ISOLATION, RING, DEAF, MUTE, FLAPPING),
-    *(DELAY, LOSS, HEAVY_LOSS, DELAY_AND_LOSS),
+    *(DELAY, LOSS, HEAVY_LOSS, DELAY_AND_LOSS, LARGE_VALUE),
 )

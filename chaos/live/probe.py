@@ -32,7 +32,7 @@ class Probe:
         interval_secs: float = INTERVAL_SECS,
     ) -> None:
         self._interval_secs = interval_secs
-        self._client = AsyncClient(url, timeout=timeout_secs, name="probe")
+        self.client = AsyncClient(url, timeout=timeout_secs, name="probe")
         self._recorder = recorder
         self._running: asyncio.Task[None] | None = None
         self._open: set[asyncio.Task[None]] = set()
@@ -51,7 +51,7 @@ class Probe:
         self._stopping = True
         await self._running
         await asyncio.gather(*self._open)
-        await self._client.close()
+        await self.client.close()
 
     @property
     def acks(self) -> list[float]:
@@ -106,7 +106,7 @@ class Probe:
             "crc": zlib.crc32(task_id),
             "delay_secs": 0.0,
         }
-        request = self._client.submit(QUEUE, task_id, priority=128, task_id=task_id)
+        request = self.client.submit(QUEUE, task_id, priority=128, task_id=task_id)
         await self._recorder.run(
-            self._client, "submit", args, request, lambda _: {}, self.calls.append
+            self.client, "submit", args, request, lambda _: {}, self.calls.append
         )

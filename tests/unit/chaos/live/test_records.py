@@ -75,6 +75,14 @@ def test_the_line_of_a_run(run: Run) -> None:
     assert (row["failed"], row["violations"], row["in_flight"]) == (1, 1, [3])
 
 
+def test_waiting_calls_are_timed_from_the_election(run: Run) -> None:
+    run.claimed = [9.9, 11.04, 19.9, 20.51]
+    run.read = [9.95, 12.04, 19.95, 21.01]
+    row = summary(run)
+    assert row["claim_resumed"] == {"p50": 0.75, "p99": 1.0, "max": 1.0}
+    assert row["result_resumed"] == {"p50": 1.5, "p99": 2.0, "max": 2.0}
+
+
 def test_a_run_without_elections(run: Run) -> None:
     run.elected = [1000.0]
     assert (summary(run)["elected"], summary(run)["found"]) == ({}, {})
