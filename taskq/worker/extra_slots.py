@@ -38,6 +38,8 @@ URGENT_SECS = 5.0
 URGENT_POLL_SECS = 0.01
 # After the cluster has refused, or a slot could not be made, the next attempt is this much later.
 RETRY_SECS = 60.0
+# The worker warns if all runs still wait so long after the last extra run for them.
+UNRESOLVED_SECS = 30.0
 # The least time between two equal warnings.
 WARNING_SECS = 60.0
 
@@ -48,6 +50,10 @@ _ADVICE = (
 _IN_USE = (
     "Every slot of the worker is taken by a task that waits, so the tasks that they wait for run in"
     f" extra slots, one at a time. {_ADVICE}"
+)
+_UNRESOLVED = (
+    "Every slot of the worker is still taken by a task that waits, and no task that they are known"
+    f" to need can start. Other tasks get no extra slot, such as the sender of a signal. {_ADVICE}"
 )
 _USED_UP = f"All {EXTRA_SLOTS_MAX} extra slots are taken by tasks that wait, too. {_ADVICE}"
 
@@ -86,6 +92,8 @@ class ExtraSlots:
         # What the previous poll has seen: the awaited tasks, and the task that they needed.
         self._awaited_before: set[bytes] = set()
         self._needed_before: bytes | None = None
+        # The tasks that were awaited when the last extra run started.
+        self._awaited_at_start: set[bytes] = set()
         # Lets the worker claim ahead again.
         self._resumption: asyncio.TimerHandle | None = None
         self._warned_at: dict[str, float] = {}
@@ -150,7 +158,9 @@ class ExtraSlots:
                 return
             needed = await self._confirmed_need(awaited)
             if needed is not None and await self._start(needed):
+                self._awaited_at_start = set(awaited)
                 return
+            self._warn_if_unresolved(awaited)
             if self._is_urgent:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(pause_secs):
@@ -210,6 +220,14 @@ class ExtraSlots:
         self._blocked.add_extra(tasks[0].token)
         self._take(tasks)
         return True
+
+    def _warn_if_unresolved(self, awaited: list[bytes]) -> None:
+        """Warns once if extra runs have not ended the waits. Those may need an unknown task."""
+        last_extra_at = self._urgent_until - URGENT_SECS
+        is_overdue = self._loop.time() - last_extra_at >= UNRESOLVED_SECS
+        if is_overdue and not self._awaited_at_start.isdisjoint(awaited):
+            self._awaited_at_start = set()
+            self._warn(_UNRESOLVED)
 
     def _warn(self, text: str) -> None:
         now = self._loop.time()

@@ -1,6 +1,7 @@
 """Tasks that wait for other tasks, in workers whose slots they have all taken."""
 
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -142,6 +143,39 @@ async def blocks(): return part.submit().result()
     assert lab.result("awaits") == 1
     with pytest.raises(taskq.TaskFailed, match=r"blocks waits for the result .* --concurrency"):
         lab.result("blocks")
+
+
+@pytest.mark.slow
+def test_a_wait_fails_with_advice_if_no_further_process_can_start(lab):
+    hook = '@app.on_process_start\ndef lock(): open("lock", "x").close()\n'
+    lab.write(jobs=JOBS + hook)
+    lab.work("jobs:app", "--concurrency=1")
+    with pytest.raises(taskq.TaskFailed, match="every slot of the worker is taken"):
+        lab.result("result", 1)
+    assert "An extra slot could not be made" in lab.log()
+
+
+@pytest.mark.slow
+def test_an_extra_process_exits_and_an_unresolved_wait_is_reported(lab):
+    sooner = """
+from taskq.worker import extra_slots
+from taskq.worker.executors import demand
+demand.IDLE_SECS = demand.IDLE_TIMES_START = extra_slots.UNRESOLVED_SECS = 0.5
+
+@app.workflow(name="listens")
+def listens():
+    open("pid", "w").write(str(os.getpid()))
+    booked.wait()
+
+@app.task(name="waits")
+def waits(): listens.submit().result()
+"""
+    lab.write(jobs=JOBS + sooner)
+    lab.work("jobs:app", "--concurrency=1", "--preload")
+    lab.submit("waits")
+    until(lambda: "no task that they are known to need" in lab.log())
+    process = Path("/proc", (lab.folder / "pid").read_text())
+    until(lambda: not process.exists())
 
 
 # --- the test broker ---

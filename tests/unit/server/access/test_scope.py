@@ -17,6 +17,7 @@ from taskq import commands
 from taskq.errors import Refusal
 from taskq.fields import file_of, kinds_of, record_in
 from taskq.machine.machine import SCOPE_RULES
+from taskq.messages.needed import ClaimById, FindNeededTask
 from taskq.registry import MESSAGES, By, Role, Sort
 from taskq.results import CancelReply, Claimed, Done, OutcomeReply, Submitted, TaskState
 from tests.unit.server.group import Group
@@ -164,6 +165,16 @@ OPEN = [
 @pytest.mark.parametrize("command", OPEN, ids=lambda command: type(command).__name__)
 def test_what_names_no_queue_is_answered(filled: Filled, command: Any) -> None:
     assert not isinstance(filled.ask(command), Refusal)
+
+
+def test_a_key_finds_and_claims_by_id_only_in_its_queues(filled: Filled) -> None:
+    ours = task_id(OUR_WAITING)
+    theirs = task_id(THEIR_WAITING)
+    assert filled.ask(FindNeededTask([theirs, ours], [OURS])).task_id == ours
+    assert filled.ask(FindNeededTask([theirs], [THEIRS])).code == "PERMISSION_DENIED"
+    assert filled.ask(ClaimById(OUR_WORKER, 3, 3, [THEIRS], theirs)).code == "PERMISSION_DENIED"
+    assert filled.ask(ClaimById(OUR_WORKER, 4, 4, [OURS], theirs)).tasks == []
+    assert len(filled.ask(ClaimById(OUR_WORKER, 5, 5, [OURS], ours)).tasks) == 1
 
 
 # --- queues by name -------------------------------------------------------------------------------
