@@ -40,6 +40,8 @@ FEATURES = {
     " tasks that keep their slots until they end; the catalogue of functions",
     5: "schedules and functions follow the workers that are running; a pause outlasts a deploy that"
     " deletes its schedule; workers learn of other apps that serve their tasks; declared undos;"
+    " generated keys of signals expire; a backlog of signals is handed on in portions; refused"
+    " sends wait; deadlocks of workflows are ended;"
     " repeated step names; a redrive retries all failed children; one size limit for results,"
     " steps, signals and values; large tasks and map values have retention budgets of their own",
 }
@@ -175,6 +177,14 @@ REPEATED_NAMES = 5
 STEP_RESERVE = 5
 # A redrive also retries the children whose errors the workflow has not got.
 SAFE_REDRIVES = 5
+# The generated keys of signals are known only for the repeat window after a restart.
+GENERATED_KEYS_EXPIRE = 5
+# The unread signals of a completed workflow move to the next one only as that reads them.
+BACKLOG_STAYS = 5
+# A workflow waits if the receiver of its signal cannot take it yet.
+SENDS_WAIT = 5
+# Of workflows that wait for each other without a timeout, the youngest fails.
+WORKFLOW_DEADLOCKS = 5
 # A worker whose runs all wait can claim the tasks that they need, out of turn.
 CLAIMS_BY_ID = 5
 # Steps, results of children, signals, answers and named values may have `result_size_max` bytes.

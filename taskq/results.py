@@ -345,6 +345,9 @@ class WaitCode(StrEnum):
 
 # Of the tasks that another one waits for, its cause names so many.
 TASKS_AHEAD_MAX = 3
+# The same for the tasks that wait for each other.
+CYCLE_COUNT_MAX = 8
+CycleIds = Annotated[list[str], ListOf(Text(36), CYCLE_COUNT_MAX)]
 
 
 class Cause(NamedTuple):
@@ -377,6 +380,9 @@ class Cause(NamedTuple):
         "ids of some tasks with `until_end` that it waits for",
     ] = []
     cancel_note: Annotated[Words, "for people: what defers the cancellation of a workflow"] = ""
+    cycle: Annotated[
+        CycleIds, "ids of some workflows and tasks that wait for each other; the first is its own"
+    ] = []
 
 
 class Explained(NamedTuple):

@@ -300,7 +300,8 @@ class WaitReason:
     has `used` open children. `deadlock`: a run waits for this task, which cannot end as long as the
     runs that hold it up go on waiting. `tasks_ahead` has the ids of up to three tasks with
     `until_end` that it waits for. `cancel_note` names the shielded work that defers the
-    cancellation of a workflow.
+    cancellation of a workflow. `cycle` has the ids of up to eight workflows and tasks that wait for
+    each other, if this task is one of them.
     """
 
     code: str
@@ -327,6 +328,7 @@ class WaitReason:
     deadlock: bool = False
     tasks_ahead: tuple[str, ...] = ()
     cancel_note: str = ""
+    cycle: tuple[str, ...] = ()
 
 
 def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
@@ -339,6 +341,7 @@ def wait_reason(cause: Cause, wall_ms: int) -> WaitReason | None:
         text=waiting_text(cause, wall_ms),
         words=waiting_words(cause),
         tasks_ahead=tuple(cause.tasks_ahead),
+        cycle=tuple(cause.cycle),
         since=datetime_of(cause.since_wall_ms),
         until=datetime_of(cause.until_wall_ms),
     )

@@ -18,6 +18,7 @@ from taskq.results import (
     STATE,
     U63,
     Count,
+    CycleIds,
     Data,
     Done,
     DurationMs,
@@ -90,6 +91,8 @@ DIGEST_SIZE: Final = 4
 REPEATS_NOTE: Final = "(repeated names)"  # the workflow has repeated the name of a step
 RESERVE_NOTE: Final = "(reserve)"  # its steps have filled their space
 SWALLOWED_NOTE: Final = "(cancellation swallowed)"  # it has caught its cancellation, and continued
+# Follows the name of a refused send in the note that the workflow did not catch its error.
+UNCAUGHT_SUFFIX: Final = "/(uncaught)"
 # A worker tells a run by it that its task has steps. The value is the cluster's id, for the cache.
 RESUMED_HEADER = "taskq-resumed"
 
@@ -153,6 +156,8 @@ class StepKind(StrEnum):
     CLOSE = "(close)"
     # From level 5 on: no step, but the digests of the arguments of a command's other steps.
     DIGESTS = "(digests)"
+    # From level 5 on, in a `Wait`: no step, but what the task waits for (`awaited.py`).
+    AWAITED = "(awaited)"
 
 
 class StepOutcome(StrEnum):
@@ -330,6 +335,9 @@ class StepPage(NamedTuple):
     fatal_error: Annotated[
         Words, "in LoadSteps, the error that would have killed the task, had it no undos pending"
     ] = ""
+    fatal_cycle: Annotated[
+        CycleIds, "in LoadSteps, the deadlock for which the task must fail if it cannot continue"
+    ] = []
     result_size_max: Annotated[
         Count, "in LoadSteps, most bytes of a step's or signal's value; 0: the node is older"
     ] = 0
@@ -413,6 +421,11 @@ class Wait(NamedTuple):
     wake it. If it has an `error`, that is recorded as a failed attempt, which uses no retry.
     Nor is a result of the kind `(passed)`. Its value, 8 bytes in big-endian order, is the `passed`
     that LoadSteps tells until a restart or a redrive from a step.
+
+    From feature level 5 on, a result of the kind `(awaited)` is not stored either. It lists all
+    that can let the task continue, one line each: `c` and the name of a child, `g` and that of a
+    gather, `a` and that of an ask's timer, `o` for any open child, or `t` for a timer. Only tasks
+    that have sent it can be found in a deadlock.
     """
 
     task_id: TaskId
@@ -447,7 +460,8 @@ class Signal(NamedTuple):
     many as it may with `QUEUE_FULL`.
 
     The same name and key count once. If a restart has dropped the signal, that holds for the repeat
-    window, and from feature level 4 on until 10,000 later signals have been dropped."""
+    window, and from feature level 4 on until 10,000 later signals have been dropped. From level 5
+    on, a key that taskq has generated counts that long only if its signal was repeated."""
 
     task_id: TaskId
     name: SignalName

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from taskq.limits import UNKNOWN_RELEASES_MAX
-from taskq.results import Cause, WaitCode
+from taskq.results import CYCLE_COUNT_MAX, Cause, WaitCode
 from taskq.text.duration import duration_text
 
 _DISK_FULL = (
@@ -52,9 +52,17 @@ def waiting_text(cause: Cause, now_wall_ms: int) -> str:
     text = _sentence(cause, now_wall_ms)
     if cause.deadlock:
         text += _DEADLOCK
+    if cause.cycle:
+        text += f" It is in a deadlock: {cycle_words(cause.cycle)}."
     if cause.cancel_note:
         text += f" {cause.cancel_note}"
     return text
+
+
+def cycle_words(task_ids: list[str]) -> str:
+    """Names the tasks that wait for each other."""
+    others = " and perhaps others" if len(task_ids) in (1, CYCLE_COUNT_MAX) else ""
+    return f"the tasks {', '.join(task_ids)}{others} wait for each other"
 
 
 def _sentence(cause: Cause, now_wall_ms: int) -> str:

@@ -194,6 +194,8 @@ class StepHooks(NamedTuple):
     is_workflow: Callable[[State, Task], bool]
     # Whether a task has not begun its steps, and no other workflow needs it.
     can_wait: Callable[[State, Task], bool]
+    # For those of these tasks that are in a cycle of waits, the members that a key may see.
+    cycles: Callable[[State, list[Task], KeyScope | None], dict[bytes, list[str]]]
 
 
 class OutputStatus(NamedTuple):

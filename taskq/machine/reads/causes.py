@@ -81,6 +81,10 @@ def causes_of(
     look.count_ahead(ready, ahead_max)
     stuck = state.flow.deadlocked(state, list(filter(None, tasks)))
     causes = [NOTHING if task is None else _of_task(look, task) for task in tasks]
+    cycles = state.steps.cycles(state, list(filter(None, tasks)), scope)
+    for index, task in enumerate(tasks):
+        if task is not None and task.id in cycles:
+            causes[index] = causes[index]._replace(cycle=cycles[task.id])
     return [
         cause._replace(deadlock=True) if task is not None and task.id in stuck else cause
         for task, cause in zip(tasks, causes, strict=True)

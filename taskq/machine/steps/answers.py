@@ -109,6 +109,8 @@ def _own_answer(
     memory, task = state.memory(Workflows), state.tasks.load(task_id)
     if task is not None and not covers(scope, task.queue):
         return no_task(task_id)
+    if task is None and _awaits_handing_on(state, task_id, name, scope):
+        return Answer(task_id)
     head = None if task is None else memory.read_head(task_id)
     if task and head and (number := memory.position_at(name_key(task_id, name, SIGNAL))):
         if found := memory.find(task_id, name_key(task_id, answer_name(name, number))):
@@ -122,6 +124,25 @@ def _own_answer(
     if task is None:
         return no_task(task_id)
     return refuse(ErrorCode.NOT_FOUND, f'task {shown(task_id)} has no signal "{name}"')
+
+
+def _awaits_handing_on(state: State, task_id: bytes, name: str, scope: KeyScope | None) -> bool:
+    """Whether a deleted task still has this signal for the next workflow of its unique key."""
+    memory = state.memory(Workflows)
+    head = memory.read_head(task_id)
+    if head is None or not head.handing_key:
+        return False
+    queue = head.handing_key.partition(b"\0")[0].decode()
+    found = memory.find(task_id, name_key(task_id, name, SIGNAL))
+    return covers(scope, queue) and found is not None and bool(found[1].start)
+
+
+def awaited_receiver(state: State, timer: StoredStep) -> bytes:
+    """Returns the workflow that has to answer the ask with this open timer; empty if not known."""
+    if not timer.receiver:
+        return b""
+    head = state.memory(Workflows).read_head(timer.receiver)
+    return b"" if head is None else head.stores_for or head.id
 
 
 def is_final(state: State, answer: Answer, asker_id: bytes) -> bool:

@@ -4,7 +4,7 @@
     replace stops the descendants of a child whose work a redrive does anew
     mark    tells dead children that their parent has run its undos
     drop    deletes steps for a restart or a redrive; the task is suspended meanwhile
-    hand on moves the unread signals of an ended task to the next one of its key (`mailbox.py`)
+    hand on moves the unread signals of an ended task to the next one of its key (`handing_on.py`)
     search  when a task has ended, marks the signals that it has read below feature level 4, and
             tells the workflows that wait for its answers
     erase   deletes the steps of a task that is gone; its id stays known meanwhile
@@ -24,7 +24,7 @@ from taskq.limits import KIB
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.cancel import cancel
-from taskq.machine.steps import answers, mailbox, signals, undo_log
+from taskq.machine.steps import answers, handing_on, mailbox, signals, undo_log
 from taskq.machine.steps.children import note_replaced
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
@@ -60,10 +60,10 @@ def do_chores(state: State) -> None:
     memory, unfinished = state.memory(Workflows), []
     while memory.work_left > 0 and memory.chores.next() <= state.elapsed:
         head = _head_of(state, memory.chores.take(state.elapsed, 1)[0].rest)
-        if mailbox.awaits_its_turn(state, head):
+        if handing_on.awaits_its_turn(state, head):
             unfinished.append(head.id)
             continue
-        chores = _sweep, _replace, _mark_children, _drop, _hand_on, _search
+        chores = _sweep, _replace, _mark_children, _drop, handing_on.hand_on, _hand_on, _search
         if not all(chore(state, head) for chore in chores):
             unfinished.append(head.id)
             break
@@ -185,7 +185,7 @@ def _drop(state: State, head: StepsHead) -> bool:
             is_front = False
             continue
         if is_signal:
-            signals.remember(state, head, step.name)
+            signals.remember(state, head, step.name, expires=step.key_expires)
             answers.note_outcome(state, head.id, step)
             _note_read(head, step)
         elif head.read_signals is None:
@@ -230,8 +230,9 @@ def _take_back_signals(state: State, head: StepsHead) -> bool:
 
 
 def _hand_on(state: State, head: StepsHead) -> bool:
-    """Returns whether nothing is left to do."""
-    if not head.hands_on:
+    """Hands all signals on, if the task has ended below feature level 5. Returns whether nothing is
+    left to do."""
+    if not head.hands_on or head.handing_key:
         return True
     head.kept_to = 0  # it must see all signals
     for _, step in _next_steps(state.memory(Workflows), head):
@@ -248,7 +249,7 @@ def count_unread(state: State, head: StepsHead) -> None:
     """A task with signals has ended. Counts those that it has not read: at once, unless it must be
     searched and this entry has no time for that."""
     if head.reads == KNOWN and not head.has_askers:
-        state.step_counts.unread_signals += head.signal_count - head.read_count
+        state.step_counts.unread_signals += _left_unread(head)
         return
     head.reads, head.cursor = SEARCHING, 0
     if not _search(state, head):
@@ -270,8 +271,13 @@ def _search(state: State, head: StepsHead) -> bool:
     head.reads = KNOWN
     if head.phase != OPEN:  # else it was redriven meanwhile
         head.has_askers &= head.phase == DEAD_LETTER  # they may wait for its redrive
-        state.step_counts.unread_signals += head.signal_count - head.read_count
+        state.step_counts.unread_signals += _left_unread(head)
     return True
+
+
+def _left_unread(head: StepsHead) -> int:
+    count = head.signal_count - head.read_count
+    return count - head.start_count if head.handing_key else count
 
 
 def _note_read(head: StepsHead, signal: StoredStep) -> None:

@@ -15,6 +15,8 @@ from taskq.machine.rules.cancel import BY_FORCE_REASON
 from taskq.machine.rules.dead_letter import revive
 from taskq.machine.steps import (
     answers,
+    backlog,
+    deadlocks,
     deferral,
     mailbox,
     needed,
@@ -72,13 +74,14 @@ def _next_due(state: State) -> tuple[int, int]:
         return _NOTHING_DUE
     memory = state.memory(Workflows)
     elapsed = min(memory.timers[BY_ELAPSED].next(), memory.chores.next(), memory.erasures.next())
-    return min(elapsed, memory.looks.next()), memory.timers[BY_WALL].next()
+    return min(elapsed, memory.looks.next(), memory.checks.next()), memory.timers[BY_WALL].next()
 
 
 def _advance(state: State, limit: int) -> int:
     """Takes about three quarters of an entry's deadlines at most: other tasks are due, too."""
     count = waking.fire_timers(state, (limit + 1) // 2)
     count += look_for_room(state, (limit + 3) // 4)
+    count += deadlocks.check_waits(state, (limit + 3) // 4)
     do_chores(state)
     erase(state)
     return min(count, limit)
@@ -171,6 +174,8 @@ def _ended(state: State, task: Task, result: bytes | None) -> None:
     else:
         task.steps &= ~OWES_UNDOS
         _close_mailbox(state, task, head)
+    backlog.request_all(state, head)  # unless it was handed on
+    deadlocks.forget_wait(state, head)
     if task.state == CANCELLED:
         memory.add_sweep(state, head, BY_FORCE if task.reason == BY_FORCE_REASON else ALL)
     elif task.state == DEAD and head.marked_by == task.token > 0:
@@ -184,7 +189,7 @@ def _close_mailbox(state: State, task: Task, head: records.StepsHead) -> None:
     mailbox.note_end(state, task, head)
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         task.steps |= ENDED_WITH_SIGNALS
-        if not head.hands_on:
+        if head.handing_key or not head.hands_on:
             count_unread(state, head)
 
 
@@ -221,6 +226,8 @@ def _removed(state: State, task: Task, known_until: int) -> None:
     head = memory.head_of(state, task)
     memory.set_phase(state, head, ERASED)
     state.tasks.forgotten_ids.add(task.id, max(known_until, state.elapsed), b"")
+    if head.handing_key:
+        backlog.vacate(state, head)
     if not head.has_chore:
         memory.erasures.add(state.elapsed, head.id)
 
@@ -317,7 +324,7 @@ STEPS = Feature(
     settle=_settle,
     families=(
         *(records.HEAD, records.STEP, records.CHORE, records.ERASURE, keys.STEP_COUNTS),
-        *(*records.TIMERS.values(), records.ROOM, records.LOOK),
+        *(*records.TIMERS.values(), records.ROOM, records.LOOK, records.CHECK),
     ),
     tally=StepTally,
     redrive=_why_no_redrive,
@@ -339,5 +346,6 @@ STEPS = Feature(
         run_now=waking.end_backoff,
         is_workflow=_is_workflow,
         can_wait=_can_wait,
+        cycles=deadlocks.cycles_of,
     ),
 )

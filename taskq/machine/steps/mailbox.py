@@ -11,7 +11,8 @@
 Such a signal moves if it would otherwise never be read. A holder that restarts may never end, so it
 takes the signals of its successor. One that completes or is replaced hands its unread ones on,
 as if they had been sent a moment later. If their receiver ends before it has got them all, its own
-are older, and go first. Each move leaves a receipt, by which askers follow.
+are older, and go first. Each move leaves a receipt, by which askers follow. Most of a
+long backlog moves only when it is needed (`backlog.py`).
 `chaos/models/mailbox.py` shows what goes wrong without each of these rules.
 """
 
@@ -31,7 +32,7 @@ from taskq.machine.reads.queries import is_stopping
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.outcome import stale
-from taskq.machine.steps import answers, waking
+from taskq.machine.steps import answers, backlog, waking
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.questions import find_key
 from taskq.machine.steps.records import (
@@ -42,7 +43,7 @@ from taskq.machine.steps.records import (
     name_key,
 )
 from taskq.machine.steps.runs import put_steps
-from taskq.machine.steps.signals import awaits_redrive, is_closed
+from taskq.machine.steps.signals import awaits_redrive, is_closed, keep_key
 from taskq.machine.store.task import BEGUN, COMPLETED, DEAD, Draft, Task, no_task, shown
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
@@ -53,7 +54,6 @@ from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 _HANDING: Final = ""
 # A move costs as much as looking at so many steps.
 _MOVE_WORK: Final = 7
-_RETRY_AFTER_MS: Final = 10
 
 
 def deliver(
@@ -76,7 +76,8 @@ def deliver(
         return refusal
     key, name = key_in(queue, unique), signal.name + SEPARATOR + signal.key
     if earlier := _earlier_receiver(state, key, name):
-        return Signalled(earlier, known=True)
+        keep_key(state, earlier, name)
+        return Signalled(_reader_of(state, queue, name, earlier), known=True)
     receiver = asked_before or _why_not_yet(state, key) or _addressee(state, command)
     if isinstance(receiver, Refusal):
         return receiver
@@ -84,9 +85,24 @@ def deliver(
     reply = waking.signal(
         state, signal._replace(task_id=receiver), asked=bool(command.ask), start=start
     )
-    if isinstance(reply, Signalled):
-        _keep_receiver(state, key, name, receiver)
-    return reply
+    if isinstance(reply, Refusal):
+        return reply
+    _keep_receiver(state, key, name, reply.task_id)
+    return reply._replace(task_id=_reader_of(state, queue, name, reply.task_id))
+
+
+def _reader_of(state: State, queue: str, name: str, task_id: bytes) -> bytes:
+    """Returns the task that the sender is told of. If the signal is in a backlog, that is the
+    workflow which will read it, and a receipt leads from there to the signal."""
+    memory = state.memory(Workflows)
+    head = memory.read_head(task_id)
+    if head is None or not head.stores_for:
+        return task_id
+    found = memory.find(task_id, name_key(task_id, name, SIGNAL))
+    if found is None or not found[1].start:
+        return task_id
+    answers.keep_receipt(state, head.stores_for, name, queue, task_id)
+    return head.stores_for
 
 
 def address_of(command: Deliver | DeliverFromRun) -> tuple[str, str]:
@@ -98,9 +114,9 @@ def address_of(command: Deliver | DeliverFromRun) -> tuple[str, str]:
 
 
 def _why_not_yet(state: State, key: bytes) -> Refusal | None:
-    if _handing(state, answers.find_receipt(state, key, _HANDING)):
+    if handing_tasks(state, key):
         text = "earlier signals are being handed on to the next task of this unique key"
-        return refuse(ErrorCode.TOO_MANY_REQUESTS, text, _RETRY_AFTER_MS)
+        return refuse(ErrorCode.TOO_MANY_REQUESTS, text, waking.HANDING_RETRY_AFTER_MS)
     return None
 
 
@@ -197,8 +213,14 @@ def _still_counts(state: State, task_id: bytes, name: str, since_ms: int) -> boo
     has_ended = task.state >= COMPLETED and task.state != DEAD
     if has_ended and state.window_end(task.ended_ms) <= state.elapsed:
         found = state.memory(Workflows).find(task_id, name_key(task_id, name, SIGNAL))
-        return found is not None and found[1].asked
+        return found is not None and (found[1].asked or _is_leaving(state, task_id, found[1]))
     return _knows(state, task_id, name)
+
+
+def _is_leaving(state: State, task_id: bytes, signal: StoredStep) -> bool:
+    """Whether a signal of an ended task waits to be handed on."""
+    head = state.memory(Workflows).read_head(task_id)
+    return bool(signal.start and head is not None and head.handing_key)
 
 
 def keep_longer(state: State, digest: bytes) -> bool:
@@ -233,7 +255,9 @@ def deliver_from_run(state: State, command: DeliverFromRun) -> Signalled | Refus
         _note_receiver(state, asker, before if isinstance(reply, Refusal) else reply.task_id)
     if isinstance(reply, Refusal):
         # The signal was delivered, and its outcome is no longer known. So the ask times out again.
-        return Signalled(before, known=True) if before and not command.task_id else reply
+        if before and not command.task_id:
+            return Signalled(before, known=True)
+        return waking.with_redrive_hint(state, reply, command.sender, command.task_id or b"")
     waking.admit_receiver(state, state.leases.task_of(lease), reply.task_id)
     name = command.name + SEPARATOR + command.key
     return (_note_asker(state, reply.task_id, name, asker) if asker else None) or reply
@@ -249,9 +273,14 @@ def _unanswered_receiver(state: State, sender: bytes, timer: Timer) -> bytes:
 
 def _note_receiver(state: State, asker: list[Any], receiver: bytes) -> None:
     """Until the timer of an ask has an answer, its `child_name` is free for the receiver's id."""
-    memory, timer = state.memory(Workflows), answers.open_ask(state, asker)
+    _change_timer(state, asker, child_name=receiver.hex())
+
+
+def _change_timer(state: State, asker: list[Any], **fields: Any) -> None:
+    memory = state.memory(Workflows)
+    timer = answers.open_ask(state, asker)
     if timer is not None and (head := memory.find_head(state, asker[0])):
-        memory.change(state, head, timer, child_name=receiver.hex())
+        memory.change(state, head, timer, **fields)
 
 
 def _add_asker(state: State, command: DeliverFromRun, timer: Timer) -> list[Any] | Refusal:
@@ -307,6 +336,8 @@ def _set_askers(state: State, task_id: bytes, name: str, askers: list[Any]) -> N
     if askers and found and (head := memory.find_head(state, task_id)):
         head.has_askers = True
         memory.change(state, head, found[1], askers=askers)
+        for asker in askers if state.runs(levels.WORKFLOW_DEADLOCKS) else ():
+            _change_timer(state, asker, receiver=task_id)
 
 
 # --- moving signals -------------------------------------------------------------------------------
@@ -345,7 +376,7 @@ def note_end(state: State, task: Task, head: StepsHead) -> None:
         answers.keep_receipt(state, key, answers.DIED, task.id, state.elapsed)
     elif answers.find_receipt(state, key, answers.DIED):
         answers.keep_receipt(state, key, answers.DIED)
-    if head.start_count and (task.state == COMPLETED or was_displaced(task)):
+    if (head.start_count or head.backlog) and (task.state == COMPLETED or was_displaced(task)):
         _begin_handing_on(state, key, task, head)
 
 
@@ -356,11 +387,29 @@ def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> 
     first = memory.step_at(head.id, 1) if task.state == COMPLETED and not hold else None
     if first and first.start and NewTask(*unpack(first.start)).id == head.id:
         memory.change(state, head, first, start=b"")
-    if head.start_count and not (hold and hold.kept_until):
+    if hold and hold.kept_until:
+        return
+    task_ids = backlog.release(state, head)
+    if head.start_count:
         head.hands_on = True
-        earlier = _handing(state, answers.find_receipt(state, key, _HANDING))
-        answers.keep_receipt(state, key, _HANDING, [*earlier, head.id])
+        if state.runs(levels.BACKLOG_STAYS):
+            head.handing_key = key
+        task_ids.append(head.id)
         memory.add_chore(state, head)
+    if task_ids:
+        set_handing_tasks(state, key, [*handing_tasks(state, key), *task_ids])
+        backlog.resume(state, task_ids[-1])
+
+
+def handing_tasks(state: State, key: bytes) -> list[bytes]:
+    """Returns the tasks that hand on signals of a unique key, and are no workflow's backlog. The
+    last one has the oldest signals."""
+    return _handing(state, answers.find_receipt(state, key, _HANDING))
+
+
+def set_handing_tasks(state: State, key: bytes, task_ids: list[bytes]) -> None:
+    """Stores that list."""
+    answers.keep_receipt(state, key, _HANDING, task_ids)
 
 
 def _handing(state: State, receipt: list[Any]) -> list[bytes]:
@@ -374,15 +423,15 @@ def awaits_its_turn(state: State, head: StepsHead) -> bool:
     task = state.tasks.load(head.id) if head.hands_on else None
     if task is None or task.terms is None:
         return False
-    receipt = answers.find_receipt(state, key_in(task.queue, task.terms.unique), _HANDING)
-    return head.id in _handing(state, receipt)[:-1]
+    return head.id in handing_tasks(state, key_in(task.queue, task.terms.unique))[:-1]
 
 
-def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:
+def hand_on(state: State, head: StepsHead, signal: StoredStep) -> bool:
     """Sends a signal of an ended task anew. The next task takes the room of that one. If it has
-    died meanwhile, it gets the signal for its redrive. A refused signal stays where it is."""
+    died meanwhile, it gets the signal for its redrive. A refused signal stays where it is.
+    Returns whether it has moved."""
     new, name = NewTask(*unpack(signal.start)), signal.name.partition(SEPARATOR)[0]
-    receiver = _receiver(state, new, name, needs_room=False)
+    receiver = head.stores_for or _receiver(state, new, name, needs_room=False)
     if isinstance(receiver, Refusal) and receiver.code == ErrorCode.WRONG_STATE:
         dead = answers.dead_holder(state, key_in(new.queue, new.terms["unique"]))
         receiver = receiver if dead is None else dead.id
@@ -393,15 +442,18 @@ def hand_on(state: State, head: StepsHead, signal: StoredStep) -> None:
     ):
         state.memory(Workflows).change(state, head, signal, start=b"")
         answers.note_outcome(state, head.id, signal)
+        return False
+    return True
 
 
 def _move(state: State, origin: StepsHead, signal: StoredStep, receiver: bytes) -> bool:
     """Returns whether the receiver has taken the signal."""
     name, _, key = signal.name.partition(SEPARATOR)
     again = Signal(receiver, name, key, signal.value or b"")
-    reply = waking.signal(state, again, asked=signal.asked, start=signal.start, is_moved=True)
+    reply = waking.signal(state, again, asked=signal.asked, start=signal.start, moved=signal)
     if isinstance(reply, Refusal):
         return False
+    receiver = reply.task_id
     memory, new = state.memory(Workflows), NewTask(*unpack(signal.start))
     memory.work_left -= _MOVE_WORK
     memory.remove(state, origin, signal.made, signal)

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from taskq import levels
 from taskq.limits import ADVANCE_LIMIT
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
@@ -13,6 +14,7 @@ from taskq.machine.records.due import DueIndex
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.steps.records import (
+    CHECK,
     CHORE,
     ERASURE,
     HEAD,
@@ -33,13 +35,15 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.store.counters import StepCounts
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, HAS_STEPS, Task
-from taskq.messages.steps import is_turn_note
+from taskq.messages.steps import READ_NAME_COUNT_MAX, SEPARATOR, is_turn_note
 from taskq.messages.undos import serial_of
 
 # Steps that are read at once.
 READ_COUNT = 128
 # Steps that one entry looks at to cancel, drop or delete them.
 WORK_MAX = ADVANCE_LIMIT
+# Later indices of deadlines are in the record of the counts only once they have been used.
+_LEVEL_3_INDEX_COUNT = 4
 
 
 class ChildEnd(NamedTuple):
@@ -59,11 +63,11 @@ class Workflows:
 
     def __init__(self, view: View) -> None:
         self.view = view
-        lows = [*StepCounts(view.get(keys.STEP_COUNTS)).lows, 0][:5]
-        families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE, LOOK)
+        lows = [*StepCounts(view.get(keys.STEP_COUNTS)).lows, 0, 0][:6]
+        families = (TIMERS[BY_ELAPSED], TIMERS[BY_WALL], CHORE, ERASURE, LOOK, CHECK)
         self._indices = [DueIndex(view, *one) for one in zip(families, lows, strict=True)]
         self.timers = {BY_ELAPSED: self._indices[0], BY_WALL: self._indices[1]}
-        self.chores, self.erasures, self.looks = self._indices[2:]
+        self.chores, self.erasures, self.looks, self.checks = self._indices[2:]
         # Keys of the names of workflows that were seen since the start.
         self.names: set[bytes] = set()
         # Of the present entry.
@@ -124,9 +128,10 @@ class Workflows:
             write(HEAD + head.id, head.encode())
         self._heads.clear()
         self.has_new_chores, self.work_left = False, WORK_MAX
-        state.step_counts.lows = [
-            index.low for index in self._indices[: 5 if self.looks.low else 4]
-        ]
+        lows = [index.low for index in self._indices]
+        while len(lows) > _LEVEL_3_INDEX_COUNT and not lows[-1]:
+            lows.pop()
+        state.step_counts.lows = lows
         state.step_counts.save(self.view)
 
     # --- steps ---
@@ -170,7 +175,7 @@ class Workflows:
         elif not step.outcome and step.child_id is not None:
             view.create(child_key(head.id, step.child_id), position)
             head.open_children += 1
-        _count_step(state.step_counts, head, step, 1)
+        _count_step(state, head, step, 1)
 
     def resolve(
         self, state: State, head: StepsHead, step: StoredStep, resolved: StoredStep
@@ -189,8 +194,8 @@ class Workflows:
     def change(self, state: State, head: StepsHead, step: StoredStep, **fields: Any) -> None:
         """Changes fields that no run reads, of a signal or an open timer."""
         changed = step._replace(**fields)
-        _count_step(state.step_counts, head, step, -1)
-        _count_step(state.step_counts, head, changed, 1)
+        _count_step(state, head, step, -1)
+        _count_step(state, head, changed, 1)
         self.view.put(step_key(head.id, step.made), encode_step(changed))
 
     def remove(self, state: State, head: StepsHead, position: int, step: StoredStep) -> None:
@@ -202,7 +207,7 @@ class Workflows:
         if not step.outcome and step.kind == TIMER:
             self.timers[step.due_clock].remove(step.due_ms, timer_rest(head.id, step))
         self._close_child(head, step)
-        _count_step(state.step_counts, head, step, -1)
+        _count_step(state, head, step, -1)
         if head.turn_note_count and is_turn_note(step.kind, step.name):
             head.turn_note_count -= 1
         if head.undo_entry_count and (serial := serial_of(step.kind, step.name)):
@@ -241,7 +246,7 @@ class Workflows:
             self.add_chore(state, head)
 
 
-def _count_step(counts: StepCounts, head: StepsHead, step: StoredStep, sign: int) -> None:
+def _count_step(state: State, head: StepsHead, step: StoredStep, sign: int) -> None:
     size = sign * size_of(step)
     head.count += sign
     head.size += size
@@ -249,4 +254,17 @@ def _count_step(counts: StepCounts, head: StepsHead, step: StoredStep, sign: int
         head.signal_count += sign
         head.signal_size += size
         head.start_count += sign * bool(step.start)
-    counts.add_size(head.phase, size)
+        if step.start and state.runs(levels.BACKLOG_STAYS):
+            _count_start(head, step.name.partition(SEPARATOR)[0], sign, size)
+    state.step_counts.add_size(head.phase, size)
+
+
+def _count_start(head: StepsHead, name: str, sign: int, size: int) -> None:
+    """No count is ever too high, although some signals are not counted when they arrive."""
+    counts = head.start_counts
+    if name not in counts and (sign < 0 or len(counts) == READ_NAME_COUNT_MAX):
+        return
+    counts[name] = counts.get(name, 0) + sign
+    if not counts[name]:
+        del counts[name]
+    head.start_size = max(head.start_size + size, 0) if counts else 0

@@ -9,6 +9,7 @@ asks for a task that its runs need, and claims that task by its id.
     ready, in a lane or limit           the tasks that go first, or that keep the slots
     a suspended workflow                its open children, and the workflows that it has asked
     the successor of a unique key       the holder of that key
+    an ended task with a backlog        the workflow that will read those signals
     running                             nothing: its own worker looks after its waits
 """
 
@@ -30,6 +31,7 @@ from taskq.machine.records.record import unpack
 from taskq.machine.records.view import pairs_of
 from taskq.machine.rules.claim import Granted, begin_claim, end_claim, grant, lease_ms_in
 from taskq.machine.rules.ending import expire
+from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import STEP, TIMER, StoredStep, child_key
 from taskq.machine.store.leases import Claim
 from taskq.machine.store.task import COMPLETED, READY, SUSPENDED, Task
@@ -177,5 +179,9 @@ def _dependencies(state: State, task: Task) -> Iterator[bytes]:
         prefix = child_key(task.id, b"")
         for key, _ in pairs_of(state.view, prefix, None, _CHILDREN_AT_ONCE):
             yield key[len(prefix) :]
+    elif task.state >= COMPLETED:
+        head = state.memory(Workflows).read_head(task.id)
+        if head is not None and head.stores_for:
+            yield head.stores_for
     elif holder := holder_before(state, task):
         yield holder

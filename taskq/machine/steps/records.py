@@ -1,4 +1,4 @@
-"""The records of steps. A start reads only `X`, and the first deadlines of C, D, V, W and 1.
+"""The records of steps. A start reads only `X`, and the first deadlines of C, D, V, W, 1 and 2.
 
 H <id>                     head of a task's steps
 H <id> n <name>            position of a step       H <id> s <name/key>   position of a signal
@@ -13,6 +13,7 @@ X                          counts (`StepCounts`)
 X <queue> 00 <name>        a name of workflows, and the bytes of its open ones
 0 <bound>                  a line of parents that wait for room    1 <due 8> <bound>   its next look
 0 <bound> <since 8> <id>   a parent in that line
+2 <due 8> <id>             the next check whether a suspended workflow is in a deadlock
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ CHORE: Final = b"C"
 ERASURE: Final = b"D"
 ROOM: Final = b"0"
 LOOK: Final = b"1"
+CHECK: Final = b"2"
 TIMERS: Final = {BY_ELAPSED: b"V", BY_WALL: b"W"}
 
 CHILD: Final[str] = StepKind.CHILD.value
@@ -91,6 +93,8 @@ class StoredStep(NamedTuple):
     askers: Any = ()  # the timers that wait for its answer: task id, origin and position of each
     # From feature level 5 on.
     digest: int = 0  # see `Step.digest`
+    key_expires: bool = False  # of a signal: its key was generated, and has not been repeated
+    receiver: bytes = b""  # of the open timer of an ask: the task that has its signal now
 
 
 _LEVEL_3_FIELD_COUNT: Final[int] = StoredStep._fields.index("asked")
@@ -99,7 +103,7 @@ _LEVEL_4_FIELD_COUNT: Final[int] = StoredStep._fields.index("digest")
 
 def encode_step(step: StoredStep) -> bytes:
     """The record. It has the bytes of the lowest feature level that has all its fields."""
-    if step.digest:
+    if step.digest or step.key_expires or step.receiver:
         return pack(*step)
     if step.asked or step.start or step.askers:
         return pack(*step[:_LEVEL_4_FIELD_COUNT])
@@ -187,6 +191,29 @@ class StepsHead:
         self.marks_children = False
         # How many of its deaths no longer fit into `fatal_runs`.
         self.forgotten_deaths = 0
+        # By name, how many signals have a `start`. Those from before level 5 may be missing, and
+        # so may further names if there are very many. The counts then add up to less.
+        self.start_counts: dict[str, int] = {}
+        # The bytes of the signals in `start_counts`.
+        self.start_size = 0
+        # The unique key whose signals it hands on; empty if that began below feature level 5.
+        self.handing_key = b""
+        # The position up to which it has handed them on.
+        self.handed_to = 0
+        # The workflow whose backlog they are (`backlog.py`); empty if there is none yet.
+        self.stores_for = b""
+        # The tasks that store its own backlog. The last one has the oldest signals.
+        self.backlog: list[bytes] = []
+        # How many unread signals of each name it is to get from there.
+        self.backlog_wanted = 0
+        # What it has awaited since its last `Wait` (`taskq/messages/awaited.py`); empty if unknown.
+        self.awaited = b""
+        # `ended` at that wait.
+        self.ended_at_wait = 0
+        # The cluster time of its next check for a deadlock; 0 if there is none.
+        self.check_due = 0
+        # Whether it was woken to fail, because it is the youngest in a deadlock.
+        self.is_deadlock_victim = False
 
     @property
     def life(self) -> int:
@@ -210,6 +237,9 @@ class StepsHead:
         latest += [self.has_mailbox, self.has_restarted]
         level_5: list[Any] = [self.turn_note_count, self.undo_entry_count]
         level_5 += [self.marks_children, self.forgotten_deaths]
+        level_5 += [self.start_counts, self.start_size, self.handing_key, self.handed_to]
+        level_5 += [self.stores_for, self.backlog, self.backlog_wanted]
+        level_5 += [self.awaited, self.ended_at_wait, self.check_due, self.is_deadlock_victim]
         if any(level_5):
             latest += level_5
         if self.reads or self.read_count or self.key_high or any(latest):
@@ -257,6 +287,9 @@ class StepsHead:
         if len(later) > 15:
             head.turn_note_count, head.undo_entry_count = later[15:17]
             head.marks_children, head.forgotten_deaths = later[17:19]
+            head.start_counts, head.start_size, head.handing_key, head.handed_to = later[19:23]
+            head.stores_for, head.backlog, head.backlog_wanted = later[23:26]
+            head.awaited, head.ended_at_wait, head.check_due, head.is_deadlock_victim = later[26:30]
         return head
 
     def is_dropped(self, step: StoredStep) -> bool:

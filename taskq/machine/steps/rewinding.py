@@ -13,7 +13,7 @@ from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.rules.dead_letter import redrive
 from taskq.machine.rules.ending import leave_waiting
-from taskq.machine.steps import undo_log
+from taskq.machine.steps import deadlocks, undo_log
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import StepsHead, name_key
 from taskq.machine.steps.waking import suspend
@@ -102,6 +102,7 @@ def begin_drop(state: State, task: Task, head: StepsHead, first: int) -> None:
     """Suspends a task until its steps from the number `first` on are dropped."""
     if first == 1 and state.runs(levels.REPEATED_NAMES):
         task.steps |= REPEATS_NAMES
+    deadlocks.forget_wait(state, head)
     head.generation += 1
     head.drop_from = min(head.drop_from or first, first)
     head.wanted_told, head.until, head.note = 0, 0, "its old steps to be dropped"

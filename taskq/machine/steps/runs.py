@@ -22,7 +22,7 @@ from taskq.machine.rules.ending import (
     return_to_place,
 )
 from taskq.machine.rules.outcome import end_lease, record_failure, repeated, reply_for, stale
-from taskq.machine.steps import undo_log
+from taskq.machine.steps import backlog, deadlocks, undo_log
 from taskq.machine.steps.answers import answered
 from taskq.machine.steps.children import add_child, note_replaced, redrive_child
 from taskq.machine.steps.memory import Workflows
@@ -76,6 +76,7 @@ from taskq.messages.steps import (
 )
 from taskq.messages.undos import RUNNING_STATES, UNDO_STATES
 from taskq.results import OutcomeReply
+from taskq.text.waiting_text import awaited_signals
 
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
 _ANSWER: Final[str] = StepKind.ANSWER.value
@@ -185,6 +186,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
     task = state.leases.task_of(lease)
     command, backoffs = _take_out(state, command, StepKind.BACKOFF.value, levels.STEP_BACKOFF)
     command, passed = _take_out(state, command, StepKind.PASSED.value, levels.PASSED_STEPS)
+    command, awaited = _take_out(state, command, StepKind.AWAITED.value, levels.WORKFLOW_DEADLOCKS)
     wanted = _Wanted(state, task, command)
     refusal = _why_refused(state, task, wanted, count_in(command))
     if refusal is None and (bound := _lacks_room(state, task, wanted)) is not None:
@@ -193,6 +195,7 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
             wait_for_room(state, task, bound, [child.task for child in wanted.children])
             wanted.children, wanted.timers, refusal = [], [], None  # the next run makes them again
             command = without_children(command, 0)
+            awaited = []
     if refusal is not None:
         return refusal
     head = _store(state, task, wanted)
@@ -218,6 +221,10 @@ def wait(state: State, command: Wait) -> OutcomeReply | Refusal:
         memory = state.memory(Workflows)
         head.note, head.waited_wall, head.waited_attempt = command.note, state.wall, task.attempt
         head.until = memory.position_at(name_key(task.id, command.until)) if command.until else 0
+        if head.backlog:
+            backlog.request_names(state, head, awaited_signals(command.note))
+        if awaited:
+            deadlocks.note_wait(state, task, head, awaited[0].value or b"")
         if backoffs and (timer := open_timer(state, head)) is not None:
             back_off(state, task, timer, command.pause_ms)
         else:
@@ -418,6 +425,8 @@ def begin_for_cancel(state: State, task: Task) -> None:
 
 def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
     memory, head = state.memory(Workflows), begin(state, task)
+    if head.awaited:
+        deadlocks.forget_wait(state, head)
     for position, step in wanted.replaced:
         memory.remove(state, head, position, step)
     closes: list[StepResult] = []
@@ -442,6 +451,8 @@ def _store(state: State, task: Task, wanted: _Wanted) -> StepsHead:
         _add_timer(state, head, timer)
     for result in closes:  # last, so that no step of the command has one of their names
         close(state, head, result.value)
+    if head.backlog:
+        backlog.refill(state, head)
     if wanted.children and head.cancel and not head.cancel_point:
         memory.add_sweep(state, head, SPARING)
     state.step_counts.steps += len(wanted.results) + len(wanted.children) + len(wanted.timers)
@@ -469,6 +480,8 @@ def _add_result(state: State, task: Task, head: StepsHead, result: StepResult, d
         undo_log.follow_entry(state, task, head, step)
     if result.name == steps.REPEATS_NOTE and state.runs(levels.REPEATED_NAMES):
         task.steps |= NEEDS_NEW_WORKER
+    if result.name.endswith(steps.UNCAUGHT_SUFFIX) and state.runs(levels.SENDS_WAIT):
+        task.steps |= NEEDS_NEW_WORKER
     if head.signal_count and state.runs(levels.UNREAD_SIGNALS):
         mark_read(state, head, step)
     if result.kind == _ANSWER and state.runs(levels.MAILBOX):
@@ -488,7 +501,7 @@ def _add_timer(state: State, head: StepsHead, timer: Timer) -> None:
     if timer.at_wall_ms is not None:
         clock, now, due = BY_WALL, state.wall, timer.at_wall_ms
     step = StoredStep(timer.name, TIMER, head.last + 1, state.wall, due_clock=clock, due_ms=due)
-    if due <= now:
+    if due <= now and not head.backlog:  # Signals from the backlog must come before a timeout.
         step = step._replace(outcome=OK, ended_wall=state.wall)
         head.told += 1
     state.memory(Workflows).add(state, head, step)

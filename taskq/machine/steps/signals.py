@@ -8,7 +8,8 @@ A restart drops the signals that were read. Their keys are kept, so that a repea
 
     dropped --> kept with the task, up to a number --> known for the repeat window --> forgotten
 
-Below feature level 4, a task keeps none. Only hashes are stored, which have the form of an id.
+Below feature level 4, a task keeps none. From level 5 on, a generated key skips that stage, unless
+its signal was sent twice (`taskq/signal_keys.py`). Only hashes are stored, in the form of ids.
 """
 
 from __future__ import annotations
@@ -20,8 +21,10 @@ from taskq import levels
 from taskq.keyed_ids import keyed_id
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
+from taskq.machine.steps import backlog
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
+    ERASED,
     KEY_SIZE,
     KNOWN,
     OK,
@@ -43,6 +46,7 @@ from taskq.messages.steps import (
     close_name,
     read_name,
 )
+from taskq.signal_keys import is_generated
 
 CLOSE: Final[str] = StepKind.CLOSE.value
 # The value of such a result: the last number that the run has read, and the names of signals.
@@ -102,6 +106,8 @@ def close(state: State, head: StepsHead, value: bytes | None) -> None:
     if not _CLOSING.fullmatch(text):
         return
     seen, *names = text.split(SEPARATOR)
+    if head.backlog and backlog.request_names(state, head, names):
+        return
     if head.last - int(seen) > CLOSE_COUNT_MAX:
         return
     for _, step in memory.steps_after(head, int(seen)):
@@ -124,10 +130,30 @@ def was_dropped(state: State, head: StepsHead, name: str) -> bool:
     return state.tasks.forgotten_ids.has(digest)
 
 
-def remember(state: State, head: StepsHead, name: str) -> None:
-    """The signal `name/key` is dropped."""
+def may_expire(state: State, key: str) -> bool:
+    """Whether a signal's key is one that a restart need not keep."""
+    return is_generated(key) and state.runs(levels.GENERATED_KEYS_EXPIRE)
+
+
+def keep_key(state: State, task_id: bytes, name: str) -> None:
+    """Keeps the key of a repeated signal `name/key` like a user's, even if it was generated."""
+    if not may_expire(state, name.partition(SEPARATOR)[2]):
+        return
+    memory = state.memory(Workflows)
+    head = memory.find_head(state, task_id)
+    if head is None or head.phase == ERASED:
+        return
+    found = memory.find(task_id, name_key(task_id, name, SIGNAL))
+    if found is not None:
+        memory.change(state, head, found[1], key_expires=False)
+    elif state.view.get(dropped_key(task_id, _digest(head, name))) is None:
+        remember(state, head, name, expires=False)
+
+
+def remember(state: State, head: StepsHead, name: str, *, expires: bool) -> None:
+    """Notes the key of the dropped signal `name/key`; if it `expires`, for the repeat window."""
     digest = _digest(head, name)
-    if state.runs(levels.UNREAD_SIGNALS):
+    if state.runs(levels.UNREAD_SIGNALS) and not expires:
         state.view.create(dropped_key(head.id, digest), b"")
         state.view.create(age_key(head.id, head.key_high), digest)
         head.key_high += 1

@@ -9,6 +9,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.records.record import unpack
 from taskq.machine.steps.records import (
+    CHECK,
     CHORE,
     ERASED,
     ERASURE,
@@ -41,6 +42,7 @@ from taskq.machine.store.task import (
 )
 
 _NO_LOOK = "the parents that wait for room do not match their deadlines"
+_NO_CHECK = "the checks for deadlocks do not match their heads"
 _NO_READS = "the marks of read signals do not match their heads"
 _NO_KEYS = "the keys of dropped signals do not match their heads"
 
@@ -67,6 +69,8 @@ class StepTally:
             left["the pending work on steps does not match its tasks"] -= hash(family + key[9:])
         elif family in TIMERS.values():
             left["the timers do not match their steps"] -= hash(key)
+        elif family == CHECK:
+            left[_NO_CHECK] -= hash(key)
         elif family == LOOK:
             left[_NO_LOOK] -= hash(ROOM + key[9:])
         elif family == ROOM:
@@ -97,6 +101,8 @@ class StepTally:
         numbers = range(head.key_low, head.key_high)
         left[_NO_KEYS] += _weighed(head.id, (len(numbers), sum(numbers)))
         self._found.add_size(head.phase, head.whole_size)
+        if head.check_due:
+            left[_NO_CHECK] += hash(CHECK + keys.u64(head.check_due) + head.id)
         if head.has_chore or head.phase == ERASED:
             family = CHORE if head.has_chore else ERASURE
             left["the pending work on steps does not match its tasks"] += hash(family + head.id)

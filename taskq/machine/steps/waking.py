@@ -19,6 +19,7 @@ from taskq.machine.rules.ending import begin_if_workflow
 from taskq.machine.rules.outcome import stale
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
+from taskq.machine.steps import backlog
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -34,12 +35,13 @@ from taskq.machine.steps.records import (
     size_of,
     timer_rest,
 )
-from taskq.machine.steps.signals import awaits_redrive, is_closed, was_dropped
+from taskq.machine.steps.signals import awaits_redrive, is_closed, keep_key, may_expire, was_dropped
 from taskq.machine.store.task import (
     BY_ELAPSED,
     BY_WALL,
     CANCEL_STORED,
     COMPLETED,
+    DEAD,
     DID_WAIT,
     EARLY,
     LEASED,
@@ -63,6 +65,8 @@ from taskq.results import TaskState
 
 # Any hint tells the outbox that its row should wait.
 DEAD_RETRY_AFTER_MS: Final = 60_000
+# Signals are handed on within a few entries.
+HANDING_RETRY_AFTER_MS: Final = 10
 
 
 def suspend(state: State, task: Task, pause_ms: int = 0) -> None:
@@ -143,11 +147,13 @@ def signal(
     *,
     asked: bool = False,
     start: bytes = b"",
-    is_moved: bool = False,
+    moved: StoredStep | None = None,
 ) -> Signalled | Refusal:
-    """A signal that `is_moved` was accepted earlier, so a task that awaits its redrive takes it.
+    """Gives a task a signal. If that is `moved` from another task, it was accepted earlier, so a
+    task that awaits its redrive takes it. The reply names the task that stores the signal.
 
-    Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL."""
+    Refused: INVALID_REQUEST, NOT_FOUND, WRONG_STATE, PAYLOAD_TOO_LARGE, QUEUE_FULL,
+    TOO_MANY_REQUESTS."""
     if (refusal := why_invalid(command)) is not None:
         return refusal
     task = state.tasks.load(command.task_id)
@@ -158,17 +164,23 @@ def signal(
         begin_if_workflow(state, task)
     head = memory.read_head(task.id) if task.steps else None
     if head is not None and knows_signal(state, head, name):
+        if moved is None or not moved.key_expires:
+            keep_key(state, task.id, name)
         return Signalled(task.id, known=True)
     made = 1 if head is None else head.last + 1
     step = StoredStep(
         name, SIGNAL, made, state.wall, OK, state.wall, command.value, asked=asked, start=start
     )
-    refusal = _why_ended(state, task, is_moved) or _why_no_room(state, task, head, step)
+    if may_expire(state, command.key) if moved is None else moved.key_expires:
+        step = step._replace(key_expires=True)
+    refusal = _why_ended(state, task, moved is not None) or _why_no_room(state, task, head, step)
     if refusal is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
         text = f'task {shown(task.id)} has closed the signal "{command.name}"'
         return refuse(ErrorCode.WRONG_STATE, text)
+    if head is not None and head.backlog and not _is_from_backlog(state, head, moved):
+        return _add_to_backlog(state, memory.head_of(state, task), step, moved is not None)
     is_first = head is None
     head = memory.head_of(state, task)
     if is_first:
@@ -185,6 +197,33 @@ def signal(
     return Signalled(task.id, known=False)
 
 
+def _is_from_backlog(state: State, head: StepsHead, moved: StoredStep | None) -> bool:
+    if moved is None:
+        return False
+    return state.view.get(name_key(head.backlog[-1], moved.name, SIGNAL)) is not None
+
+
+def _add_to_backlog(
+    state: State, head: StepsHead, step: StoredStep, is_moved: bool
+) -> Signalled | Refusal:
+    """No signal may overtake a backlog. One without `start` must stay with its receiver, so it has
+    to wait until that has got all others."""
+    memory = state.memory(Workflows)
+    if not step.start or (head.backlog_wanted == backlog.EVERYTHING and not is_moved):
+        backlog.request_all(state, head)
+        text = f"earlier signals are being handed on to task {shown(head.id)}"
+        return refuse(ErrorCode.TOO_MANY_REQUESTS, text, HANDING_RETRY_AFTER_MS)
+    if (refusal := _why_backlog_is_full(state, head, size_of(step))) is not None:
+        return refusal
+    store = backlog.changed_store(state, head.backlog[0])
+    if knows_signal(state, store, step.name):
+        return Signalled(store.id, known=True)
+    memory.add(state, store, step._replace(made=store.last + 1))
+    state.step_counts.signals += 1
+    backlog.refill(state, head)
+    return Signalled(store.id, known=False)
+
+
 def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
     """A signal from a running task. A worker's key may send one only while it holds a lease, and
     only to the queues in which it could make children. Refused: STALE_TOKEN, and as `signal`.
@@ -194,7 +233,20 @@ def send_signal(state: State, command: SendSignal) -> Signalled | Refusal:
         return stale(state, command.task_id)
     answer = signal(state, Signal(command.to, command.name, command.key, command.value))
     admit_receiver(state, state.leases.task_of(lease), command.to)
+    if isinstance(answer, Refusal):
+        return with_redrive_hint(state, answer, command.task_id, command.to)
     return answer
+
+
+def with_redrive_hint(state: State, refusal: Refusal, sender: bytes, task_id: bytes) -> Refusal:
+    """Tells a workflow to try again if its signal was refused because the receiver is dead. Its own
+    child is an exception, because that cannot be redriven while the workflow waits."""
+    if refusal.code != ErrorCode.WRONG_STATE or state.lacks(levels.SENDS_WAIT):
+        return refusal
+    receiver = state.tasks.load(task_id)
+    if receiver is None or receiver.state != DEAD or receiver.parent == sender:
+        return refusal
+    return refusal._replace(retry_after_ms=DEAD_RETRY_AFTER_MS)
 
 
 def admit_receiver(state: State, sender: Task, task_id: bytes) -> None:
@@ -233,6 +285,8 @@ def knows_signal(state: State, head: StepsHead, name: str) -> bool:
 def _why_ended(state: State, task: Task, is_moved: bool) -> Refusal | None:
     if task.is_dead_with_undos:
         return None
+    if is_moved and task.state == DEAD and state.runs(levels.BACKLOG_STAYS):
+        return None
     if awaits_redrive(state, task):
         text = f"task {shown(task.id)} is dead: it takes no signals until it is redriven"
         return None if is_moved else refuse(ErrorCode.WRONG_STATE, text, DEAD_RETRY_AFTER_MS)
@@ -250,12 +304,31 @@ def _why_no_room(
         return refusal
     count_max, size_max = steps.STEP_COUNT_MAX, steps.STEPS_SIZE_MAX
     if head.signal_count >= count_max // 2 or head.signal_size + size_of(step) > size_max // 2:
-        text = f"a task may keep {count_max // 2} signals of {size_max // 2} bytes in all"
+        text = _signal_limits()
     elif head.step_count >= count_max or head.size + size_of(step) > size_max:
         text = f"a task may have {count_max} steps and signals of {size_max} bytes in all"
     else:
         return None
-    text = f"task {shown(task.id)} has no room for this signal until it restarts: {text}"
+    return _no_room(task.id, text)
+
+
+def _why_backlog_is_full(state: State, head: StepsHead, size: int) -> Refusal | None:
+    """Refuses a new signal of this size if a task could not keep it together with its backlog."""
+    stores = backlog.stores_of(state, head.backlog)
+    count = head.signal_count + sum([store.start_count for store in stores])
+    size += head.signal_size + sum([store.start_size for store in stores])
+    if count < steps.STEP_COUNT_MAX // 2 and size <= steps.STEPS_SIZE_MAX // 2:
+        return None
+    return _no_room(head.id, _signal_limits())
+
+
+def _signal_limits() -> str:
+    count_max = steps.STEP_COUNT_MAX // 2
+    return f"a task may keep {count_max} signals of {steps.STEPS_SIZE_MAX // 2} bytes in all"
+
+
+def _no_room(task_id: bytes, limits: str) -> Refusal:
+    text = f"task {shown(task_id)} has no room for this signal until it restarts: {limits}"
     return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
 
 

@@ -5,7 +5,7 @@ from string import ascii_letters
 import pytest
 
 from taskq import commands
-from taskq.machine.steps import memory
+from taskq.machine.steps import backlog, memory
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.steps import VALUE_SIZE_MAX, Restart, StepResult, Timer
 from tests.unit.machine.steps.runs import code
@@ -76,6 +76,7 @@ def test_no_signal_overtakes_those_that_are_handed_on(runs, monkeypatch, work_ma
 
 def handing_on(runs, monkeypatch, keys):
     """The run of the next workflow, which has only the first few of these signals yet."""
+    monkeypatch.setattr(backlog, "PORTION_MIN", 2 * len(keys))
     run = looping(runs)
     runs.do(*[sending(runs, key) for key in keys])
     monkeypatch.setattr(runs.machine.state.memory(memory.Workflows), "work_left", 24)
