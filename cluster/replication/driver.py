@@ -61,7 +61,7 @@ from cluster.replication.raft.leading import Leading
 from cluster.replication.raft.raft import LEADER
 from cluster.replication.raft.transfer import Done
 from cluster.replication.state.applier import Applier
-from cluster.replication.state.packing import Overtaking, Proposal, pack
+from cluster.replication.state.packing import Overtaking, Proposal, count_for_round, pack
 from cluster.replication.state.state_writer import StateWriter
 from cluster.sinks import Sink
 from cluster.storage.log.log_store import LogStore
@@ -521,6 +521,11 @@ class Driver:
             if not self._proposals:
                 self._proposals = later
                 return
+            count = count_for_round(self._proposals)
+            if count < len(self._proposals):
+                later = self._proposals[count:] + later
+                self._proposals = self._proposals[:count]
+                self._schedule()
             self.on_packing([proposal[0] for proposal in self._proposals])
         elapsed, wall = self.clock.elapsed_ms, self.clock.wall_ms
         parts = pack(elapsed, wall, self._proposals, self.applier.machine.level)
@@ -544,7 +549,7 @@ class Driver:
             del self._proposed[index]
             self._commit_secs = self._loop.time() - began
             self._unapplied_bytes -= size
-            reply = self.applier.machine.reply
+            reply = self.applier.machine.small_reply
             count = 0
             try:
                 for (_, sink, tag), value in zip(batch, result.results, strict=True):

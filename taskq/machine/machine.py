@@ -8,10 +8,11 @@ out of `apply` is a bug, and the node stops.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from taskq import commands, levels
 from taskq.errors import Refusal
+from taskq.limits import KIB
 from taskq.machine.features import FEATURES
 from taskq.machine.live.queue import (
     create_queue,
@@ -105,6 +106,9 @@ SCOPE_RULES: dict[type, Callable[[State, Any, KeyScope], Refusal | None]] = {
     actions.StopWorker: by_own_worker
 }
 
+# An entry has at most 512 claims, so their small replies together have at most 128 MiB.
+_SMALL_CLAIM_SIZE_MAX: Final = 256 * KIB
+
 _AWAITED = {shape: awaited for one in FEATURES for shape, awaited in one.awaited.items()}
 
 
@@ -173,6 +177,13 @@ class Machine:
     def reply(self, result: Any) -> Any:
         """The reply that goes on the wire for a result; before the next entry is applied."""
         if type(result) is Granted:
+            return with_payloads(self._state, result)
+        return result
+
+    def small_reply(self, result: Any) -> Any:
+        """As `reply`, but a claim with large payloads stays a `Granted`. A node calls `reply` for
+        that when it has the memory."""
+        if type(result) is Granted and result.payload_size <= _SMALL_CLAIM_SIZE_MAX:
             return with_payloads(self._state, result)
         return result
 

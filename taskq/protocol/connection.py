@@ -63,6 +63,11 @@ class ServerConnection:
         """Bytes of an incomplete frame held."""
         return self._frames.pending
 
+    @property
+    def arriving_size(self) -> int:
+        """The full size of that frame; 0 if there is none."""
+        return self._frames.arriving_size
+
     def receive(self, data: bytes) -> list[Request | Rejected]:
         """The requests that `data` completes. The first one is Hello, and the client has to wait
         for its answer: a byte that arrives between Hello and `accept` ends the connection.

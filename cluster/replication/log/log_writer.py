@@ -46,6 +46,7 @@ class LogWriter:
         self._wake = wake
         self._loop = asyncio.get_running_loop()
         self.writing = False  # whether a write is under way
+        self._is_at_disk = False  # the same, but the writing thread clears it
         self._settled: asyncio.Event | None = None
         self._begun_at = 0.0
         self.written_count = 0
@@ -57,8 +58,9 @@ class LogWriter:
         return self.writing and not self._interval_secs
 
     def stuck_secs(self) -> float:
-        """Seconds since the current write began, or 0 if no write is in progress."""
-        return self._loop.time() - self._begun_at if self.writing else 0.0
+        """Seconds since the current write began, or 0 if no write is in progress. A write that
+        has returned does not count while a busy loop has yet to learn of it."""
+        return self._loop.time() - self._begun_at if self._is_at_disk else 0.0
 
     def begin(self) -> None:
         """Writes the pending batch, unless another one is being written."""
@@ -78,6 +80,7 @@ class LogWriter:
         batch, last_index = journal.take_pending()
         self._begun_at = self._loop.time()
         self.writing = True
+        self._is_at_disk = True
         self._executor.submit(partial(self._write, batch, last_index))
 
     def _write(self, batch: LogBatch, last_index: int) -> None:
@@ -87,6 +90,7 @@ class LogWriter:
             self._store.write(batch)
         except Exception as error:  # noqa: BLE001  # handed to the loop
             failure = error
+        self._is_at_disk = False
         self._loop.call_soon_threadsafe(self._written, failure, last_index)
 
     def hurry(self) -> None:

@@ -70,6 +70,19 @@ def _is_single(command: Any) -> bool:
     return kind is commands.SubmitTask or (kind is Enqueue and len(command.tasks) == 1)
 
 
+def count_for_round(waiting: list[Proposal]) -> int:
+    """Returns how many proposals one round packs: about one full entry, and at least one proposal.
+    Encoding, sending and writing more would keep the leader from its heartbeats.
+
+    It goes by the `size` of their tags. A tag without one stands for a small command."""
+    size = 0
+    for index, proposal in enumerate(waiting):
+        size += getattr(proposal[2], "size", 0)
+        if size > ENTRY_SIZE_MAX and index:
+            return index
+    return len(waiting)
+
+
 def pack(elapsed: int, wall: int, waiting: list[Proposal], level: int = LEVEL_FIRST) -> list[Part]:
     """Packs all proposals, in order. Returns each entry with its proposals. `level`: the cluster's
     feature level."""

@@ -23,7 +23,7 @@ from cluster.server.access.scope import with_scope
 from cluster.server.connections.tls_port import read_more
 from cluster.server.requests.account import Account
 from cluster.server.requests.intake import answer_deferred, take, take_backlog
-from cluster.server.requests.quota import PROGRESS_SIZE
+from cluster.server.requests.quota import LARGE_REQUEST_SIZE, PROGRESS_SIZE
 from cluster.server.requests.requester import Handler, Tag
 from taskq.commands import ClaimTask, Hello
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
@@ -46,8 +46,10 @@ class ClientSession(asyncio.Protocol):
 
     __slots__ = (
         "_arrivals",
+        "_awaits_turn",
         "_connection",
         "_dirty",
+        "_is_uploading",
         "_noted",
         "_out",
         "_paused",
@@ -94,6 +96,8 @@ class ClientSession(asyncio.Protocol):
         self._paused = False  # the socket is not read
         self._paused_by_node = False  # because the node as a whole holds too much
         self._paused_for_round = False  # until the next flush
+        self._is_uploading = False  # `Uploads` knows of its incomplete frame
+        self._awaits_turn = False  # that frame is not read further yet
         self._progress = 0  # bytes of an incomplete frame since the last sign of life
         self._noted: Mapping[str, Any] | None = None  # the last line of the audit log
         self._arrivals: dict[float, int] = {}  # arrival -> answers to write, for latencies
@@ -162,9 +166,24 @@ class ClientSession(asyncio.Protocol):
             if self._progress >= PROGRESS_SIZE:
                 self.frame_at = arrival
                 self._progress = 0
+        if self._is_uploading or account.incomplete:
+            self._follow_upload(len(data), has_completed_frame=bool(requests))
         account.update()
         if sessions.must_wait(self):
             sessions.pause_reading(self)
+
+    def _follow_upload(self, read_size: int, *, has_completed_frame: bool) -> None:
+        """Tells `Uploads` how far a large frame has come, and when the next one begins."""
+        uploads = self.sessions.uploads
+        if self._is_uploading and has_completed_frame:
+            self._is_uploading = False
+            uploads.complete(self)
+        elif self._is_uploading:
+            uploads.count_work(read_size)
+        size = self._connection.arriving_size
+        if size > LARGE_REQUEST_SIZE and not self._is_uploading and not self.closed:
+            self._is_uploading = True
+            uploads.begin(self, size)
 
     def pause_writing(self) -> None:
         """The peer does not read its answers: no more is read from it."""
@@ -378,10 +397,15 @@ class ClientSession(asyncio.Protocol):
             self.mark_dirty()
         self.apply_reading_state()
 
+    def set_awaits_turn(self, awaits_turn: bool) -> None:
+        """Stops reading a large frame until `Uploads` gives it a turn, or resumes."""
+        self._awaits_turn = awaits_turn
+        self.apply_reading_state()
+
     def apply_reading_state(self) -> None:
         """Pauses or resumes the transport if there is a reason to read no more, or none left."""
         pause = bool(self.account.backlog) or self.stuck_at > 0 or self._paused_by_node
-        pause = pause or self._paused_for_round
+        pause = pause or self._paused_for_round or self._awaits_turn
         transport = self._transport
         if pause == self._paused or transport is None or transport.is_closing():
             return

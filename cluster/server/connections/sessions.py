@@ -22,6 +22,7 @@ from cluster.server.requests.admission import Admission
 from cluster.server.requests.counters import Counters
 from cluster.server.requests.quota import Quota
 from cluster.server.requests.requester import Handler, Requester, Tag
+from cluster.server.requests.uploads import Uploads
 from taskq.checks import why_no_session
 from taskq.commands import PROTOCOL_VERSION, SPARE_PREFIX
 from taskq.errors import ErrorCode, ProtocolError, Refusal, refuse
@@ -62,6 +63,7 @@ class Sessions:
         self.counters = counters
         self.total = Total()
         self.admission = Admission(loop, dispatcher.replica)
+        self.uploads = Uploads(loop, self.total, quota.upload_size_max)
         self.stopping = False
         self._access = access
         self._dispatcher = dispatcher
@@ -114,6 +116,8 @@ class Sessions:
             self._sessions.pop(session, None)
             self._spare.pop(session, None)
             self._unauthenticated.pop(session, None)
+            self.uploads.end(session)
+            self.uploads.give_turns()
         self._paused.pop(session, None)
         self._dispatcher.forget(session)
 
@@ -240,6 +244,8 @@ class Sessions:
                 session.abort("bug")
         if self._paused:
             self._resume_reading()
+        if self.uploads.waiting:
+            self.uploads.give_turns()
 
     # --- total size -------------------------------------------------------------------------------
 
@@ -298,8 +304,17 @@ class Sessions:
                 session.abort(reason)
         for session in _departed(self._sessions):
             session.abort("gone")
+        for uploader in self.uploads.overdue(self.quota.idle_secs):
+            log.warning(
+                "a connection was closed: its large request was arriving too slowly, and those of"
+                " other clients were waiting for it",
+                reason="memory",
+                address=uploader.peer,
+            )
+            uploader.abort("memory")
         self._shed()
         self._resume_reading()
+        self.uploads.give_turns()
 
     def _overdue(self, session: ClientSession, now: float) -> str:
         """Why a session has to be closed; empty if it may stay."""

@@ -111,6 +111,7 @@ class Dispatcher:
             lambda session: self.remote_handlers if session.remote else self.handlers
         )
         self.drop_parked = waiting.drop_one
+        waiting.claims.large_answers.cannot_read = self._cannot_read
         waiting.queries.bind(self.answer, self._read)
         replica.subscribe(self._applied)
         replica.on_leadership(self._leadership)

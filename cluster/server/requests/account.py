@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from cluster.server.requests.quota import REQUEST_COST
+from cluster.server.requests.quota import LARGE_REQUEST_SIZE, REQUEST_COST
 from taskq.limits import DEADLINE_MS_DEFAULT
 from taskq.protocol.codec import Rejected, Request
 
@@ -21,11 +21,12 @@ UNLIMITED = 1 << 62
 class Total:
     """The sum of all accounts of a node."""
 
-    __slots__ = ("reserved", "size")
+    __slots__ = ("large_size", "reserved", "size")
 
     def __init__(self) -> None:
         self.size = 0  # held now, without what is reserved
         self.reserved = 0  # what the answers to claims on their way through the log may take
+        self.large_size = 0  # of the large requests that are started and not answered
 
 
 class Account:
@@ -64,11 +65,15 @@ class Account:
         """A request is started."""
         self.in_flight += 1
         self.held += request.size + REQUEST_COST
+        if request.size > LARGE_REQUEST_SIZE:
+            self._total.large_size += request.size
 
     def end(self, request: Request) -> None:
         """A request has ended; its answer counts apart (`add_unread`)."""
         self.in_flight -= 1
         self.held -= request.size + REQUEST_COST
+        if request.size > LARGE_REQUEST_SIZE:
+            self._total.large_size -= request.size
 
     def add_unread(self, size: int) -> None:
         """An answer of `size` bytes is on its way."""

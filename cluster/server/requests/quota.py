@@ -6,9 +6,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
 from cluster.config.model import Config
-from taskq.limits import HELLO_SECS, KIB, MIB
+from taskq.limits import FRAME_MARGIN, HELLO_SECS, KIB, MIB
 
 # A request costs more than its bytes: its objects, its place in the log, its answer.
 REQUEST_COST = KIB
@@ -21,6 +22,8 @@ TAKE_COUNT_MAX = 1024
 # Bytes that one connection may add in one round of the loop; only the last request or answer may go
 # beyond. A result of 1 MiB takes a millisecond, and one packet can ask for a thousand results.
 ROUND_SIZE_MAX = 2 * MIB
+# A request above this size is read only in its turn (`uploads.py`).
+LARGE_REQUEST_SIZE: Final = MIB + FRAME_MARGIN
 # Unauthenticated connections: their Hello has not been accepted yet. They have places of their own,
 # so that they never take those of clients. If all are taken, the oldest is closed, because a client
 # sends Hello at once. As many may wait in the kernel, which hands them over in one round.
@@ -58,6 +61,12 @@ class Quota:
     def fair_size(self) -> int:
         """Bytes that each connection may hold even if the node as a whole holds too much."""
         return self.node_size_max // self.connection_count_max
+
+    @property
+    def upload_size_max(self) -> int:
+        """Bytes of large requests that the node reads and carries out at a time. Each is copied
+        several times on its way to the disks, so they get only a part of `node_size_max`."""
+        return self.node_size_max // 4
 
     @property
     def write_high(self) -> int:

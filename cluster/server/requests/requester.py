@@ -20,6 +20,11 @@ class Tag(NamedTuple):
     arrival: float
     request: Request
 
+    @property
+    def size(self) -> int:
+        """The bytes of the request, by which the leader plans its entries."""
+        return self.request.size
+
 
 class Bag(Protocol):
     """Things that belong to a requester, such as its waiting requests."""
@@ -41,6 +46,9 @@ class SessionPool(Protocol):
 
     def pause_reading(self, session: Requester) -> None:
         """Reads no more from a session until the node holds less."""
+
+    def is_over(self) -> bool:
+        """Whether the node holds as much as it may."""
 
     def is_promised(self) -> bool:
         """Whether the node reaches its limit once the claims in the log are answered."""

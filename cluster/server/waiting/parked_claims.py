@@ -22,6 +22,7 @@ from typing import Any
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Requester, Tag
 from cluster.server.waiting.gathering import Gathering
+from cluster.server.waiting.large_answers import LargeAnswers
 from cluster.server.waiting.limit_turns import LimitTurns
 from cluster.server.waiting.wait_clock import WaitClock, Waiter
 from cluster.sinks import CallbackSink
@@ -29,7 +30,7 @@ from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import STOPPING, ErrorCode, Refusal, refuse
 from taskq.limits import FRAME_SIZE_MAX, KIB
 from taskq.machine.machine import Applied
-from taskq.machine.rules.claim import why_no_claim
+from taskq.machine.rules.claim import Granted, why_no_claim
 from taskq.results import Claimed
 
 # Size of an answer without the payloads.
@@ -54,6 +55,7 @@ class ParkedClaims:
         self._losers: list[Waiter] = []
         self._turns = LimitTurns(self._room_of, self._wake, self._queues)
         self.gathering = Gathering(clock.loop, self._wake)
+        self.large_answers = LargeAnswers(clock.loop, replica, self._answer)
         self.count = 0
         replica.on_packing(self.anticipate)
 
@@ -129,7 +131,10 @@ class ParkedClaims:
             return
         command = waiter.tag.request.command
         self._replica.machine.note_claim(command.worker_id, command.queues)  # known by now
-        if value.tasks:
+        if type(value) is Granted:
+            self.large_answers.add(waiter, value)
+            self._propose_repeat(waiter)
+        elif value.tasks:
             self._answer(waiter, value)
             self._propose_repeat(waiter)
         elif self._may_wait(waiter):
@@ -338,7 +343,8 @@ class ParkedClaims:
         self._answer(waiter, None)
 
     def refuse_all(self, refusal: Refusal) -> None:
-        """Refuses every parked claim, and those about to be parked again."""
+        """Refuses every parked claim, and those about to be parked again or answered."""
+        self.large_answers.refuse_all(refusal)
         losers, self._losers = self._losers, []
         for waiter in losers:
             self._answer(waiter, refusal)

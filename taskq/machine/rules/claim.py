@@ -58,6 +58,15 @@ class Granted:
         """The tasks, each with its lease."""
         return [(lease.task, lease) for lease in self.leases if lease.task is not None]
 
+    @property
+    def payload_size(self) -> int:
+        """The bytes of all payloads."""
+        size = 0
+        for lease in self.leases:
+            if lease.task is not None:
+                size += lease.task.payload_size
+        return size
+
 
 def why_no_claim(command: ClaimTask) -> Refusal | None:
     """Why a claim makes no sense and must not get into the log, or None: it says that its own
@@ -220,7 +229,7 @@ def grant(state: State, claim: Claim, task: Task, lease_ms: int) -> None:
 
 
 def with_payloads(state: State, granted: Granted) -> Claimed:
-    """The reply to a claim. To be called before the next entry is applied."""
+    """The reply to a claim. After further entries, `granted` must have only valid leases."""
     tasks = []
     for lease in granted.leases:
         task = state.leases.task_of(lease)

@@ -153,7 +153,7 @@ def test_a_bug_in_apply_stops_the_node_and_again_at_the_next_start(
 def test_a_read_that_fails_while_answering_leaves_nobody_waiting(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    reply, calls = Machine.reply, 0
+    reply, calls = Machine.small_reply, 0
 
     def failing(self: Machine, result: Any) -> Any:
         nonlocal calls
@@ -162,7 +162,7 @@ def test_a_read_that_fails_while_answering_leaves_nobody_waiting(
             raise StorageFailed("cannot read")
         return reply(self, result)
 
-    monkeypatch.setattr(Machine, "reply", failing)
+    monkeypatch.setattr(Machine, "small_reply", failing)
     for tag in (1, 2, 3):
         rig.submit(tag, settle=False)
     rig.loop.settle()

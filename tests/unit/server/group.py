@@ -65,7 +65,7 @@ class GroupReplica(MemoryReplica):
             return
         batch, self._batch = self._batch, []
         results = self.commit(batch)
-        reply = self.machine.reply
+        reply = self.machine.small_reply
         for (_, sink, tag), result in zip(batch, results.results, strict=True):
             sink.deliver(tag, reply(result))
         for listener in self._listeners:

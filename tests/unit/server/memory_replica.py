@@ -94,7 +94,7 @@ class MemoryReplica:
         self.commit_index = self.applied_index
         if self.keep_entries:
             self.entries.append(commands)
-        reply = self.machine.reply
+        reply = self.machine.small_reply
         for (_, sink, tag), result in zip(batch, applied.results, strict=True):
             sink.deliver(tag, reply(result))
         for listener in self._listeners:
