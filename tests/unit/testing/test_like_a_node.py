@@ -10,6 +10,8 @@ from typing import Any
 
 import pytest
 
+from cluster.config import Config
+from cluster.config_translation import settings_of
 from cluster.config.webhooks import Webhooks
 from cluster.gateway.webhooks.guard import Guard
 from taskq import commands
@@ -77,7 +79,7 @@ REQUESTS: list[Any] = [
     submit(1),
     submit(2, priority=255, payload=b"2", headers={"a": "b"}),
     submit(3, delay_ms=5_000),
-    submit(4, payload=b"x" * 2_000_000),
+    submit(4, payload=b"x" * 4_000_000),
     submit(5, priority=999),
     submit(6, delay_ms=1, run_at_wall_ms=1),
     commands.SubmitTasks([submit(7, "r"), submit(8, "r", max_retries=0), submit(1)]),
@@ -148,7 +150,10 @@ def without_names(value: Any) -> Any:
 
 
 def test_every_request_is_answered_as_by_a_node() -> None:
-    peer, memory = Rig().peer(), Memory()
+    rig = Rig()
+    rig.replica.machine.state.settings = settings_of(Config())
+    peer = rig.peer()
+    memory = Memory()
     for number, request in enumerate(REQUESTS):
         theirs, ours = peer.ask(request), memory.ask(request)
         assert without_names(ours) == without_names(theirs), (number, request)
@@ -279,8 +284,11 @@ def test_hello_tells_the_limits_of_a_node() -> None:
     rig, memory = Rig().peer().connection.hello, Memory().connection.hello
     assert rig is not None
     assert memory is not None
-    for name in ("protocol_version", "frame_size_max", "payload_size_max", "max_batch_claim"):
+    for name in ("protocol_version", "frame_size_max", "max_batch_claim"):
         assert getattr(memory, name) == getattr(rig, name)
+    configured = Config().broker
+    assert memory.payload_size_max == configured.payload_size_max
+    assert memory.result_size_max == configured.result_size_max
 
 
 @pytest.mark.parametrize("garbage", [b"GET / HTTP/1.1\r\n\r\n", b"\0" * 100])
