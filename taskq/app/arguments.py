@@ -114,6 +114,15 @@ class Arguments:
                     args.append(parameter.default)
         return args, kwargs
 
+    def normalized(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
+        """Returns a call in which each argument is passed by position if it can be, so that
+        `f(17)` and `f(number=17)` are equal. An invalid call is returned as it is."""
+        if kwargs and self._signature is not None:
+            with contextlib.suppress(TypeError):
+                bound = self._signature.bind(*args, **kwargs)
+                return list(bound.args), bound.kwargs
+        return list(args), dict(kwargs)
+
     def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
         """The values that the function gets for this plain data; the data itself if it does not
         fit."""

@@ -31,7 +31,7 @@ from taskq.client.keywords import takes
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submission import Result, TaskSpec, maker_of, set_maker
+from taskq.client.submission import Result, TaskSpec, maker_of, set_call, set_maker
 from taskq.functions.encryption import FIXED_NONCE, seal_spec
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
@@ -167,6 +167,8 @@ class Submission(Generic[P, Result]):
         does."""
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
+        if running_workflow() is not None:
+            set_call(spec, self._arguments.normalized(args, kwargs))
         return spec
 
     def s(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
@@ -241,7 +243,7 @@ class Submission(Generic[P, Result]):
         name = step_of(run, self._name) if self._step is None else self._step
         if self._name == GRAPH_NAME:  # A plan has headers and ciphertexts that differ in each run.
             return run.names.take(name, b"")
-        return run.names.take(name, describe_call(None, args, kwargs))
+        return run.names.take(name, describe_call(None, *self._arguments.normalized(args, kwargs)))
 
     def _send_child(self, child: _ChildSubmit, pending: PendingSubmit) -> Any:
         return child.send(self._spec(pending))

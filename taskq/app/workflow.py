@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from taskq import sealed
 from taskq.app.apps import find_task
 from taskq.app.arguments import Arguments
 from taskq.app.task import Submission, Task
-from taskq.client.current_run import current_workflow
 from taskq.client.submission import TaskSpec, maker_of
 from taskq.functions.encryption import find_key
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import is_coroutine
 from taskq.typed.codec import Codec, codec_of
+from taskq.workflows.runs.called_workflows import call_in_workflow
+from taskq.workflows.runs.run import running_workflow
 from taskq.workflows.runs.values import Schema, schema_of_task
 
 if TYPE_CHECKING:
@@ -83,8 +85,8 @@ class Workflow(Task[P, R]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here, with its steps and children. In the code of another workflow, the
         steps are those of the caller."""
-        if current_workflow.get(None) is not None:
-            return self.function(*args, **kwargs)
+        if (caller := running_workflow()) is not None:
+            return call_in_workflow(caller, partial(self.function, *args, **kwargs))
         from taskq.workflows.direct import DirectRun, call_directly
 
         def new_run() -> DirectRun:

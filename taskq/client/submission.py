@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -42,7 +42,7 @@ _WIRE = {
 
 @keywords
 class _Content:
-    __slots__ = ("_maker",)  # no field; see `maker_of`
+    __slots__ = ("_call", "_maker")  # no fields; see `call_of` and `maker_of`
 
     queue: str
     payload: bytes = b""
@@ -114,6 +114,16 @@ def maker_of(spec: TaskSpec[Any]) -> Any:
 def set_maker(spec: TaskSpec[Any], task: Any) -> None:
     """Notes which task has made a spec."""
     spec._maker = task  # type: ignore[attr-defined]
+
+
+def call_of(spec: TaskSpec[Any]) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
+    """Returns the positional and keyword arguments of a spec that a workflow has made."""
+    return getattr(spec, "_call", None)
+
+
+def set_call(spec: TaskSpec[Any], call: tuple[Sequence[Any], Mapping[str, Any]]) -> None:
+    """Notes the arguments from which a spec was made."""
+    spec._call = call  # type: ignore[attr-defined]
 
 
 def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:

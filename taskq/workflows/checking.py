@@ -260,7 +260,15 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
             "with another task or other arguments. Both would run."
         )
         return Finding(Problem.REPEATS, text)
-    return _unknown_undo(run)
+    unknown = _unknown_undo(run)
+    removed = [undo for undo in undeclared if undo.name not in undos.named_tasks]
+    if unknown is None and removed and is_suspended:
+        text = (
+            f"The code no longer declares the pending undo {removed[0].name}. It still runs, "
+            "in addition to any compensation in `except` blocks."
+        )
+        return Finding(Problem.UNCHECKED, text)
+    return unknown
 
 
 def _unknown_undo(run: Run) -> Finding | None:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from datetime import datetime
 from hashlib import blake2b
@@ -19,7 +20,7 @@ from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle, Source, source_of
 from taskq.client.identifier import new_task_id
 from taskq.client.options import DELAYS
-from taskq.client.submission import TaskSpec
+from taskq.client.submission import TaskSpec, call_of
 from taskq.client.views import CancelStatus
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK
@@ -41,6 +42,7 @@ from taskq.telemetry.points import sending
 from taskq.warning import warn_once
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
+from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import CHILD, FIRST, GATHER, NOTE, OK, note_of
 from taskq.workflows.runs.results import result_value
@@ -59,9 +61,18 @@ R = TypeVar("R")
 H = TypeVar("H", bound=BaseHandle[Any])
 
 
-def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = False) -> list[bytes]:
-    """Makes children under these names, which the run has taken. Returns their ids. They are
-    submitted with the run's next command."""
+def start(
+    run: Run,
+    specs: dict[str, TaskSpec[Any]],
+    *,
+    is_shielded: bool = False,
+    key_names: Mapping[str, str] | None = None,
+) -> list[bytes]:
+    """Makes children under these names, which the run has taken, and returns their ids. They are
+    submitted with the run's next command.
+
+    Their idempotency keys are derived from their names, or from what `key_names` has for those.
+    """
     if run.is_alone:  # else a branch may yet reach the patch
         run.steps.check_way(next(iter(specs)))
     run.undos.check_swallowed_cancel()
@@ -80,7 +91,7 @@ def start(run: Run, specs: dict[str, TaskSpec[Any]], *, is_shielded: bool = Fals
         if not spec.task_id:
             if run.host.new_id is not new_task_id:
                 task = task._replace(id=run.host.new_id())
-            task = with_key(run, task, name)
+            task = with_key(run, task, name, key_names[name] if key_names else name)
         if run.undos.may_follow:
             task = _with_header(task, BEFORE_UNDOS_HEADER, "1")
         children.append(Child(name, task))
@@ -97,10 +108,10 @@ def submit_children(run: Run, children: Sequence[Child]) -> None:
     run.exchange.has_urgent = True
 
 
-def with_key(run: Run, task: NewTask, name: str) -> NewTask:
-    """Gives a child the idempotency key of its step. Its id would not do, because a workflow that
-    is restored from a backup draws that again."""
-    if name in run.history.dropped and run.definition.is_workflow(task.name):
+def with_key(run: Run, task: NewTask, step: str, name: str) -> NewTask:
+    """Gives the child of a step the idempotency key for `name`. Its id would not do, because a
+    workflow that is restored from a backup draws that again."""
+    if step in run.history.dropped and run.definition.is_workflow(task.name):
         # The dead child is redriven with its own key, unless it is gone. Then this one begins anew,
         # and must not reuse the keys of work that was undone.
         name = f"{name} in generation {run.history.generation}"
@@ -272,8 +283,19 @@ class _Gathering:
         if stored is None:
             self._store(name, digests)
         if missing:
-            start(run, missing, is_shielded=is_shielded)
+            start(run, missing, is_shielded=is_shielded, key_names=self._key_names(names))
         self.waitable = Children(name, name, names)
+
+    def _key_names(self, names: Sequence[str]) -> dict[str, str]:
+        """Names each child after its call. Its place would not do for an idempotency key, because
+        specs may come in another order after a restore from a backup."""
+        counts: Counter[str] = Counter()
+        key_names = {}
+        for name, spec in zip(names, self.specs, strict=True):
+            call = identify_call(self._run, spec)
+            counts[call] += 1
+            key_names[name] = f"{self.name}{SEPARATOR}{call} {counts[call]}"
+        return key_names
 
     def _missing(self, name: str, names: Sequence[str]) -> dict[str, TaskSpec[Any]]:
         run, missing = self._run, {}
@@ -312,18 +334,24 @@ class _Gathering:
         return results
 
 
-def call_digest(run: Run, spec: TaskSpec[Any]) -> bytes:
-    """Returns a digest of a task's function and arguments. That of an encrypted task depends on the
-    key, so it tells nothing of the arguments."""
-    payload = run.codec.repeatable(spec, "", run.definition.schema_of).payload
-    call = _function_of(spec.name).encode() + b"\0" + payload
-    return blake2b(call, digest_size=_CALL_SIZE).digest()
+def identify_call(run: Run, spec: TaskSpec[Any]) -> str:
+    """Returns a text that is the same for the same call in every run. Like the digest of a step, it
+    ignores fields with generated defaults, and fields that a deploy has added."""
+    call = call_of(spec)
+    arguments = _repeatable_payload(run, spec) if call is None else describe_call(None, *call)
+    return f"{_function_of(spec.name)} {run.codec.digest(arguments):x}"
+
+
+def _repeatable_payload(run: Run, spec: TaskSpec[Any]) -> bytes:
+    return run.codec.repeatable(spec, "", run.definition.schema_of).payload
 
 
 def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
-    """The digest of the call, and then that of the options that may tell equal calls apart."""
+    """Returns the digest of a child's function and payload, followed by that of the options that
+    may tell equal calls apart. That of an encrypted task tells nothing of its arguments."""
+    call = _function_of(spec.name).encode() + b"\0" + _repeatable_payload(run, spec)
     options = repr((spec.queue, spec.headers, spec.lane, spec.unique)).encode()
-    return call_digest(run, spec) + crc32(options).to_bytes(4)
+    return blake2b(call, digest_size=_CALL_SIZE).digest() + crc32(options).to_bytes(4)
 
 
 def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:

@@ -16,7 +16,7 @@ from taskq.limits import HEADER_COUNT_MAX, KIB
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import SHIELDED_HEADER, WRAPPING_SIZE_MAX
 from taskq.messages.undos import UNDO_HEADER
-from taskq.workflows.children import call_digest
+from taskq.workflows.children import identify_call
 from taskq.workflows.coroutines.conductor import conductor_for
 from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending
@@ -47,7 +47,7 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
     run = _run_with_undos("undo")
     _check_spec(run, spec)
     try:
-        call = call_digest(run, spec).hex()
+        call = identify_call(run, spec)
         run.undos.declare(spec.name, call, partial(_pack, run, spec), always=bool(always))
     except (TypeError, ValueError, InvalidRequest) as error:
         raise run.final(error) from None

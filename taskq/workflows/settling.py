@@ -46,7 +46,7 @@ def settle(run: Run) -> Any:
             for step in failed:
                 run.exchange.pending.add_drop(step.name)  # A redrive continues here.
             raise run.fail(error_of_undo(failed[0]))
-        if log.ending == Happened.ROLLED_BACK:
+        if log.ending in (Happened.ROLLED_BACK, Happened.FAILED):
             _warn_of_cancelled_children(run)
         run.exchange.store(log.add(Event(Happened.FINISHED), redrive_from=_redrive_point(run)))
     return _end(run)
@@ -84,7 +84,9 @@ def child_for(run: Run, undo: Undo) -> Child:
     """Returns the child that runs an undo."""
     task = NewTask(*msgpack.unpackb(undo.task))
     if task.id is None:
-        task = with_key(run, task._replace(id=run.host.new_id()), undo.step_name)
+        task = with_key(
+            run, task._replace(id=run.host.new_id()), undo.step_name, f"(undo) {undo.key}"
+        )
     return Child(undo.step_name, task)
 
 
@@ -98,13 +100,13 @@ def _await_children(run: Run) -> None:
 
 
 def _warn_of_cancelled_children(run: Run) -> None:
-    """The workflow is about to complete, although a task that it has submitted has not run."""
+    """Names the tasks that the workflow has submitted, and that its own rollback has cancelled."""
     children = [step for step in run.history.steps.values() if step.kind == CHILD]
     names = {child.child_name for child in children if child.outcome == StepOutcome.CANCELLED}
     if names:
         text = (
             "Task %s %s has rolled back, and these children were cancelled: %s. "
-            "If one must run, wait for its result before taskq.rollback()."
+            "If one must run, submit it inside taskq.shield()."
         )
         _log.warning(text, run.context.name, run.context.id, ", ".join(sorted(names)))
 

@@ -140,6 +140,8 @@ def print_futile_redrives(steps: Mapping[UUID, str]) -> None:
         note(
             f"Task {task_id} has already acted on a stored error, and will raise it again unless"
             f" its code has changed. Once it is dead, run `{redrive_command(task_id, step)}`."
+            " That repeats the step with a new idempotency key, so first make sure that it had no"
+            " effect."
         )
     if len(steps) > _SHOWN_COUNT:
         others = counted(len(steps) - _SHOWN_COUNT, "more workflow")

@@ -125,7 +125,8 @@ def work_was_undone(state: State, task: Task) -> Refusal:
     step = last_entry(state, task).redrive_from
     option = f"--from {shlex.quote(step)}" if step else "--from-start"
     command = f"`taskq dead redrive {shown(task.id)} {option}`"
-    return refuse(ErrorCode.WRONG_STATE, f"its undos have run; {command} does the work again")
+    advice = f"{command} does the work again, with new idempotency keys, even what no undo reversed"
+    return refuse(ErrorCode.WRONG_STATE, f"its undos have run; {advice}")
 
 
 def status_of(state: State, task: Task) -> WorkflowStatus:

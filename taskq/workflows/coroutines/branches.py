@@ -47,9 +47,12 @@ class Stepping(Enum):
 class Branch(Caller, Coroutine[Any, Any, Any]):
     """A coroutine that knows what it awaits, and how it ends."""
 
+    maker: Branch | None
+
     def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
         self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
         self.shield = Shield.NOTHING if maker is None else conductor.run.cancel.shield()
+        self.error_count = conductor.run.redrive.known_error_count()
         self.is_born_shielded = self.shield is Shield.ALL
         # The future that it has yielded to its task; None while it runs.
         self.awaited: Any = None

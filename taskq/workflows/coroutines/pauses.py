@@ -98,11 +98,11 @@ class Pauses:
         await conductor.check()
         if (conductor.is_alone and not conductor.undoing.lingering) or run.lacks(SHIELDED_CHILDREN):
             return await make()
-        branch, error_count = current_branch.get(), run.error_count
+        branch, error_count = current_branch.get(), run.redrive.known_error_count()
         branch.delayed = run.cancel.shield()
         try:
             interruption = await self._pause(name, branch)
-            with run.called_earlier(error_count):
+            with run.redrive.called_earlier(error_count):
                 made = await make()
             if interruption is not None:
                 raise interruption

@@ -35,6 +35,10 @@ class Caller:
 
     # What `taskq.shield()` has set, or what it has inherited from its maker.
     shield = Shield.NOTHING
+    # The code that has made its asyncio task. None for the workflow's function itself.
+    maker: Caller | None = None
+    # How many of the run's stored errors it can know of; see `Redrive.known_error_count`.
+    error_count = 0
 
     @property
     def heir(self) -> Caller | None:

@@ -93,6 +93,11 @@ class Cancel:
             return max(caller.shield, shield_of_handler(caller, CancelRequested))
         return caller.shield
 
+    def handled_error(self) -> BaseException | None:
+        """Returns the exception in whose `except` or `finally` block the caller is."""
+        error = sys.exception()
+        return None if error is self._outer else error
+
     @contextmanager
     def shielded(self) -> Iterator[None]:
         """Shields the caller, and the asyncio tasks that it makes meanwhile."""

@@ -3,6 +3,9 @@
 A number stands for a place in the order of calls. If that order changed in a replay, a call would
 get the result of another one, and that other one would run twice. So each step is stored with a
 digest of its arguments, which is compared once its name repeats.
+
+A retry or a redrive may skip an `except` block that an earlier run has entered. The steps of that
+block keep their names, and a call with other arguments outside of it gets the next number.
 """
 
 from __future__ import annotations
@@ -20,6 +23,8 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
+# The bit of a stored digest which says that the call was made while an exception was being handled.
+_IN_HANDLER = 1
 
 
 class StepNames:
@@ -47,7 +52,10 @@ class StepNames:
         if run.exchange.repeats_names:
             numbered = self._number(name)
             if arguments is not None:
-                self._compare(name, numbered, run.codec.digest(arguments))
+                digest = self._digest_of(arguments)
+                while self._is_of_skipped_handler(numbered, digest):
+                    numbered = self._number(name)
+                self._compare(name, numbered, digest)
         run.undos.before_step(numbered, has_effects=arguments is not None)
         return numbered
 
@@ -61,6 +69,20 @@ class StepNames:
             self._run.exchange.note_once(REPEATS_NOTE)
         return numbered
 
+    def _digest_of(self, arguments: bytes) -> int:
+        digest = self._run.codec.digest(arguments) & ~_IN_HANDLER
+        if self._run.cancel.handled_error() is not None:
+            digest |= _IN_HANDLER
+        return digest
+
+    def _is_of_skipped_handler(self, name: str, digest: int) -> bool:
+        """Whether the stored step is another call, from an exception handler that the code is not
+        in."""
+        stored = self._run.history.steps.get(name)
+        if stored is None or digest & _IN_HANDLER:
+            return False
+        return bool(stored.digest & _IN_HANDLER) and _differ(stored.digest, digest)
+
     def _compare(self, name: str, numbered: str, digest: int) -> None:
         run = self._run
         if name in self._with_other_arguments:
@@ -68,7 +90,7 @@ class StepNames:
         stored = run.history.steps.get(numbered)
         if stored is None:
             run.exchange.digests[numbered] = digest
-        elif stored.digest not in (0, digest):
+        elif _differ(stored.digest, digest):
             second = run.history.steps.get(f"{name} #2")
             if numbered != name or (second is not None and run.exchange.has_note(REPEATS_NOTE)):
                 raise self._arguments_changed(numbered)
@@ -90,8 +112,9 @@ class StepNames:
     def _arguments_changed(self, name: str) -> Suspended:
         text = (
             f"The step {name!r} has other arguments than when it ran. Its name repeats, so the "
-            "calls may have changed their order. Restore the old code and redrive the task. Where "
-            'order or arguments can vary, give each call its own name, such as f"pay {user.id}".'
+            "calls may have changed their order. Restore the old code or settings, and redrive the "
+            "task. Read settings inside the step. Where order or arguments can vary, give each "
+            'call its own name, such as f"pay {user.id}".'
         )
         return self._run.fail(NoRetry(text))
 
@@ -106,3 +129,8 @@ class StepNames:
                 "use taskq.undo(task.spec(...), always=True)."
             )
             warn_once(_log, text)
+
+
+def _differ(stored: int, digest: int) -> bool:
+    """Whether two digests are of other arguments. A step that was stored without one has 0."""
+    return stored != 0 and stored | _IN_HANDLER != digest | _IN_HANDLER

@@ -6,7 +6,8 @@ would only raise the same error again, and the run stores which step to redrive 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from taskq import levels
@@ -14,6 +15,7 @@ from taskq.messages.steps import IF_FAILED_SUFFIX, StepResult, dead_end_name
 from taskq.workflows.runs.history import CHILD, NOTE, OK
 
 if TYPE_CHECKING:
+    from taskq.workflows.inferred.shields import Caller
     from taskq.workflows.runs.run import Run
 
 # In `Redrive._left_at`, a child whose end may have decided a race.
@@ -25,12 +27,65 @@ class Redrive:
 
     def __init__(self, run: Run) -> None:
         self._run = run
+        # The steps whose stored errors the code has got, each with the count of earlier ones.
+        self._errors: dict[str, int] = {}
+        # How many of those errors a further step may have followed from.
+        self._acted_on_count = 0
+        # For callers whose submit has paused, how many errors they knew of at the call.
+        self._counts_at_call: dict[Caller, int] = {}
         # For each child, how many steps the code had made when it first stopped waiting for it.
         self._left_at: dict[str, int] = {}
         # The children that the code has awaited.
         self._awaited: set[str] = set()
         # Whether a redrive after this run repeats its failed steps.
         self.repeats_failures = False
+
+    def error_raised(self, name: str) -> None:
+        """The caller gets the stored error of a step, and may pass it on to its makers."""
+        self._errors.setdefault(name, len(self._errors))
+        caller: Caller | None = self._run.cancel.caller()
+        while caller is not None:
+            caller.error_count = len(self._errors)
+            caller = caller.maker
+
+    def has_failed(self, name: str) -> bool:
+        """Whether the code has got the stored error of this step."""
+        return name in self._errors
+
+    def known_error_count(self) -> int:
+        """Returns how many of the stored errors the caller may react to.
+
+        An asyncio task does not react to the error of its sibling, even if that has released the
+        semaphore for which it was waiting. One that handles an exception may react to any error.
+        """
+        if not self._errors:
+            return 0
+        cancel = self._run.cancel
+        caller = cancel.caller()
+        if caller in self._counts_at_call:
+            return self._counts_at_call[caller]
+        if caller.maker is None or cancel.shield():
+            return len(self._errors)
+        return caller.error_count
+
+    def step_reached(self) -> None:
+        """The caller has come to a step, which may follow from the errors that it knows of."""
+        if self._acted_on_count < len(self._errors):
+            self._acted_on_count = max(self._acted_on_count, self.known_error_count())
+
+    @contextmanager
+    def called_earlier(self, error_count: int) -> Iterator[None]:
+        """Wraps steps that the caller has asked for when it knew of only so many errors."""
+        caller = self._run.cancel.caller()
+        self._counts_at_call[caller] = error_count
+        try:
+            yield
+        finally:
+            self._counts_at_call.pop(caller, None)
+
+    def is_acted_on(self, name: str) -> bool:
+        """Whether a further step may have followed from the error of this one."""
+        return self._errors[name] < self._acted_on_count
 
     def wait_began(self, child: str) -> None:
         """An asyncio task begins to wait for a child."""
@@ -57,7 +112,7 @@ class Redrive:
             self.repeats_failures = True
             for name in self._siblings_of(set(repeatable)):
                 run.exchange.pending.add_drop(name + IF_FAILED_SUFFIX)
-        elif failed and not run.undos.log.pending:
+        elif failed and (run.undos.log.is_in_doubt or not run.undos.log.pending):
             note = StepResult(dead_end_name(run.context.token), NOTE, failed[0].encode())
             run.exchange.store(note)
 

@@ -146,6 +146,7 @@ class RunSteps:
                 )
             )
         self.used[name] = None
+        run.redrive.step_reached()
         if stored is None and len(self.used) > STEP_COUNT_MAX:  # before anything has an effect
             limit = f"a task may have at most {STEP_COUNT_MAX:,} steps, children and signals"
             advice = "Restart the workflow, or split it into children"

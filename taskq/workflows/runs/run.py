@@ -11,10 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from enum import Enum, auto
-from itertools import islice
 from typing import Any, Protocol, TypeVar
 from uuid import UUID, uuid5
 
@@ -148,8 +147,6 @@ class Run:
         self.failure: BaseException | None = None
         # By id, errors that no retry would mend, each with the steps that hold it.
         self._final: dict[int, tuple[BaseException, Sequence[str]]] = {}
-        # By step, how many names were used when its error was first raised.
-        self._raised_at: dict[str, int] = {}
         self._has_raised = False
         # After a release, no wait or restart of this code may count.
         self._is_released = False
@@ -225,23 +222,8 @@ class Run:
         """Marks an error that a retry would only repeat. `names` are the steps that store it."""
         self._final[id(error)] = error, names
         if names:
-            self._raised_at.setdefault(names[0], len(self.steps.used))
+            self.redrive.error_raised(names[0])
         return error
-
-    @property
-    def error_count(self) -> int:
-        """How many stored errors the code has got."""
-        return len(self._raised_at)
-
-    @contextmanager
-    def called_earlier(self, error_count: int) -> Iterator[None]:
-        """For steps that the code has called at this `error_count`. They do not follow from later
-        errors, so they do not keep a redrive from repeating the steps of those."""
-        later = list(islice(reversed(self._raised_at), self.error_count - error_count))
-        step_count = self.step_count
-        yield
-        for name in later:
-            self._raised_at[name] += self.step_count - step_count
 
     def is_final(self, error: BaseException) -> bool:
         """Whether an exception, or one in a group, was marked by `final`."""
@@ -250,10 +232,6 @@ class Run:
     def is_stored(self, error: BaseException) -> bool:
         """Whether an exception is the stored error of a step, a child or a wait."""
         return id(error) in self._final and bool(self._final[id(error)][1])
-
-    def has_failed(self, name: str) -> bool:
-        """Whether the code has got the stored error of this step."""
-        return name in self._raised_at
 
     def failed_steps(self, error: BaseException | None) -> list[str]:
         """The steps whose stored errors have led to an exception."""
@@ -370,7 +348,7 @@ class Run:
     def _prepare_redrive(self, error: BaseException) -> None:
         repeatable: list[str] = []
         for names in self._holders_of(error):
-            if names and self._raised_at[names[0]] >= self.step_count:
+            if names and not self.redrive.is_acted_on(names[0]):
                 repeatable += names
         self.redrive.prepare(list(dict.fromkeys(repeatable)), self.failed_steps(error))
 

@@ -65,6 +65,7 @@ class Undo(NamedTuple):
     name: str  # of its task
     always: bool
     task: bytes  # packed
+    key: str = ""  # see `Event.key`
 
     @property
     def step_name(self) -> str:
@@ -84,7 +85,7 @@ class UndoLog:
         self._pending_names: Counter[str] = Counter()
         # The serials of the commits whose outcome is not known, by the names of their first steps.
         self.open_commits: dict[str, int] = {}
-        # The serial of the entry that has recorded the last successful commit.
+        # The serial of the last successful commit that has dropped all earlier undos.
         self.last_commit = 0
         # How the function has ended; empty until then.
         self.ending = ""
@@ -143,7 +144,7 @@ class UndoLog:
     def _apply(self, event: Event, task: bytes) -> None:
         self.length += 1
         if event.happened == Happened.DECLARED:
-            undo = Undo(self.length, event.subject, event.always, task)
+            undo = Undo(self.length, event.subject, event.always, task, event.key)
             self.by_key[event.key] = undo
             self.pending[undo.serial] = undo
             self._pending_names[undo.name] += 1
@@ -152,9 +153,10 @@ class UndoLog:
         elif event.happened == Happened.COMMIT_FAILED:
             del self.open_commits[event.subject]
         elif event.happened == Happened.COMMITTED:
-            self.open_commits.pop(event.subject, None)
-            self.last_commit = self.length
+            began = self.open_commits.pop(event.subject, self.length)
             self._drop(event.dropped)
+            if not any(undo.serial < began for undo in self.ordinary):
+                self.last_commit = self.length
         elif event.happened in _ENDINGS:
             self.ending = event.happened
             if self.ending in SUCCESSES:

@@ -19,7 +19,9 @@ from taskq.functions.interruption import SoftTimeout
 from taskq.functions.rules import Exceptions, NoRetry
 from taskq.messages.steps import SWALLOWED_NOTE, Restart, Wait
 from taskq.messages.undos import BEFORE_UNDOS_HEADER
+from taskq.warning import warn_once
 from taskq.workflows.inferred.shields import Shield
+from taskq.workflows.runs.called_workflows import undos_of_callers
 from taskq.workflows.runs.endings import Ending, outcome_note
 from taskq.workflows.runs.errors import (
     CancelRequested,
@@ -89,10 +91,24 @@ class Undos:
         self._call_counts[call] += 1
         key = f"{call} {self._call_counts[call]}"
         if key not in self.log.by_key:
+            self._warn_if_replaced(name)
             self._run.steps.keep_interruptions()
             self.record(Event(Happened.DECLARED, name, key, always), pack(key))
         self.declared.add(self.log.by_key[key].serial)
         self.named_tasks.add(name)
+
+    def _warn_if_replaced(self, name: str) -> None:
+        """Warns if a replay declares a new undo where an earlier run has declared another one of
+        the same task. Only the code could tell whether the two reverse the same work."""
+        if name in self.named_tasks or not self._run.steps.is_replaying:
+            return
+        if name in self.log.pending_names:
+            text = (
+                f"The workflow {self._run.context.name} declares its undo {name} with other "
+                "arguments than before. Both undos will run. Pass only values that are the same "
+                "in every run, such as the results of steps."
+            )
+            warn_once(_log, text)
 
     def before_step(self, name: str, *, has_effects: bool) -> None:
         """The code has come to a step, child or wait. Raises CancelRequested."""
@@ -144,7 +160,7 @@ class Undos:
             return
         entry = self.log.add(Event(self.ending.how))
         run.failure = None
-        run.report = run.exchange.wait(results=[*outcome, entry])
+        run.report = run.exchange.wait(results=[*outcome, entry], note="its undos")
 
     def _ending_after(self, value: object, error: BaseException | None) -> Ending | None:
         """Returns None if no undo is due: the workflow continues, has succeeded, or has a bug."""
@@ -205,12 +221,14 @@ class Commit:
         self._exits: ExitStack | None = None
         self._was_shielded = bool(run.cancel.shield())
         self._first_step = ""
-        # The names of its steps and children.
-        self._work: list[str] = []
+        # The names of its steps and children, each with the exception in whose handler it was made.
+        self._work: dict[str, BaseException | None] = {}
         # Set if the cancellation has come first, and was raised in place of the first step.
         self._cancellation: CancelRequested | None = None
         # The serials of the undos that were declared before the block.
         self._earlier = set(self._undos.declared)
+        # Those of them that belong to a workflow which has called this one, and stay pending.
+        self._of_callers = undos_of_callers.get()
 
     def __enter__(self) -> None:
         self._exits = ExitStack()
@@ -226,7 +244,7 @@ class Commit:
         if self._cancellation is not None:
             raise self._cancellation
         if has_effects:
-            self._work.append(name)
+            self._work[name] = run.cancel.handled_error()
         if self._first_step:
             return
         if name not in run.history.steps and name not in self._undos.log.open_commits:
@@ -260,7 +278,9 @@ class Commit:
         undos = self._undos
         # Undos that the code no longer declares are recognised by their place in the log.
         began = undos.log.open_commits.get(self._first_step, 0)
-        serials = [undo.serial for undo in undos.log.ordinary]
+        serials = [
+            undo.serial for undo in undos.log.ordinary if undo.serial not in self._of_callers
+        ]
         dropped = [serial for serial in serials if serial < began or serial in self._earlier]
         if began or dropped:
             undos.record(Event(Happened.COMMITTED, self._first_step, dropped=dropped))
@@ -268,11 +288,14 @@ class Commit:
 
     def _has_failed(self, error: BaseException) -> bool:
         """Whether the commit has failed. After a timeout, a crash or a bug, nobody knows. If only
-        some of its steps have failed, one of the others may be the irreversible one."""
+        some of its steps have failed, one of the others may be the irreversible one. Steps that
+        have only recorded the error do not count."""
         run = self._run
-        if run.is_final(error) and not all(map(run.has_failed, self._work)):
+        causes = list(explicit_causes(error))
+        work = [name for name, handled in self._work.items() if handled not in causes]
+        if run.is_final(error) and not all(map(run.redrive.has_failed, work)):
             return False
-        for cause in explicit_causes(error):
+        for cause in causes:
             is_cut_off = isinstance(cause, StepFailed) and cause.type in _CUT_OFF
             if is_cut_off or isinstance(cause, TimeoutError):
                 return False

@@ -153,3 +153,23 @@ def test_a_lazy_argument_is_not_evaluated_outside_its_step(app, work):
     work()
     assert handle.result(0) is True
     assert not evaluations
+
+
+@pytest.mark.parametrize("first", [[], ["running"]])
+def test_a_redrive_after_a_bug_does_not_take_the_steps_of_its_handler(shop, app, first):
+    @app.workflow(max_retries=1)
+    def sync():
+        try:
+            for status in first:
+                taskq.step("set status", shop.call, status)
+            assert "code" not in shop.broken
+            taskq.step("set status", shop.call, "completed")
+            taskq.sleep("pause", 1)
+        except Exception:
+            taskq.step("set status", shop.call, "failed")
+            raise
+
+    shop.broken = {"code"}
+    handle = sync.submit()
+    shop.play(handle)
+    assert shop.redrive(handle) == " ".join(["COMPLETED:", *first, "failed", "completed"])

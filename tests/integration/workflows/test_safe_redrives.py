@@ -2,10 +2,12 @@
 
 import asyncio
 from contextlib import suppress
+from uuid import UUID
 
 import pytest
 
 import taskq
+from taskq.testing import Broker
 from tests.integration.workflows.shop import Shop
 
 
@@ -99,3 +101,68 @@ def test_a_child_that_is_made_again_from_the_same_state_has_the_same_key():
             shop.play(parent.options(task_id=bytes(range(16))).submit())
             keys |= shop.keys_of("ship")
     assert len(keys) == 1
+
+
+@pytest.mark.parametrize("bound", [1, 2])
+@pytest.mark.parametrize("kind", ["child", "step"])
+@pytest.mark.parametrize("joins", ["gather", "TaskGroup"])
+def test_a_sibling_that_gets_the_semaphore_has_not_acted_on_the_error(
+    shop, app, bound, kind, joins
+):
+    @app.workflow(max_retries=0)
+    async def snapshot():
+        semaphore = asyncio.Semaphore(bound)
+
+        async def copy(table):
+            async with semaphore:
+                if kind == "step":
+                    await taskq.step_async(table, shop.call, table)
+                else:
+                    await (await shop.do.options(step=table).submit_async(table))
+
+        if joins == "gather":
+            await asyncio.gather(*map(copy, "abcdef"))
+            return
+        async with asyncio.TaskGroup() as group:
+            for table in "abcdef":
+                group.create_task(copy(table))
+
+    shop.broken = {"a"}
+    handle = snapshot.submit()
+    assert shop.play(handle).startswith("DEAD")
+    assert shop.redrive(handle).startswith("COMPLETED")
+    assert sorted(shop.effects) == list("abcdef")
+
+
+def test_tasks_that_begin_after_an_error_have_acted_on_it(shop, app):
+    @app.workflow(max_retries=0)
+    async def trip():
+        booking = taskq.step_async("book", shop.call, "book")
+        (error,) = await asyncio.gather(booking, return_exceptions=True)
+        await asyncio.gather(taskq.step_async("refund", shop.call, "refund"))
+        raise error
+
+    shop.broken = {"book"}
+    handle = trip.submit()
+    shop.play(handle)
+    assert shop.redrive(handle) == "DEAD: refund"
+
+
+def test_the_keys_of_gathered_children_and_undos_do_not_depend_on_their_order():
+    def keys_for(customers):
+        with Broker() as broker, taskq.App(broker.url) as app:
+            shop = Shop(app, broker)
+
+            @app.workflow
+            def billing():
+                for customer in customers:
+                    taskq.undo(shop.do.spec(f"refund {customer}"))
+                taskq.gather("fees", [shop.do.spec(customer) for customer in customers])
+                taskq.rollback()
+
+            shop.play(billing.options(task_id=UUID(int=17)).submit())
+            return sorted(shop.keys)
+
+    keys = keys_for(["ann", "bob", "ann"])
+    assert keys == keys_for(["bob", "ann", "ann"])
+    assert len({key for _, key in keys}) == 6

@@ -5,9 +5,10 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from unittest.mock import Mock
+from uuid import UUID, uuid4
 
 import pytest
 
@@ -592,3 +593,101 @@ def test_each_of_many_undos_is_read_and_checked_once(shop, app, monkeypatch):
     shop.play(handle)
     assert shop.effects == [str(number) for number in reversed(range(30))]
     assert read.call_count <= 32
+
+
+@dataclass
+class Payment:
+    order: int
+    request_id: UUID = field(default_factory=uuid4)
+
+
+def test_an_undo_is_the_same_whatever_its_defaults_and_spelling(shop, app, broker):
+    @app.task
+    def refund(payment: Payment):
+        shop.call("refund")
+
+    @app.workflow
+    def order():
+        payment = Payment(17)
+        taskq.undo(refund.spec(payment=payment) if shop.effects else refund.spec(payment))
+        taskq.step("charge", shop.call, "charge")
+        approved.wait(timeout=1)
+
+    assert shop.play(order.submit()) == "DEAD: charge refund"
+
+
+def test_a_worker_warns_if_a_replay_declares_another_undo(shop, app, caplog):
+    @app.workflow
+    def order():
+        taskq.undo(shop.do.spec(f"refund {len(shop.effects)}"))
+        taskq.step("charge", shop.call, "charge")
+        approved.wait(timeout=1)
+
+    assert shop.play(order.submit()) == "DEAD: charge refund 1 refund 0"
+    assert "Both undos will run" in caplog.text
+
+
+def test_a_step_that_records_the_failure_of_a_commit_is_not_its_work(shop, app):
+    @app.workflow(max_retries=0)
+    def order():
+        taskq.undo(shop.do.spec("refund"))
+        with taskq.commit():
+            try:
+                taskq.step("ship", shop.call, "ship")
+            except taskq.StepFailed:
+                taskq.step("record", shop.call, "record")
+                raise
+
+    shop.broken = {"ship"}
+    assert shop.play(order.submit()) == "DEAD: record refund"
+
+
+def test_a_commit_in_doubt_names_the_step_to_redrive_from(shop, app):
+    @app.workflow(max_retries=0)
+    def order():
+        taskq.undo(shop.do.spec("refund"))
+        with taskq.commit():
+            taskq.step("begin", shop.call, "begin")
+            try:
+                taskq.step("ship", shop.call, "ship")
+            except taskq.StepFailed:
+                taskq.step("record", shop.call, "record")
+                raise
+
+    shop.broken = {"ship"}
+    handle = order.submit()
+    assert shop.play(handle) == "DEAD: begin record"
+    shop.broken = set()
+    app.client.steps.redrive(handle.id, from_step=handle.status().redrive_from)
+    assert shop.play(handle) == "COMPLETED: begin record ship"
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_the_commit_of_a_called_workflow_drops_only_its_own_undos(shop, app, is_async):
+    @app.workflow
+    def pay():
+        taskq.undo(shop.do.spec("void"))
+        with taskq.commit():
+            taskq.step("capture", shop.call, "capture")
+
+    @app.workflow
+    async def pay_async():
+        taskq.undo(shop.do.spec("void"))
+        with taskq.commit():
+            await taskq.step_async("capture", shop.call, "capture")
+
+    @app.workflow
+    def order():
+        taskq.undo(shop.do.spec("refund"))
+        pay()
+        approved.wait(timeout=1)
+
+    @app.workflow
+    async def order_async():
+        taskq.undo(shop.do.spec("refund"))
+        await pay_async()
+        await approved.wait_async(timeout=1)
+
+    handle = (order_async if is_async else order).submit()
+    assert shop.play(handle) == "DEAD: capture refund"
+    assert handle.status().redrive_from == "capture"

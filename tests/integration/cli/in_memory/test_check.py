@@ -460,6 +460,8 @@ def saga(shop: Shop, script: str) -> Any:
             match name:
                 case "undo":
                     library.undo(shop.pack.spec(argument))
+                case "undo_by_keyword":
+                    library.undo(shop.pack.spec(item=argument))
                 case "undo_far":
                     library.undo(shop.far.spec(), always=bool(argument))
                 case "undo_foreign":
@@ -490,7 +492,8 @@ def saga(shop: Shop, script: str) -> Any:
     [
         ("undo:1 pay wait", "undo:2 pay wait", "repeats"),
         ("undo:1 pay wait", "undo:1 undo:2 pay wait", ""),
-        ("undo:1 pay wait", "pay wait", ""),
+        ("undo:1 pay wait", "undo_by_keyword:1 pay wait", ""),
+        ("undo:1 pay wait", "pay wait", "unchecked"),
         ("undo:1 pay wait", "undo:1 pay rollback", "contradicts"),
         ("undo:1 pay wait", "undo:1 pay fail", "dies"),
         ("undo:1 pay commit undo:1 wait", "undo:2 pay commit undo:1 wait", ""),
@@ -498,6 +501,7 @@ def saga(shop: Shop, script: str) -> Any:
         ("undo_far pay rollback", "other", ""),
         ("undo_far:always pay", "other", ""),
         ("mail:a mail:b wait", "mail:b mail:a wait", "dies"),
+        ("mail:a pay wait", "pay mail:b wait", "unchecked"),
         ("child:a child:b wait", "child:b child:a wait", "dies"),
     ],
 )
