@@ -8,7 +8,6 @@ fixed mark in the middle. To have the key kept like a user's, send its signal a 
 from __future__ import annotations
 
 from typing import Final
-from uuid import uuid4
 
 _MARK: Final = "8a51b9e0"
 _MARK_START: Final = 12
@@ -16,12 +15,12 @@ _MARK_END: Final = _MARK_START + len(_MARK)
 _LENGTH: Final = 32
 
 
-def generate_key() -> str:
-    """Returns a new key, with 96 random bits."""
-    digits = uuid4().hex
+def key_from(random: bytes) -> str:
+    """Returns a generated key that has 96 bits of these 16 random bytes."""
+    digits = random.hex()
     return digits[:_MARK_START] + _MARK + digits[_MARK_END:]
 
 
 def is_generated(key: str) -> bool:
-    """Whether a key has the form that `generate_key` gives."""
+    """Whether a key has the form that `key_from` gives."""
     return len(key) == _LENGTH and key[_MARK_START:_MARK_END] == _MARK

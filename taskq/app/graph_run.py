@@ -22,6 +22,7 @@ from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
 from taskq.limits import FRAME_SIZE_MAX, MIB
+from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
 from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of
 from taskq.typed.misfits import is_marked, unmarked
@@ -102,6 +103,9 @@ class _Stage(Waitable):
 
     def open_children(self, run: Run) -> int:
         return self._count
+
+    def awaited(self) -> list[Awaited]:
+        return [Awaited(AwaitedKind.CHILD, name) for name in self._children]
 
     def note(self, run: Run) -> str:
         count = len(self._children)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
-from uuid import UUID, uuid4
+from uuid import UUID
 from weakref import WeakSet
 
 from taskq import sealed
@@ -17,14 +17,16 @@ from taskq.client.core import Caller, finish, for_caller
 from taskq.client.current_run import current_workflow
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.client.handle import BaseHandle, client_of, source_of
+from taskq.client.identifier import new_signal_key
 from taskq.client.network.channel import Channel
 from taskq.client.submission import TaskSpec
-from taskq.errors import ErrorCode, NotFound, RequestRefused, StaleToken
+from taskq.errors import ErrorCode, NotFound, OutcomeUnknown, RequestRefused, StaleToken, TaskqError
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.steps import FindReceiver, SendSignal, Signalled, Timer
 from taskq.telemetry.points import sending
 from taskq.workflows.children import ChildOfRun
+from taskq.workflows.runs.refused_sends import is_given_up
 from taskq.workflows.runs.run import Run, running_step
 
 if TYPE_CHECKING:
@@ -34,6 +36,8 @@ Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
 
 # The channels of clients whose keys may send signals, but not under a lease.
 _denied: WeakSet[Channel] = WeakSet()
+# How long an ask that has no answer may take to have its key kept.
+_KEEP_SECONDS = 1.0
 
 
 class Addressee:
@@ -124,19 +128,38 @@ class SignalSpec:
 
     async def ask(self, client: AsyncClient, limit: TimeLimit) -> Answer:
         """Sends it, and waits for the answer in the caller's thread or asyncio task."""
-        key = self.key or uuid4().hex
+        key = self.key or new_signal_key()
         to = await self.addressee.task_id(client, limit) if isinstance(self.to, UUID) else None
         command = Deliver(self.name, key, self.sealed(to or b""), to, ask=True)
         with oversize_as_value_error():
             sent = await self._deliver(client, command, limit.for_request(client))
-        return await wait_for_answer(client, ReadAnswer(sent.task_id, self.name, key), limit)
+        try:
+            return await wait_for_answer(client, ReadAnswer(sent.task_id, self.name, key), limit)
+        except (TimeoutError, OutcomeUnknown) as error:
+            is_cluster_lost = isinstance(error, OutcomeUnknown) and error.__cause__ is not None
+            if self.key is None and not is_cluster_lost:
+                await self._keep_key(client, command, error)
+            raise
+
+    async def _keep_key(self, client: AsyncClient, command: Deliver, error: Exception) -> None:
+        """The error names the generated key for a later repeat. An immediate repeat makes the
+        cluster keep that key."""
+        try:
+            await self._deliver(client, command, _KEEP_SECONDS)
+        except TaskqError:
+            error.add_note(
+                "The cluster has not confirmed that it keeps this key. After a restart of the "
+                "workflow, the key may count only for the repeat window."
+            )
 
     async def _send(self, client: AsyncClient, ask: Timer | None) -> bool:
         running, key = running_step(), self.key
         if key is None and self._is_step and running is not None:
             key = running.key  # the step may run twice
         run = None if running is None or running.run.is_direct else running.run
-        key = uuid4().hex if key is None else key
+        key = new_signal_key() if key is None else key
+        if running is not None and ask is not None and is_given_up(running.run, running.name, ask):
+            return False
         if run is not None and ask is not None:
             return await self._send_by_lease(client, run, key, ask)
         is_denied = False

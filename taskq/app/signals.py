@@ -37,6 +37,7 @@ from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.receiving import AnswerWait, SignalLoop
 from taskq.workflows.runs.history import CHILD, OK, SIGNAL, WAIT, note_of
 from taskq.workflows.runs.mailbox import SignalKind
+from taskq.workflows.runs.refused_sends import step_of_send
 from taskq.workflows.runs.results import signal_value
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.size_limits import step_size_max
@@ -48,7 +49,7 @@ from taskq.workflows.runs.values import (
     schema_of_type,
 )
 from taskq.workflows.runs.waits import Choice
-from taskq.workflows.steps import constant, step, step_async
+from taskq.workflows.steps import constant, send_step, send_step_async
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -203,11 +204,12 @@ class Signal(Generic[Sent, Reply]):
         With `start`, the spec is submitted if no task of its unique key takes the signal.
 
         Raises TypeError if the value does not fit, NotFound, and RequestRefused if the task has
-        ended or has closed the signal.
+        ended or has closed the signal. A workflow gets a refusal as StepFailed. If it does not
+        catch one that may pass, it [waits](talking-reference.md#refused-sends).
         """
         sending = self._sending(to, value, key, start, queue, app)
         if current_workflow.get(None) is not None:
-            return step(self._name_of_send(blocking_run("send"), to, key), sending.blocking)
+            return send_step(self._name_of_send(blocking_run("send"), to, key), sending.blocking)
         return sending.blocking()
 
     async def send_async(
@@ -223,7 +225,7 @@ class Signal(Generic[Sent, Reply]):
         """`send` for asyncio code."""
         sending = self._sending(to, value, key, start, queue, app)
         if (run := running_workflow()) is not None:
-            return await step_async(self._name_of_send(run, to, key), sending.awaited)
+            return await send_step_async(self._name_of_send(run, to, key), sending.awaited)
         return await sending.awaited()
 
     def _name_of_send(self, run: Run, to: Target, key: str | None) -> str:
@@ -289,7 +291,7 @@ class Signal(Generic[Sent, Reply]):
         else:
             run = blocking_run("ask")
             name, timer, waitable = ask.prepare(run, to)
-            step(name, ask.signal.blocking, timer)
+            send_step(name, ask.signal.blocking, timer)
             answer = ask.result(run, name, wait(run, waitable))
         return answer
 
@@ -313,7 +315,7 @@ class Signal(Generic[Sent, Reply]):
             conductor = conductor_of("ask_async")
             await conductor.check()
             name, timer, waitable = ask.prepare(conductor.run, to)
-            await step_async(name, ask.signal.awaited, timer)
+            await send_step_async(name, ask.signal.awaited, timer)
             answer = ask.result(conductor.run, name, await conductor.wait(waitable))
         return answer
 
@@ -374,7 +376,7 @@ class _Ask:
     def result(self, run: Run, name: str, timer: Step) -> Any:
         """If an error kills the workflow, a redrive asks again with the same key. A receiver that
         is a dead child is redriven, too."""
-        signal, steps = self.signal.name, [name, timer.name]
+        signal, steps = self.signal.name, [step_of_send(run, name), timer.name]
         if timer.child_id is None:
             raise run.final(TimeoutError(f'the answer to "{signal}" has timed out'), steps)
         if timer.outcome != OK:

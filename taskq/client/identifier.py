@@ -15,6 +15,8 @@ from struct import Struct
 from typing import Final
 from uuid import UUID
 
+from taskq.signal_keys import key_from
+
 # The counter starts in the lower half of its 42 bits: 2^41 ids fit a millisecond before it ends.
 _START_BITS: Final = 41
 _COUNTER_MAX: Final = (1 << 42) - 1
@@ -87,6 +89,11 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_source.renew)
 
 new_task_id = _source.next
+
+
+def new_signal_key() -> str:
+    """Returns a key for a signal whose sender has given none."""
+    return key_from(os.urandom(16))
 
 
 def task_id_bytes(task_id: object) -> bytes:

@@ -7,6 +7,7 @@ from typing import Any, Generic, Self, TypeVar
 
 from taskq import levels
 from taskq.functions.rules import NoRetry
+from taskq.messages.awaited import TIME, Awaited, AwaitedKind
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer, close_name
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.coroutines.conductor import conductor_of
@@ -214,6 +215,10 @@ class AnswerWait(Waitable):
 
     def take(self, run: Run) -> Step:
         return run.history.steps[self.name]
+
+    def awaited(self) -> list[Awaited]:
+        answer = Awaited(AwaitedKind.ANSWER, self.name)
+        return [answer, TIME] if self.timer else [answer]
 
     def note(self, run: Run) -> str:
         return f'the answer to "{self._signal}"'

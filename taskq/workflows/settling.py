@@ -15,12 +15,13 @@ import msgpack
 
 from taskq.functions.failure import first_line
 from taskq.functions.rules import NoRetry
+from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Step, StepOutcome
 from taskq.messages.undos import entry_name
 from taskq.workflows.children import submit_children, with_key
 from taskq.workflows.runs.endings import stored_ending
-from taskq.workflows.runs.errors import CancelRequested, RolledBack
+from taskq.workflows.runs.errors import CancelRequested, RolledBack, Suspended
 from taskq.workflows.runs.history import CHILD, TIMEOUT
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.undo_log import SUCCESSES, Event, Happened, Undo
@@ -40,7 +41,7 @@ def settle(run: Run) -> Any:
         for undo in due_undos(run, steps):
             if undo.step_name not in steps:
                 submit_children(run, [child_for(run, undo)])
-            _wait(run, 1, f'the child "{undo.step_name}"')
+            _wait(run, [undo.step_name], f'the child "{undo.step_name}"')
         failed = failed_undos(run, steps)
         if failed:
             for step in failed:
@@ -96,7 +97,7 @@ def _await_children(run: Run) -> None:
     steps = run.history.steps.values()
     running = {step.name for step in steps if step.kind == CHILD and not step.number} - undos
     if running:
-        _wait(run, len(running), f'the child "{min(running)}" to stop, before its undos run')
+        _wait(run, sorted(running), f'the child "{min(running)}" to stop, before its undos run')
 
 
 def _warn_of_cancelled_children(run: Run) -> None:
@@ -111,8 +112,12 @@ def _warn_of_cancelled_children(run: Run) -> None:
         _log.warning(text, run.context.name, run.context.id, ", ".join(sorted(names)))
 
 
-def _wait(run: Run, child_count: int, note: str) -> NoReturn:
-    raise run.halt(run.exchange.wait(child_count, note=note))
+def _wait(run: Run, children: list[str], note: str) -> NoReturn:
+    awaited = [Awaited(AwaitedKind.CHILD, name) for name in children]
+    if run.fail_if_deadlocked(awaited):
+        raise Suspended
+    run.exchange.awaited = awaited
+    raise run.halt(run.exchange.wait(len(children), note=note))
 
 
 def _redrive_point(run: Run) -> str:

@@ -25,12 +25,14 @@ from taskq.workflows.blocking import blocking_run, exchange, send_all, wait
 from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
 from taskq.workflows.coroutines.lookout import POLL_SECS_MAX
 from taskq.workflows.coroutines.stepping import awaited_within, step_in_branch
-from taskq.workflows.runs.attempts import OF_WORKFLOW, Attempts, StepKeywords, StepOptions
+from taskq.workflows.runs.attempts import OF_SEND, OF_WORKFLOW, Attempts, StepKeywords, StepOptions
 from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import NOTE, PATCHED, STEP
+from taskq.workflows.runs.refused_sends import pass_failed_send
 from taskq.workflows.runs.results import schema_of_step, step_value
 from taskq.workflows.runs.run import Run, running_step, workflow_run
+from taskq.workflows.runs.send_attempts import SendAttempts
 from taskq.workflows.runs.values import UNSET, schema_of_type
 from taskq.workflows.runs.waits import Sleep
 
@@ -117,12 +119,15 @@ def _step(
 ) -> Any:
     run = blocking_run("step")
     name = run.names.take(name, describe_call(function, args, kwargs))
+    if options.is_send:
+        name = pass_failed_send(run, name)
     stored = run.steps.use(name, STEP, True)
     schema = schema_of_step(run, function, returns)
     # The shield of a replayed step matters only to a cancel.
     is_shielded = (stored is None or run.cancel.number > 0) and run.cancel.spares(name)
     if stored is None:
-        attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
+        kind = SendAttempts if options.is_send else Attempts
+        attempts = kind(run, name, options, schema, is_shielded, returns is not UNSET)
         while stored is None:
             _begin(run, attempts)
             with connections_of_step(), attempts:
@@ -153,6 +158,12 @@ def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **k
     Raises TypeError if the result cannot be stored, and CancelRequested.
     """
     return _step(name, function, args, kwargs, returns, OF_WORKFLOW)
+
+
+def send_step(name: str, send: Callable[..., bool], *args: Any) -> bool:
+    """`step` for a function that sends a signal."""
+    is_new: bool = _step(name, send, args, {}, UNSET, OF_SEND)
+    return is_new
 
 
 async def step_on_own_loop(
@@ -209,6 +220,12 @@ async def step_async(
 ) -> Any:
     """`step` for coroutines. A plain `function` runs in a thread."""
     return await step_in_branch(name, function, args, kwargs, returns, OF_WORKFLOW)
+
+
+async def send_step_async(name: str, send: Callable[..., Awaitable[bool]], *args: Any) -> bool:
+    """`send_step` for coroutines."""
+    is_new: bool = await step_in_branch(name, send, args, {}, UNSET, OF_SEND)
+    return is_new
 
 
 async def cancel_requested() -> None:

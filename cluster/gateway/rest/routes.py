@@ -68,6 +68,7 @@ from taskq.messages.schedules import PutSchedule
 from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
+from taskq.signal_keys import is_generated
 from taskq.telemetry.trace_context import carrying, context_of
 from taskq.text.duration import duration_warning
 
@@ -199,6 +200,9 @@ class _Handlers:
             answer = await self._call(request, caller, question)
         except TaskqError:  # an error would make the client send the signal again
             answer = Answer(sent.task_id)
+        if not answer.outcome and is_generated(command.key):
+            with suppress(TaskqError):  # The response names the key, and a repeat has it kept.
+                await self._broker.call(caller, command._replace(ask=True))
         return await _answer_response(request, route, question, answer)
 
     async def _check(self, request: Request, caller: Caller, signal: Signal | Deliver) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Any
 
-from taskq.client.identifier import new_task_id
+from taskq.client.identifier import new_signal_key, new_task_id
 from taskq.fields import Id, ListOf, core_of, kinds_of, record_in
 from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Signal
@@ -31,7 +31,7 @@ def with_ids(command: Any) -> Any:
     """The command with an id; a batch of tasks with one for each."""
     if type(command) in SIGNALS:
         is_chosen = command.key or getattr(command, "ask", False)  # an asker must know its key
-        return command if is_chosen else command._replace(key=new_task_id().hex())
+        return command if is_chosen else command._replace(key=new_signal_key())
     if (batch := _batch_field_of(command.__class__)) is not None:
         return command._replace(**{batch: [with_ids(one) for one in getattr(command, batch)]})
     name = id_field_of(command.__class__)

@@ -6,14 +6,14 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from taskq.client.calls.moment import Duration, datetime_of
 from taskq.client.core import (
     ClientPart,
     blocking,
 )
-from taskq.client.identifier import TaskIdLike, new_task_id, task_id_bytes
+from taskq.client.identifier import TaskIdLike, new_signal_key, new_task_id, task_id_bytes
 from taskq.client.notation import PYTHON, converted
 from taskq.client.submission import as_bytes
 from taskq.limits import FRAME_SIZE_MAX, KIB
@@ -187,7 +187,7 @@ class AsyncSteps(ClientPart):
         Raises NotFound, RequestRefused (`WRONG_STATE`) if the task has ended, and QueueFull if it
         has as many signals as it may.
         """
-        key = uuid4().hex if key is None else key
+        key = new_signal_key() if key is None else key
         command = Signal(task_id_bytes(task_id), name, key, as_bytes(value, "value"))
         return not (await self._client.call(command, timeout)).known
 

@@ -30,7 +30,9 @@ from taskq.workflows.runs.attempts import Attempts, StepOptions
 from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP, Interrupted
+from taskq.workflows.runs.refused_sends import pass_failed_send
 from taskq.workflows.runs.results import schema_of_step, step_value
+from taskq.workflows.runs.send_attempts import SendAttempts
 from taskq.workflows.runs.values import UNSET
 
 Function = Callable[..., Any]
@@ -53,6 +55,8 @@ async def step_in_branch(
     name = run.names.take(name, describe_call(function, args, kwargs))
     if run.is_halted:
         await conductor.check()
+    if options.is_send:
+        name = pass_failed_send(run, name)
     stored = run.steps.use(name, STEP, True)
     schema = schema_of_step(run, function, returns)
     is_shielded = run.cancel.spares(name)
@@ -66,7 +70,8 @@ async def step_in_branch(
     detour = Detour(conductor, name)
     try:
         if stored is None and not is_interrupted:
-            attempts = Attempts(run, name, options, schema, is_shielded, returns is not UNSET)
+            kind = SendAttempts if options.is_send else Attempts
+            attempts = kind(run, name, options, schema, is_shielded, returns is not UNSET)
             call = _Call(function, args, kwargs)
             stored = await _new_step(conductor, attempts, detour, call)
         else:

@@ -83,6 +83,7 @@ class StepOptions(NamedTuple):
     timeout: int | None = None
     retry_on: Exceptions | None = None
     give_up_on: Exceptions | None = None
+    is_send: bool = False  # the step sends a signal (`refused_sends.py`)
 
     def changed(self, **given: Any) -> StepOptions:
         """With these keywords of `StepKeywords`. Raises TypeError or ValueError."""
@@ -99,6 +100,7 @@ class StepOptions(NamedTuple):
 
 
 OF_WORKFLOW = StepOptions()
+OF_SEND = StepOptions(is_send=True)
 
 
 class Attempts:
@@ -251,10 +253,7 @@ class Attempts:
                 run.exchange.pending.add_timer(Timer(trace))
             run.fail(error)
             return
-        timer, delay_ms = self._next_timer(), self._delay_ms(error)
-        self._failure_count += 1
-        run.exchange.pending.add_timer(Timer(timer, delay_ms))
-        run.exchange.has_urgent = True
+        timer, delay_ms = self._start_timer(error)
         run.steps.failures.append(error)
         page = run.exchange.page
         self.backoff = Backoff(
@@ -263,6 +262,15 @@ class Attempts:
         text = "Task %s %s: its step %r has failed, and is retried in %s: %s"
         about = self.name, duration_text(delay_ms / 1000), first_line(describe(error))
         _log.warning(text, run.context.name, run.context.id, *about)
+
+    def _start_timer(self, error: BaseException) -> tuple[str, int]:
+        """Counts a failure, and returns the name and the delay of the timer for its retry."""
+        timer = self._next_timer()
+        delay_ms = self._delay_ms(error)
+        self._failure_count += 1
+        self._run.exchange.pending.add_timer(Timer(timer, delay_ms))
+        self._run.exchange.has_urgent = True
+        return timer, delay_ms
 
     def _delay_ms(self, error: BaseException) -> int:
         if isinstance(error, Retry) and error.after_ms is not None:

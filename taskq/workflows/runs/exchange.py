@@ -7,14 +7,22 @@ steps are *pending* until a request takes them along.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.context import give_retry_back, state_of
 from taskq.functions.interruption import CANCELLED_REASON
 from taskq.functions.rules import NoRetry
-from taskq.levels import DECLARED_UNDOS, PASSED_STEPS, STEP_RESERVE, WORKFLOW_ANNOUNCED
+from taskq.levels import (
+    DECLARED_UNDOS,
+    PASSED_STEPS,
+    STEP_RESERVE,
+    WORKFLOW_ANNOUNCED,
+    WORKFLOW_DEADLOCKS,
+)
 from taskq.limits import ENTRY_WEIGHT, MIB, UNKNOWN_RELEASES_MAX
+from taskq.messages.awaited import Awaited, encode_awaited
 from taskq.messages.steps import (
     COMMAND_COUNT_MAX,
     DIGEST_SIZE,
@@ -51,6 +59,7 @@ _ANNOUNCEMENT = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
 # For so long, a run trusts what it has last heard of a cancel.
 _FRESH_SECS = 1.0
 _PASSED = StepKind.PASSED.value
+_AWAITED = StepKind.AWAITED.value
 _DIGESTS = StepKind.DIGESTS.value
 _NOTE = StepKind.NOTE.value
 # A command keeps one place for the digests of its steps.
@@ -90,6 +99,8 @@ class Exchange:
         # By name, the results of steps' functions until they are stored and handed to the code. One
         # for which the task has no space is replaced by an error.
         self.step_results: dict[str, StepResult] = {}
+        # By the names of sends, why the cluster has refused them for now in this run.
+        self.refusals: dict[str, str] = {}
         # The names that `note_once` has stored.
         self._noted: set[str] = set()
         # Whether the run has stopped without storing all that was pending.
@@ -98,6 +109,8 @@ class Exchange:
         self.page: StepPage | None = None
         # For `StepPage.passed`, once the run is suspended.
         self.passed = 0
+        # All that can end that suspension; empty if that is not known.
+        self.awaited: Sequence[Awaited] = ()
         self._pages: list[StepPage] = []  # of the read that is under way
         self._counts = (0, 0)  # `ended` and `told` at the last read
         self._may_have_refusals = False  # of children, since that read
@@ -195,6 +208,10 @@ class Exchange:
         if self.passed and is_known and step_count < _BATCH_COUNT_MAX:
             passed = StepResult(_PASSED, _PASSED, self.passed.to_bytes(8, "big"))
             wait = wait._replace(results=[*wait.results, passed])
+        has_place = step_count + 1 < _BATCH_COUNT_MAX
+        if self.awaited and has_place and self._run.host.level >= WORKFLOW_DEADLOCKS:
+            awaited = StepResult(_AWAITED, _AWAITED, encode_awaited(self.awaited))
+            wait = wait._replace(results=[*wait.results, awaited])
         return wait._replace(results=self._with_digests(wait.results, wait.children))
 
     def _with_digests(self, results: list[StepResult], children: list[Child]) -> list[StepResult]:
@@ -264,6 +281,7 @@ class Exchange:
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
             # The wait offers them again, and so waits for room. If they fit now, it ends at once.
             self.pending.keep_results(self._sent.results)
+            self.awaited = ()
             self._run.halt(self.wait(children=command.children, pause_ms=1))
         elif self._can_open_reserve(reply):
             self._open_reserve()

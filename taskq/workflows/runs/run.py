@@ -26,7 +26,9 @@ from taskq.functions.failure import describe, first_line
 from taskq.functions.hooks.around import FindLoop
 from taskq.functions.rules import NoRetry, Rules
 from taskq.limits import UNKNOWN_DELAY_MS_DEFAULT
+from taskq.messages.awaited import TIME, Awaited
 from taskq.messages.steps import Restart, Step, StepOutcome, Wait
+from taskq.text.waiting_text import cycle_words
 from taskq.typed.codec import Codec
 from taskq.workflows.runs.cancel import Cancel
 from taskq.workflows.runs.cancel_watch import CancelWatch
@@ -37,11 +39,12 @@ from taskq.workflows.runs.host import Host
 from taskq.workflows.runs.mailbox import Mailbox
 from taskq.workflows.runs.names import StepNames
 from taskq.workflows.runs.redrive import Redrive
+from taskq.workflows.runs.refused_sends import wait_instead
 from taskq.workflows.runs.replay import RunningStep, RunSteps
 from taskq.workflows.runs.turn_log import TurnLog
 from taskq.workflows.runs.undos import Undos
 from taskq.workflows.runs.values import Schema, StepCodec
-from taskq.workflows.runs.waits import Waitable, joined_notes, wait_for
+from taskq.workflows.runs.waits import Waitable, awaited_by, joined_notes, wait_for
 
 Report = Wait | Restart | Nack
 Error = TypeVar("Error", bound=BaseException)
@@ -259,6 +262,10 @@ class Run:
         self.undos.check_swallowed_cancel()
         if self.undos.ending is not None:
             return
+        awaited = [] if has_locks else awaited_by(waitables)
+        if self.fail_if_deadlocked(awaited):
+            return
+        self.exchange.awaited = awaited
         self.steps.keep_interruptions()
         self.mailbox.before_suspension()
         for waitable in waitables:
@@ -267,6 +274,20 @@ class Run:
             self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, waitables, has_locks=has_locks))
         self._log_deferral(waitables)
+
+    def fail_if_deadlocked(self, awaited: Sequence[Awaited]) -> bool:
+        """Halts a run that would wait for these events, if the cluster has chosen its workflow to
+        end a deadlock. Returns whether it has. The code cannot catch that failure."""
+        page = self.exchange.page
+        if page is None or not page.fatal_cycle or self.exchange.has_progress:
+            return False
+        if not awaited or TIME in awaited:  # A deploy has changed the wait.
+            return False
+        error = NoRetry(
+            f"Deadlock: {cycle_words(page.fatal_cycle)}. This workflow is the youngest."
+        )
+        self.undos.fail(error)
+        return True
 
     def _log_deferral(self, waitables: Sequence[Waitable]) -> None:
         if not self.cancel.is_deferred:
@@ -343,7 +364,9 @@ class Run:
         if self.cancel.ends_task(error, self.failed_steps(error)):
             self.report = self.exchange.wait(cancelled=True)
         elif error is not None:
-            self._prepare_redrive(error)
+            self.report = wait_instead(self, error)
+            if self.report is None:
+                self._prepare_redrive(error)
 
     def _prepare_redrive(self, error: BaseException) -> None:
         repeatable: list[str] = []

@@ -135,6 +135,13 @@ class Undos:
         self.ending = ending
         return self._run.halt(self._run.exchange.wait())
 
+    def fail(self, error: NoRetry) -> None:
+        """Halts the run with a failure that the code does not see. Pending undos run first."""
+        if self.log.pending and not (self.log.ending or self.log.is_in_doubt):
+            self.end(Ending(Happened.FAILED, error))
+        else:
+            self._run.fail(error)
+
     def conclude(self, value: object, error: BaseException | None) -> None:
         """The function has ended with this value or error, and all its steps are stored. If undos
         are due, the run ends with a command that stores its outcome."""

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.functions.failure import describe
-from taskq.limits import DURATION_MS_MAX, NOTE_SIZE_MAX
+from taskq.limits import NOTE_SIZE_MAX
+from taskq.messages.awaited import TIME, Awaited, AwaitedKind
 from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
 from taskq.text.waiting_text import waits_in
 from taskq.workflows.inferred.shields import Shield
@@ -51,6 +52,8 @@ class Waitable:
     timer = ""
     # If it is the wait for the retry of a step, when that is due.
     due_wall_ms = 0
+    # If it has no timer, after how long the task is to run again all the same; 0: never.
+    pause_ms = 0
     # Whether it waits for a signal, and for no child.
     is_listening = False
     # Of the waits with one number, the lowest rank ends first. 0: in the order of their beginning.
@@ -100,6 +103,10 @@ class Waitable:
         """How many children must end before it can; 0 if it waits for none."""
         return 0
 
+    def awaited(self) -> list[Awaited]:
+        """All events that can end it. Empty if anybody could, as by sending a signal."""
+        return []
+
     def subjects(self) -> Subjects:
         """The signals and children that it waits for, unless it has a step from its beginning."""
         return Subjects()
@@ -124,6 +131,9 @@ class _Timed(Waitable):
         if self._unstarted is not None:
             run.exchange.pending.add_timer(self._unstarted)
             self._unstarted = None
+
+    def awaited(self) -> list[Awaited]:
+        return [TIME]
 
 
 class Sleep(_Timed):
@@ -184,6 +194,10 @@ class Children(Waitable):
 
     def open_children(self, run: Run) -> int:
         return sum(_ended(run, name) is None for name in self._children)
+
+    def awaited(self) -> list[Awaited]:
+        is_gather = self._children[0] != self.name
+        return [Awaited(AwaitedKind.GATHER if is_gather else AwaitedKind.CHILD, self.name)]
 
     def subjects(self) -> Subjects:
         is_gather = self._children[0] != self.name
@@ -277,6 +291,12 @@ class Choice(_Timed):
     def open_children(self, run: Run) -> int:
         return 1 if self._children else 0
 
+    def awaited(self) -> list[Awaited]:
+        if self._signal is not None:
+            return []
+        events = [Awaited(AwaitedKind.CHILD, name) for name in self._children]
+        return [*events, TIME] if self.timer else events
+
     def subjects(self) -> Subjects:
         signals = [] if self._signal is None else [self._signal.name]
         return Subjects(signals, self._children)
@@ -312,8 +332,10 @@ def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wai
     """The command that waits until one of these may have ended."""
     note = joined_notes([waitable.note(run) for waitable in waitables])
     children, pause_ms = _children(run, [waitable.open_children(run) for waitable in waitables])
+    pauses = [pause_ms, *[waitable.pause_ms for waitable in waitables]]
     if has_locks:
-        pause_ms = min(pause_ms or DURATION_MS_MAX, _lock_pause_ms(run))
+        pauses.append(_lock_pause_ms(run))
+    pause_ms = min(filter(None, pauses), default=0)
     until, results = waitables[0].timer if len(waitables) == 1 else "", []
     if backoffs := [
         (waitable.due_wall_ms, waitable.timer) for waitable in waitables if waitable.due_wall_ms
@@ -325,6 +347,14 @@ def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wai
         results = [StepResult("(backoff)", BACKOFF, error=error) for error in errors or [""]]
     more = {"note": note[:NOTE_SIZE_MAX], "until": until, "pause_ms": pause_ms, "results": results}
     return run.exchange.wait(children, **more)
+
+
+def awaited_by(waitables: Sequence[Waitable]) -> list[Awaited]:
+    """Returns all events that can end one of these waits. Empty unless the cluster can tell from
+    other tasks whether that will happen."""
+    lists = [waitable.awaited() for waitable in waitables]
+    events = [event for events in lists for event in events]
+    return events if all(lists) and any(event != TIME for event in events) else []
 
 
 def joined_notes(notes: list[str]) -> str:

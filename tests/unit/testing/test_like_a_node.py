@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from cluster.config import Config
-from cluster.config_translation import settings_of
 from cluster.config.webhooks import Webhooks
+from cluster.config_translation import settings_of
 from cluster.gateway.webhooks.guard import Guard
 from taskq import commands
 from taskq.commands import TaskResult

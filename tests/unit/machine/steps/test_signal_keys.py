@@ -3,10 +3,10 @@
 import pytest
 
 from taskq import commands
+from taskq.client.identifier import new_signal_key
 from taskq.machine.steps.records import KEY_SIZE
 from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Restart
-from taskq.signal_keys import generate_key
 from tests.unit.machine.steps.runs import HOUR
 
 
@@ -29,11 +29,11 @@ def pass_the_window(runs):
 
 
 def test_a_generated_key_is_known_for_the_window_and_then_costs_nothing(runs):
-    send(runs, generate_key())
+    send(runs, new_signal_key())
     restart(runs)
     pass_the_window(runs)
     record_count = len(runs.view.values)
-    keys = [generate_key() for _ in range(20)]
+    keys = [new_signal_key() for _ in range(20)]
     for key in keys:
         send(runs, key)
     restart(runs)
@@ -45,7 +45,7 @@ def test_a_generated_key_is_known_for_the_window_and_then_costs_nothing(runs):
 
 @pytest.mark.parametrize("repeat", ["before the restart", "after it", "of a given key"])
 def test_other_keys_are_kept(runs, repeat):
-    key = "0" * 32 if repeat == "of a given key" else generate_key()
+    key = "0" * 32 if repeat == "of a given key" else new_signal_key()
     send(runs, key)
     if repeat == "before the restart":
         assert send(runs, key).known
