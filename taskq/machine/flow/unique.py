@@ -9,7 +9,7 @@ do that work. (For feature level 2, see `legacy.py`.)
     the newest task of the key   join        refuse      replace              debounce
     waits                        joined      refused     cancelled; new task  `debounce.py`
     runs                         joined      refused     a successor (*)      a successor (*)
-    runs, and is being cancelled
+    is being cancelled, rolls back,
       or makes this submit       successor   successor   a successor (*)      a successor (*)
     has completed (kept)         joined      refused     a new task           a new task
 
@@ -41,6 +41,7 @@ from taskq.machine.store.task import (
     LEASED,
     NO_DUE,
     NO_TTL,
+    ROLLS_BACK,
     WAITING_STATES,
     Draft,
     Task,
@@ -223,10 +224,11 @@ def drop_kept_keys(state: State, count_max: int) -> int:
 
 def is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
     """Whether a submit with these terms is neither joined to the newest task of its key nor refused
-    because of it. That is so if the task is being cancelled, or makes the submit itself."""
+    because of it. That is so if the task is being cancelled, rolls back, or makes the submit
+    itself."""
     if state.step_counts.is_used and not hold.kept_until:
         task = state.tasks.load(hold.newest)
-        if task is not None and task.steps & CANCEL_STORED:
+        if task is not None and task.steps & (CANCEL_STORED | ROLLS_BACK):
             return True
     lease = state.leases.by_task.get(hold.newest)
     if lease is None:

@@ -51,6 +51,7 @@ from taskq.machine.store.task import (
     DID_COMPLETE,
     ENDED_STATES,
     LEASED,
+    ROLLS_BACK,
     SCHEDULED,
     SUSPENDED,
     Task,
@@ -180,6 +181,11 @@ def is_stopping(task: Task) -> bool:
     if task.steps & CANCEL_STORED:
         return task.state < COMPLETED
     return task.cancel_requested and task.state == LEASED
+
+
+def has_given_up(task: Task) -> bool:
+    """Whether a task that has not ended will do no further work, except to undo it."""
+    return is_stopping(task) or (bool(task.steps & ROLLS_BACK) and task.state < COMPLETED)
 
 
 def ended_attempts(state: State, task: Task) -> list[Attempt]:

@@ -10,6 +10,7 @@ from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.keyed_ids import is_keyed
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
 from taskq.machine.flow.enqueue import enqueue_one
+from taskq.machine.flow.lines.slots import within_kept_slots
 from taskq.machine.live.state import State
 from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.records import keys
@@ -37,7 +38,7 @@ from taskq.machine.store.task import (
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
-from taskq.messages.undos import FINISHED_STATES
+from taskq.messages.undos import FINISHED_STATES, UNDO_HEADER
 from taskq.text.error_text import REASON_SIZE_MAX
 
 _OUTCOMES: Final = {
@@ -164,6 +165,8 @@ def _submit(state: State, parent: Task, head: StepsHead, child: Child) -> Refusa
         if child.denied:
             return refuse(ErrorCode.PERMISSION_DENIED, child.denied)
         new = scoped
+    if UNDO_HEADER in new.headers and state.runs(levels.DECLARED_UNDOS):
+        new = new._replace(terms=within_kept_slots(state, parent.id, new.queue, new.terms))
     draft = Draft(list(new))
     draft.task.parent = parent.id
     draft.task.head_size += ID_SIZE

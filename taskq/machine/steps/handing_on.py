@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from taskq.machine.flow.unique import find_hold
 from taskq.machine.live.state import State
-from taskq.machine.reads.queries import is_stopping
+from taskq.machine.reads.queries import has_given_up
 from taskq.machine.steps import backlog, mailbox
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import ERASED, KNOWN, StepsHead
@@ -77,7 +77,7 @@ def _become_backlog(state: State, key: bytes) -> bool:
     if not all(_can_store_for(state, store, reader.id) for store in stores):
         return False
     task = state.tasks.load(reader.id)
-    if task is None or is_stopping(task):
+    if task is None or has_given_up(task):
         return False
     memory.head_of(state, task).backlog = store_ids
     for store_id in store_ids:

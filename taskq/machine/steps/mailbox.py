@@ -28,7 +28,7 @@ from taskq.machine.flow.lines.slots import why_no_slot
 from taskq.machine.flow.repeats import look_again
 from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, living_hold, outlast
 from taskq.machine.live.state import State
-from taskq.machine.reads.queries import is_stopping
+from taskq.machine.reads.queries import has_given_up
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.rules.ending import cancel_waiting
 from taskq.machine.rules.outcome import stale
@@ -174,7 +174,7 @@ def _is_for_holder(state: State, hold: Hold, signal: str) -> bool:
     if holder is None:
         return True
     head = state.memory(Workflows).read_head(holder.id)
-    if is_stopping(holder) or (head is not None and head.drop_from and hold.successor):
+    if has_given_up(holder) or (head is not None and head.drop_from and hold.successor):
         return False  # during `take_back` the signal would overtake older ones
     unique_for_ms = 0 if holder.terms is None else holder.terms.unique_for_ms
     is_only = not hold.successor and hold.since_ms + unique_for_ms > state.elapsed

@@ -12,7 +12,7 @@ from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.live.value_limit import value_size_max
 from taskq.machine.reads.causes import due_wall_ms
-from taskq.machine.reads.queries import is_stopping
+from taskq.machine.reads.queries import has_given_up
 from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.rules.outcome import stale
@@ -259,7 +259,7 @@ def find_key(state: State, question: FindKey, scope: KeyScope | None) -> KeyHold
         text = f"queue {question.queue} has no unfinished task with this unique key"
         return refuse(ErrorCode.NOT_FOUND, text)
     holder = state.tasks.load(hold.holder) if hold.successor else None
-    return KeyHolder(hold.newest if holder is not None and is_stopping(holder) else hold.holder)
+    return KeyHolder(hold.newest if holder is not None and has_given_up(holder) else hold.holder)
 
 
 def find_receiver(

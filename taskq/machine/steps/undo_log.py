@@ -13,7 +13,15 @@ from taskq.machine.live.feature import WorkflowStatus
 from taskq.machine.live.state import State
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import CHILD, OK, SPARING, StepsHead, StoredStep, name_key
-from taskq.machine.store.task import COMPLETED, DEAD, NEEDS_NEW_WORKER, OWES_UNDOS, Task, shown
+from taskq.machine.store.task import (
+    COMPLETED,
+    DEAD,
+    NEEDS_NEW_WORKER,
+    OWES_UNDOS,
+    ROLLS_BACK,
+    Task,
+    shown,
+)
 from taskq.messages.steps import STEP_NAME_SIZE_MAX, dead_end_name
 from taskq.messages.undos import (
     FINISHED_STATES,
@@ -70,11 +78,14 @@ def follow_entry(state: State, task: Task, head: StepsHead, step: StoredStep) ->
 
 
 def update_owing(state: State, task: Task) -> None:
-    """Sets or clears `OWES_UNDOS` after the log has changed. The caller saves the task."""
-    if undo_state(state, task) in OWING_STATES:
+    """Sets or clears `OWES_UNDOS` and `ROLLS_BACK` after the log has changed. The caller saves the
+    task."""
+    current = undo_state(state, task)
+    task.steps &= ~(OWES_UNDOS | ROLLS_BACK)
+    if current in OWING_STATES:
         task.steps |= OWES_UNDOS
-    else:
-        task.steps &= ~OWES_UNDOS
+    if current in (UndoState.ROLLING_BACK, UndoState.ROLLED_BACK):
+        task.steps |= ROLLS_BACK
 
 
 def begin_rollback(state: State, task: Task) -> None:

@@ -67,6 +67,7 @@ ENDED_WITH_SIGNALS: Final = 16  # only then may its status have unread ones
 OWES_UNDOS: Final = 32  # it has declared undos that have neither run nor been dropped
 NEEDS_NEW_WORKER: Final = 64  # workers before version 0.5.0 would misread its steps
 REPEATS_NAMES: Final = 128  # it has begun at feature level 5 or later
+ROLLS_BACK: Final = 256  # its function has ended without success, and its undos run or have run
 
 # Towards which limit the bytes of a task's steps and output count (`phase_of`).
 OPEN: Final = 0

@@ -22,12 +22,14 @@ from uuid import UUID
 from taskq.functions.interruption import SoftTimeout
 
 _DEPTH_MAX = 3
-# Of a list or tuple, so many items count. A larger dict or set counts only with its length.
+# Of a list or tuple, so many items count. Of a list of records, such as a chat's history, one does.
 _ITEM_COUNT_MAX = 10
+# A larger dict or set counts only with its length.
 _MEMBER_COUNT_MAX = 50
 # So many characters count at each end of a text.
 _TEXT_END_SIZE = 500
 _NUMBERS = frozenset({type(None), bool, float})
+_SCALARS = _NUMBERS | {int, str}
 _WITHOUT_HASH_OF_VALUE: tuple[object, ...] = None, object.__hash__
 _PRINTABLE = UUID, Decimal, date, time, timedelta, PurePath
 
@@ -71,26 +73,35 @@ def _describe(value: Any, depth: int) -> str:
     kind = type(value)  # `isinstance` would evaluate a lazy object, such as Django's.
     if kind is int:
         return hex(value)
+    if kind is str:
+        return _describe_text(value)
+    if kind is dict or kind is list:
+        return _describe_container(value, depth - 1) if depth else "?"
     if kind in _NUMBERS:
         return repr(value)
     if issubclass(kind, Enum):
         return str(value.name)
-    if issubclass(kind, str | bytes):
+    if issubclass(kind, str):
         return _describe_text(value)
+    if issubclass(kind, bytes):
+        return f"{len(value)}:{value[:_TEXT_END_SIZE].hex()}{value[-_TEXT_END_SIZE:].hex()}"
     if issubclass(kind, _PRINTABLE):
         return str(value)
     return _describe_container(value, depth - 1) if depth else "?"
 
 
-def _describe_text(text: str | bytes) -> str:
-    if len(text) <= 2 * _TEXT_END_SIZE:
-        return ascii(text)
-    return ascii((len(text), text[:_TEXT_END_SIZE], text[-_TEXT_END_SIZE:]))
+def _describe_text(text: str) -> str:
+    size = len(text)
+    if size > 2 * _TEXT_END_SIZE:
+        return f"{size}:{text[:_TEXT_END_SIZE]}{text[-_TEXT_END_SIZE:]}"
+    return f"{size}:{text}"
 
 
 def _describe_container(value: Any, depth: int) -> str:
     kind = type(value)
-    if issubclass(kind, list | tuple):
+    if kind is list and value and type(value[0]) not in _SCALARS:
+        parts = [_describe(value[0], depth)]
+    elif issubclass(kind, list | tuple):
         parts = [_describe(item, depth) for item in value[:_ITEM_COUNT_MAX]]
     elif not issubclass(kind, dict | set | frozenset):
         fields = _fields_of(value)

@@ -691,3 +691,38 @@ def test_the_commit_of_a_called_workflow_drops_only_its_own_undos(shop, app, is_
     handle = (order_async if is_async else order).submit()
     assert shop.play(handle) == "DEAD: capture refund"
     assert handle.status().redrive_from == "capture"
+
+
+@pytest.mark.parametrize("ending", ["rollback", "failure"])
+def test_a_submit_does_not_join_a_workflow_that_rolls_back(shop, app, broker, ending):
+    @app.workflow(unique=["number"])
+    def order(number, card):
+        taskq.undo(shop.do.options(delay=5).spec("release"))
+        if card == "bad" and ending == "rollback":
+            taskq.rollback("declined")
+        if card == "bad":
+            raise taskq.NoRetry("declined")
+        approved.wait()
+        taskq.step("charge", shop.call, card)
+
+    order.submit(17, "bad")
+    broker.run(app)
+    second = order.submit(17, "good")
+    approved.send(order.spec(17, "good"), True)
+    assert shop.play(second) == "COMPLETED: release good"
+
+
+@pytest.mark.parametrize("slot", [{"lane": lambda: "ann", "lane_concurrency": 1}, {"limits": "db"}])
+def test_an_undo_runs_in_the_slot_that_its_workflow_keeps(shop, app, slot):
+    app.client.limits.put("db", concurrency=1)
+    in_order = app.task(name="in order", until_end=True, **slot)
+    refund = in_order(lambda: shop.call("refund"))
+
+    @app.workflow(until_end=True, **slot)
+    def order():
+        taskq.undo(refund.spec())
+        taskq.step("charge", shop.call, "charge")
+        taskq.rollback()
+
+    order.submit()
+    assert shop.play(order.submit()) == "COMPLETED: charge refund charge refund"

@@ -90,3 +90,22 @@ def why_no_slot(state: State, parent: bytes, queue: str, terms: Terms) -> Refusa
         )
         return refuse(ErrorCode.INVALID_REQUEST, text)
     return None
+
+
+def within_kept_slots(
+    state: State, parent: bytes, queue: str, terms: dict[str, str]
+) -> dict[str, str]:
+    """Returns the written terms of a child that runs in the slots of its ancestors. They lack the
+    limits and the lane's concurrency for which `why_no_slot` would refuse it."""
+    terms = dict(terms)
+    limits = limit_names(terms.pop("limits", ""))
+    for keeper in keepers_from(state, parent):
+        kept = keeper.terms or NO_TERMS
+        limits = [name for name in limits if name not in limit_names(kept.limits)]
+        if (queue, terms.get("lane")) == (keeper.queue, kept.lane):
+            terms.pop("lane_concurrency", None)
+    if limits:
+        terms["limits"] = ",".join(limits)
+    elif "lane_concurrency" not in terms:
+        terms.pop("until_end", None)
+    return terms
