@@ -61,6 +61,8 @@ _FRESH_SECS = 1.0
 _PASSED = StepKind.PASSED.value
 _AWAITED = StepKind.AWAITED.value
 _DIGESTS = StepKind.DIGESTS.value
+# Results that describe a wait. The machine takes them out before it matches digests to steps.
+_ABOUT_THE_WAIT = frozenset({_PASSED, _AWAITED, StepKind.BACKOFF.value})
 _NOTE = StepKind.NOTE.value
 # A command keeps one place for the digests of its steps.
 _BATCH_COUNT_MAX = COMMAND_COUNT_MAX - 1
@@ -216,7 +218,8 @@ class Exchange:
 
     def _with_digests(self, results: list[StepResult], children: list[Child]) -> list[StepResult]:
         """Returns the results of a command, followed by the digests of all its steps."""
-        names = [result.name for result in results] + [child.name for child in children]
+        names = [result.name for result in results if result.kind not in _ABOUT_THE_WAIT]
+        names += [child.name for child in children]
         digests = [self.digests.get(name, 0) for name in names]
         if not any(digests) or self._run.is_direct:
             return results

@@ -173,3 +173,20 @@ def test_a_redrive_after_a_bug_does_not_take_the_steps_of_its_handler(shop, app,
     handle = sync.submit()
     shop.play(handle)
     assert shop.redrive(handle) == " ".join(["COMPLETED:", *first, "failed", "completed"])
+
+
+def test_children_that_are_sent_with_a_wait_keep_their_digests(shop, app, broker):
+    payees = ["ann", "bob"]
+
+    @app.workflow(keep_logs=True)
+    def payroll():
+        for handle in [shop.do.submit(payee) for payee in payees]:
+            handle.result()
+        approved.wait()
+
+    handle = payroll.submit()
+    broker.run(app)
+    payees.reverse()
+    approved.send(handle, True)
+    assert shop.play(handle) == "DEAD: ann bob"
+    assert "'do' has other arguments" in error_of(handle)
