@@ -95,6 +95,10 @@ class StepNames:
             if numbered != name or (second is not None and run.exchange.has_note(REPEATS_NOTE)):
                 raise self._arguments_changed(numbered)
             self._with_other_arguments.add(name)
+            run.steps.doubt = run.steps.doubt or (
+                f"The step {name!r} has other arguments than when it ran. The workflow will die if "
+                "it uses that name again, so give later calls another name."
+            )
             if stored.made < run.steps.position:
                 self._warn_of_moved_call(name)
 
@@ -106,7 +110,6 @@ class StepNames:
             "earlier place with other arguments. If a deploy has removed that earlier call, give "
             "this one another name."
         )
-        self._run.steps.doubt = text
         warn_once(_log, text)
 
     def _arguments_changed(self, name: str) -> Suspended:

@@ -501,6 +501,7 @@ def saga(shop: Shop, script: str) -> Any:
         ("undo_far pay rollback", "other", ""),
         ("undo_far:always pay", "other", ""),
         ("mail:a mail:b wait", "mail:b mail:a wait", "dies"),
+        ("mail:a wait mail:c", "mail:b wait mail:c", "unchecked"),
         ("mail:a pay wait", "pay mail:b wait", "unchecked"),
         ("child:a child:b wait", "child:b child:a wait", "dies"),
     ],
