@@ -20,13 +20,14 @@ from taskq.client.handle import BaseHandle, client_of, source_of
 from taskq.client.identifier import new_signal_key
 from taskq.client.network.channel import Channel
 from taskq.client.submission import TaskSpec
+from taskq.client.terms import past_caps
 from taskq.errors import ErrorCode, NotFound, OutcomeUnknown, RequestRefused, StaleToken, TaskqError
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.steps import FindReceiver, SendSignal, Signalled, Timer
 from taskq.telemetry.points import sending
 from taskq.workflows.children import ChildOfRun
-from taskq.workflows.runs.refused_sends import is_given_up
+from taskq.workflows.runs.refused_sends import is_given_up, is_sent_again
 from taskq.workflows.runs.run import Run, running_step
 
 if TYPE_CHECKING:
@@ -212,5 +213,8 @@ class SignalSpec:
             reply = await client.call(command, seconds)
             return reply
         with sending([self.start.command()], client.channel.name) as sent:
-            reply = await client.call(command._replace(start=NewTask(*sent.commands[0])), seconds)
+            start = NewTask(*sent.commands[0])
+            if (running := running_step()) is not None and is_sent_again(running.name):
+                start = past_caps(start)  # It counts only if the workflow keeps a slot.
+            reply = await client.call(command._replace(start=start), seconds)
         return reply

@@ -96,6 +96,9 @@ class DeliverFromRun(NamedTuple):
     With `ask`, the sender gets that timer. A final `Answer` ends it: the step then has the
     answer's `outcome`, `value` and `error`, its `task_id` in `child_id`, and its `step` without
     the signal's name in `child_name`.
+
+    From feature level 5 on, `start` may have the term `past_caps` if the sender or one of its
+    ancestors has `until_end`.
     """
 
     sender: Annotated[bytes, Id(), "id of the task that sends the signal"]

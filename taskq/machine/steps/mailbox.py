@@ -24,7 +24,7 @@ from typing import Any, Final
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.flow.enqueue import enqueue_one, was_displaced
-from taskq.machine.flow.lines.slots import why_no_slot
+from taskq.machine.flow.lines.slots import keepers_from, why_no_slot
 from taskq.machine.flow.repeats import look_again
 from taskq.machine.flow.unique import Hold, find_hold, key_in, key_is_taken, living_hold, outlast
 from taskq.machine.live.state import State
@@ -122,12 +122,23 @@ def _why_not_yet(state: State, key: bytes) -> Refusal | None:
 
 def _addressee(state: State, command: Deliver | DeliverFromRun) -> bytes | Refusal:
     if command.start is not None:
-        return _receiver(state, NewTask(*command.start), command.name, needs_room=True)
+        new = NewTask(*command.start)
+        is_exempt = PAST_CAPS in new.terms and _may_exceed_caps(state, command)
+        return _receiver(state, new, command.name, needs_room=True, exceeds_caps=is_exempt)
     holder = find_key(state, FindKey(*address_of(command)), None)
     return holder if isinstance(holder, Refusal) else holder.task_id
 
 
-def _receiver(state: State, new: NewTask, signal: str, *, needs_room: bool) -> bytes | Refusal:
+def _may_exceed_caps(state: State, command: Deliver | DeliverFromRun) -> bool:
+    """The tasks that fill a cap may all be waiting for the slot of the sender or of an ancestor."""
+    if not isinstance(command, DeliverFromRun) or state.lacks(levels.SENDS_WAIT):
+        return False
+    return bool(keepers_from(state, command.sender))
+
+
+def _receiver(
+    state: State, new: NewTask, signal: str, *, needs_room: bool, exceeds_caps: bool = False
+) -> bytes | Refusal:
     """The task that is to get a new signal. Submits it if need be."""
     key = key_in(new.queue, new.terms["unique"])
     hold, draft = living_hold(state, key), Draft(list(new))
@@ -140,6 +151,8 @@ def _receiver(state: State, new: NewTask, signal: str, *, needs_room: bool) -> b
     if new.id and state.tasks.knows(new.id):
         return refuse(ErrorCode.ALREADY_EXISTS, f"id: there is a task {shown(new.id)} already")
     terms = {name: one for name, one in new.terms.items() if name not in (PAST_CAPS, SUBMITTER)}
+    if exceeds_caps:
+        terms[PAST_CAPS] = "1"
     made = enqueue_one(state, draft, terms, may_join=False, needs_room=needs_room)
     return made if isinstance(made, Refusal) else made.task_id
 

@@ -63,7 +63,7 @@ _NOTHING: Final = _Needs(1, [])
 class Cycle(NamedTuple):
     """Tasks that wait for each other."""
 
-    task_ids: list[bytes]  # in the order in which the search has met them
+    task_ids: list[bytes]  # the first that the search has met, then the holders, then the others
     # The workflows among them that keep a slot or key, or owe an answer, which another one needs.
     holder_ids: list[bytes]
     has_timeout: bool
@@ -295,7 +295,7 @@ class WaitGraph:
         tasks = [node for node in members if node.kind == _TASK]
         holders = [node for node in tasks if self._is_holder(node, inside)]
         return Cycle(
-            task_ids=[node.task_id for node in tasks],
+            task_ids=[node.task_id for node in dict.fromkeys([*tasks[:1], *holders, *tasks])],
             holder_ids=[node.task_id for node in holders],
             has_timeout=not self._timed.isdisjoint(inside),
         )

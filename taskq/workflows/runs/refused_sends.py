@@ -36,10 +36,15 @@ def pass_failed_send(run: Run, name: str) -> str:
     return current
 
 
+def is_sent_again(step: str) -> bool:
+    """Whether a step stands in for a send whose refusal the workflow has not caught."""
+    return step.endswith(AGAIN)
+
+
 def is_given_up(run: Run, step: str, ask: Timer) -> bool:
     """Whether an ask has reached its timeout while it was waiting to be accepted."""
     timer = run.history.steps.get(ask.name)
-    return step.endswith(AGAIN) and timer is not None and timer.number > 0
+    return is_sent_again(step) and timer is not None and timer.number > 0
 
 
 def wait_instead(run: Run, error: BaseException) -> Wait | None:
@@ -56,7 +61,7 @@ def wait_instead(run: Run, error: BaseException) -> Wait | None:
 
 
 def _can_send_again(run: Run, error: StepFailed) -> bool:
-    if error.type not in _REFUSAL_TYPES or error.name.endswith(AGAIN):
+    if error.type not in _REFUSAL_TYPES or is_sent_again(error.name):
         return False
     return bool(reason_of(run, error.name)) and not run.redrive.is_acted_on(error.name)
 

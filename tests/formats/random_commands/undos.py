@@ -1,10 +1,11 @@
-"""Random commands for the undos, digests and notes of workflows (feature level 5)."""
+"""Random commands for the undos, digests, notes and deadlocks of workflows (feature level 5)."""
 
 from taskq import commands
 from taskq.messages import steps
 from taskq.messages.undos import UndoEntry, UndoState, entry_name, serial_of
+from taskq.signal_keys import key_from
 from tests.formats.random_commands.scene import STEP_NAMES
-from tests.formats.random_commands.workflows import load_steps
+from tests.formats.random_commands.workflows import SIGNAL_NAMES, load_steps
 
 NOTES = steps.REPEATS_NOTE, steps.RESERVE_NOTE, steps.SWALLOWED_NOTE, "(ticks)/(turn 1)"
 
@@ -24,6 +25,14 @@ def store(scene):
     value = scene.pick(UndoEntry(["refund"], name, b"[]", b"task").encode(), b"\xff", None)
     entry = steps.StepResult(entry_name(length + scene.pick(1, 1, 1, 2)), state.value, value)
     digests = steps.StepResult("(digests)", "(digests)", scene.random.randbytes(scene.pick(1, 4)))
+    awaited = steps.StepResult(
+        "(awaited)", "(awaited)", scene.pick(b"aa", b"ca\naa", b"o", b"\xff")
+    )
+    if scene.chance(0.15):
+        return scene.pick(
+            steps.Wait(*run, 0, page.told + 1, results=[awaited]),
+            steps.Signal(run[0], scene.pick(*SIGNAL_NAMES), key_from(bytes(16))),
+        )
     return scene.pick(
         *[steps.PutSteps(*run, [entry])] * 4,
         steps.Wait(*run, 0, page.told + 1, results=[entry]),

@@ -105,6 +105,16 @@ def test_a_workflow_that_has_acted_on_it_fails(app, shop):
     assert "QueueFull" in error_of(handle)
 
 
+def test_a_workflow_that_keeps_a_slot_exceeds_the_cap(app, shop):
+    @app.workflow(max_retries=0, lane="name", lane_concurrency=1, until_end=True)
+    def order(name):
+        return added.send(shop.cart.spec(name), 7, start=True)
+
+    handle = order.submit("ann")
+    shop.run(1)
+    assert handle.result(timeout=0) is True
+
+
 def test_branches_wait_and_each_sends_once(app, shop):
     @app.workflow(max_retries=0)
     async def order():
