@@ -396,7 +396,7 @@ class Driver:
         # 2: time.
         self.clock.advance()
         consensus.turn()
-        consensus.judge_disk(max(self._log_writer.stuck_secs(), self._held_up_secs()))
+        consensus.judge_disk(max(self._log_writer.overdue_secs(), self._held_up_secs()))
         self._notice_leadership()
         # 3 to 5: new entries go to the network, and then to the disk.
         self._pack()

@@ -14,6 +14,11 @@ from functools import partial
 from cluster.replication.log.journal import LogJournal
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
+from taskq.limits import MIB
+
+# A write may take a second longer for each so many bytes, up to a limit.
+_SLOWEST_RATE = MIB
+_ALLOWANCE_SECS_MAX = 10
 
 
 class LogWriter:
@@ -49,6 +54,8 @@ class LogWriter:
         self._is_at_disk = False  # the same, but the writing thread clears it
         self._settled: asyncio.Event | None = None
         self._begun_at = 0.0
+        self._size = 0  # bytes of the entries in the latest write
+        self._previous_size = 0  # the same for the write before it
         self.written_count = 0
         self._interval_over = True
 
@@ -61,6 +68,15 @@ class LogWriter:
         """Seconds since the current write began, or 0 if no write is in progress. A write that
         has returned does not count while a busy loop has yet to learn of it."""
         return self._loop.time() - self._begun_at if self._is_at_disk else 0.0
+
+    def overdue_secs(self) -> float:
+        """`stuck_secs`, less the time that large values may take on a healthy disk.
+
+        They fill LevelDB's buffer, and the next write then waits for its only background thread,
+        which may be merging tables of the state. Every other member has the same work."""
+        size = self._size + self._previous_size
+        allowance = min(size // _SLOWEST_RATE, _ALLOWANCE_SECS_MAX)
+        return max(self.stuck_secs() - allowance, 0.0)
 
     def begin(self) -> None:
         """Writes the pending batch, unless another one is being written."""
@@ -77,6 +93,8 @@ class LogWriter:
         if self._interval_secs:
             self._interval_over = False
             self._loop.call_later(self._interval_secs, self._interval_ended)
+        self._previous_size = self._size
+        self._size = journal.pending_size
         batch, last_index = journal.take_pending()
         self._begun_at = self._loop.time()
         self.writing = True

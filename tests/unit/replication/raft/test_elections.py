@@ -477,6 +477,17 @@ def test_a_leader_whose_disk_fails_says_so_and_is_replaced_at_once(make_group: M
     assert others, "60 ms are enough: nobody waits for the election time-out"
 
 
+def test_a_large_entry_gives_the_leaders_disk_more_time(make_group: MakeGroup) -> None:
+    group = make_group()
+    leader = group.elect("n1")
+    group.slow.add("n1")
+    leader.submit(1, size=2 << 20)
+    group.tick(2.9, steps=29)
+    assert group.leaders() == ["n1"]
+    group.tick(0.5, steps=20)
+    assert group.leaders() in (["n2"], ["n3"])
+
+
 def test_a_leader_whose_disk_hangs_lets_another_lead(make_group: MakeGroup) -> None:
     group = make_group()
     leader = group.elect("n1")
