@@ -193,6 +193,8 @@ ONE_SIZE_LIMIT = 5
 LARGE_BUDGETS = 5
 # Leaders propose `limits.CONTENT_SIZE_DEFAULT` for the size limits that their configuration omits.
 LARGE_DEFAULTS = 5
+# A claim ends with its first large task, so one answer never keeps the leader for long.
+LARGE_TASK_ENDS_CLAIM = 5
 
 
 class Build(NamedTuple):

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from taskq.limits import ADVANCE_LIMIT
+from taskq.limits import ADVANCE_LIMIT, MIB
 from taskq.machine.records.due import NEVER, Due, DueIndex
 from taskq.machine.records.keys import u64
 from taskq.machine.records.record import pack, unpack
@@ -33,8 +33,11 @@ END = b"\x01"
 OVERHEAD_SIZE = 64
 # Pairs that one write removes at most: enough for a value of a mebibyte among the smallest pairs.
 EVICTED_COUNT_MAX = 16_384
-# Pairs that are read at once. Each may have several mebibytes.
+# Pairs that are read at once, and the same if there are so many large ones that a scan could read
+# more than `_SCAN_SIZE_MAX` bytes of them.
 _SCAN_COUNT = 16
+_LARGE_SCAN_COUNT = 2
+_SCAN_SIZE_MAX = 16 * MIB
 
 
 class StoredPair(NamedTuple):
@@ -150,7 +153,8 @@ class Maps:
 
     def scan(self, prefix: bytes, after: bytes | None) -> Iterator[tuple[bytes, StoredPair]]:
         """Places and pairs in order, whether they live or not."""
-        for place, record in pairs_of(self._view, prefix, after, _SCAN_COUNT):
+        count = _LARGE_SCAN_COUNT if self.large.size > _SCAN_SIZE_MAX else _SCAN_COUNT
+        for place, record in pairs_of(self._view, prefix, after, count):
             yield place, StoredPair(*unpack(record))
 
     def count_of(self, name: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from taskq import levels
 from taskq.commands import ClaimTask, SkipTokens
 from taskq.errors import STOPPING, ErrorCode, Refusal, refuse
 from taskq.limits import (
@@ -17,6 +18,7 @@ from taskq.limits import (
     LEASE_MS_DEFAULT,
     LEASES_PER_WORKER_MAX,
     LIMITS_HEADER,
+    SMALL_SIZE_MAX,
     TASK_NAME_SIZE_MAX,
 )
 from taskq.machine.live.moves import leave_ready, move, stop_ttl
@@ -171,8 +173,16 @@ def _take(state: State, claim: Claim, command: ClaimTask, count_max: int) -> Non
                     queue.window.push(task.place, task.id)
                 return
             grant(state, claim, task, lease_ms)
+            room = _room_after(state, task, room)
         if not (expired_max and aside_max):
             state.readied.add(name)  # there may be more behind: whoever waits should look again
+
+
+def _room_after(state: State, task: Task, room: int) -> int:
+    """Returns how many bytes a claim may still take after this task."""
+    if task.payload_size > SMALL_SIZE_MAX and state.runs(levels.LARGE_TASK_ENDS_CLAIM):
+        return 0
+    return room
 
 
 def _next(state: State, queue: Queue, upcoming: Upcoming, count: int) -> Task | None:

@@ -109,6 +109,14 @@ def test_a_restarted_node_knows_that_newer_tasks_than_the_oldest_are_gone():
     assert kept_since_wall_ms(restarted.state) >= ended_wall_ms
 
 
+@pytest.mark.parametrize(("level", "counts"), [(4, [4, 0, 0]), (5, [2, 1, 1])])
+def test_a_claim_ends_with_its_first_large_task(level, counts):
+    runs = cluster(level)
+    for payload in (b"small", LARGE, LARGE, b"small"):
+        runs.submit(payload)
+    assert [len(runs.claim()) for _ in counts] == counts
+
+
 def maps(level=levels.LARGE_BUDGETS):
     rig = Rig(**SETTINGS)
     rig.do(commands.RaiseLevel(level))
