@@ -36,7 +36,7 @@ from taskq.typed.shape import Shape
 from taskq.typed.signature import Types
 from taskq.workflows.plan import RESULT_KEY, check_size, check_step, filled
 from taskq.workflows.runs.run import running_workflow
-from taskq.workflows.runs.size_limits import payload_size_max
+from taskq.workflows.runs.size_limits import payload_size_max, too_large
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -495,15 +495,22 @@ class _PlanArguments(Arguments):
     ) -> None:
         super().__init__(GRAPH_NAME, _PLAN_TYPES, codec, encryption=encryption)
         self._read = read
+        self._run = running_workflow()  # hooks and `pack` run outside of it
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """The parts have been checked one by one."""
         payload = self.codec.encode({"kwargs": kwargs})
         overhead = 0 if self.encryption is None else sealed.OVERHEAD
         size = len(payload) + overhead
-        run = running_workflow()
+        run = self._run
         size_max = CONTENT_SIZE_MAX if run is None else payload_size_max(run, size)
-        check_size(size, len(kwargs["parts"]), size_max)
+        try:
+            check_size(size, len(kwargs["parts"]), size_max)
+        except ValueError as error:
+            if run is None:
+                raise
+            failure = too_large(str(error))
+            raise failure from failure.__cause__
         return payload
 
     @cached_property

@@ -40,7 +40,7 @@ from taskq.workflows.runs.mailbox import SignalKind
 from taskq.workflows.runs.refused_sends import step_of_send
 from taskq.workflows.runs.results import signal_value
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
-from taskq.workflows.runs.size_limits import step_size_max
+from taskq.workflows.runs.size_limits import step_size_max, too_large
 from taskq.workflows.runs.values import (
     UNSET,
     Schema,
@@ -417,7 +417,7 @@ class DeclaredType:
     def check_size(self, size: int, size_max: int) -> None:
         """Raises ValueError."""
         if size > size_max:
-            raise ValueError(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
+            raise too_large(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
 
     def write(self, value: Any) -> bytes:
         """Like `packed`, but a workflow is not retried for its errors."""

@@ -22,7 +22,7 @@ from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.endings import Ending
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.run import Run, workflow_run
-from taskq.workflows.runs.size_limits import payload_size_max, step_size_max
+from taskq.workflows.runs.size_limits import check_space, payload_size_max, step_size_max, too_large
 from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.undos import Commit
 
@@ -50,7 +50,7 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
         call = identify_call(run, spec)
         run.undos.declare(spec.name, call, partial(_pack, run, spec), always=bool(always))
     except (TypeError, ValueError, InvalidRequest) as error:
-        raise run.final(error) from None
+        raise run.final(error) from error.__cause__
 
 
 def commit() -> AbstractContextManager[None]:
@@ -124,5 +124,6 @@ def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     size = max(len(task.payload), len(packed) - _OPTIONS_SIZE_MAX)
     size_max = min(step_size_max(run, size), payload_size_max(run, size))
     if size > size_max:
-        raise ValueError(f"spec: has {size:,} bytes, and may have {size_max:,}")
+        raise too_large(f"spec: has {size:,} bytes, and may have {size_max:,}")
+    check_space(run, "the undo", len(packed))
     return packed

@@ -48,7 +48,7 @@ from taskq.typed.codec import JSON
 
 # For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
 _ASKED_SIZE_MIN = 64 * KIB
-# With the outbox, a transaction must not wait for the cluster for what its default limit allows.
+# With the outbox, a transaction must not wait for the cluster for what every default limit allows.
 _OUTBOX_ASKED_SIZE_MIN = MIB
 _CHECK_TIMEOUT_SECS = 2.0
 

@@ -28,7 +28,7 @@ from taskq.typed.codec import JSON
 
 # Larger arguments are not repeated: they would take the room of the return value.
 REPEATED_SIZE_MAX = 64 * KIB
-# Nor are any that would take a result over the default of `result_size_max`.
+# Nor are any that would take a result over the lowest default of `result_size_max`.
 _BOTH_SIZE_MAX = MIB - KIB
 
 _PRIORITY = "django-priority"

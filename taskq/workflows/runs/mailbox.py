@@ -32,7 +32,7 @@ from taskq.workflows.runs.history import (
     mark_of,
     read_of,
 )
-from taskq.workflows.runs.size_limits import clear_size_max
+from taskq.workflows.runs.size_limits import check_space, clear_size_max, too_large
 from taskq.workflows.runs.values import Schema
 
 if TYPE_CHECKING:
@@ -269,10 +269,11 @@ class Mailbox:
             )
             raise run.final(RuntimeError(text))
         step = answer_name(name, found[0].number)
-        size_max = self._answer_size_max(step, len(packed))
-        if len(packed) > size_max:
-            problem = f"has {len(packed):,} bytes, and may have {size_max:,}"
-            raise run.final(ValueError(f"signal {name}: the answer {problem}"))
+        try:
+            self._check_answer_size(f"signal {name}: the answer", step, len(packed))
+        except ValueError as error:
+            run.final(error)
+            raise
         del self._owed[found[0].name]
         self._held.pop(found[0].name, None)
         stored = run.steps.use(step, ANSWER, True)
@@ -281,13 +282,21 @@ class Mailbox:
         elif stored.outcome == OK and not run.steps.contradiction:
             self._compare_answer(name, stored, packed, schema)
 
-    def _answer_size_max(self, step: str, size: int) -> int:
+    def _check_answer_size(self, title: str, step: str, size: int) -> None:
         """A replay goes by the stored answer, because the cluster's limit may have changed. If that
         is small, the code has caught the error for a large one, and must get it again."""
         stored = self._run.history.steps.get(step)
-        if stored is None or stored.outcome != OK:
-            return clear_size_max(self._run, size)
-        return size if stored.size > VALUE_SIZE_MAX else VALUE_SIZE_MAX
+        is_new = stored is None or stored.outcome != OK
+        if stored is None or is_new:
+            size_max = clear_size_max(self._run, size)
+        elif stored.size > VALUE_SIZE_MAX:
+            size_max = size
+        else:
+            size_max = VALUE_SIZE_MAX
+        if size > size_max:
+            raise too_large(f"{title} has {size:,} bytes, and may have {size_max:,}")
+        if is_new:
+            check_space(self._run, title, size)
 
     def _compare_answer(self, name: str, stored: Step, packed: bytes, schema: Schema) -> None:
         """Warns if a replay answers differently, because its state is then another one, too."""
