@@ -304,7 +304,7 @@ class Sessions:
                 session.abort(reason)
         for session in _departed(self._sessions):
             session.abort("gone")
-        for uploader in self.uploads.overdue(self.quota.idle_secs):
+        for uploader in self.uploads.overdue():
             log.warning(
                 "a connection was closed: its large request was arriving too slowly, and those of"
                 " other clients were waiting for it",

@@ -16,6 +16,10 @@ from typing import NamedTuple, Protocol
 
 from cluster.server.requests.account import Total
 from cluster.server.requests.quota import ROUND_SIZE_MAX
+from taskq.limits import KIB
+
+# A frame that arrives at least this fast keeps its turn. Bytes per second.
+_SLOWEST_RATE = 32 * KIB
 
 
 class Uploader(Protocol):
@@ -32,7 +36,7 @@ class Uploader(Protocol):
 
 class _Turn(NamedTuple):
     size: int  # of the whole frame
-    began: float  # in loop time
+    due: float  # when it has arrived at `_SLOWEST_RATE`, in loop time
 
 
 class Uploads:
@@ -89,14 +93,13 @@ class Uploads:
         while self.waiting and self._arriving_size + self._total.large_size < self._size_max:
             session = next(iter(self.waiting))
             size = self.waiting.pop(session)
-            self._arriving[session] = _Turn(size, self._loop.time())
+            self._arriving[session] = _Turn(size, self._loop.time() + size / _SLOWEST_RATE)
             self._arriving_size += size
             session.set_awaits_turn(False)
 
-    def overdue(self, secs: float) -> list[Uploader]:
-        """Returns the sessions that have had their turn for more than `secs`, if those alone keep
-        others waiting."""
-        before = self._loop.time() - secs
-        slow = {session: turn for session, turn in self._arriving.items() if turn.began < before}
+    def overdue(self) -> list[Uploader]:
+        """Returns the sessions that send too slowly, if those alone keep others waiting."""
+        now = self._loop.time()
+        slow = {session: turn for session, turn in self._arriving.items() if turn.due < now}
         is_blocked = sum(turn.size for turn in slow.values()) >= self._size_max
         return list(slow) if self.waiting and is_blocked else []
