@@ -17,6 +17,7 @@ from typing import Any
 import psutil
 
 from bench.harness.cgroup import MemoryGroup
+from bench.harness.hardship import SlowLink
 from chaos.ports import free_port
 from taskq import Client
 from taskq.limits import KIB
@@ -40,8 +41,14 @@ class Broker:
     same for REST, `folder` its data."""
 
     def __init__(
-        self, home: Path, settings: Mapping[str, Any], memory: MemoryGroup | None = None
+        self,
+        home: Path,
+        settings: Mapping[str, Any],
+        memory: MemoryGroup | None = None,
+        *,
+        has_own_session: bool = False,
     ) -> None:
+        self._has_own_session = has_own_session
         self.folder = home / "data"
         home.mkdir(exist_ok=True)
         self._ready = home / "ready.json"
@@ -70,7 +77,9 @@ class Broker:
     def start(self) -> None:
         """The process; again after its end."""
         self._ready.unlink(missing_ok=True)
-        self._process = subprocess.Popen(self._command, cwd=self._sources)
+        self._process = subprocess.Popen(
+            self._command, cwd=self._sources, start_new_session=self._has_own_session
+        )
 
     def wait(self, secs: float = START_SECS) -> None:
         """Until it serves. Raises RuntimeError."""
@@ -119,12 +128,25 @@ class Broker:
 
 class Cluster:
     """`count` running brokers, one or a group; a context manager. `url` names all of them.
-    `memory_mib`: the hard limit of each, 0 for none (`MemoryGroup`)."""
+    `memory_mib`: the hard limit of each, 0 for none (`MemoryGroup`).
+    `link_bits_per_sec`: the speed of each connection between them, 0 for no limit.
+    `has_own_sessions`: Linux shares a busy machine between sessions, so each gets a full share."""
 
-    def __init__(self, count: int, settings: Mapping[str, Any], memory_mib: int = 0) -> None:
+    def __init__(
+        self,
+        count: int,
+        settings: Mapping[str, Any],
+        memory_mib: int = 0,
+        *,
+        link_bits_per_sec: float = 0,
+        has_own_sessions: bool = False,
+    ) -> None:
         self._home = Path(tempfile.mkdtemp(prefix="taskq-bench-"))
         ports = {f"node{number}": free_port() for number in range(1, count + 1)}
-        peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in ports.items())
+        reached_at = ports
+        if link_bits_per_sec:
+            reached_at = {name: SlowLink(ports[name], link_bits_per_sec).port for name in ports}
+        peers = ",".join(f"{name}=127.0.0.1:{port}" for name, port in reached_at.items())
         self.brokers: dict[str, Broker] = {}
         for name, port in ports.items():
             group = {
@@ -133,9 +155,13 @@ class Cluster:
                 "raft.port": port,
                 "raft.peers": peers,
             }
+            if link_bits_per_sec:
+                group["raft.advertise"] = f"127.0.0.1:{reached_at[name]}"
             given = {**(group if count > 1 else {}), **settings}
             memory = MemoryGroup(f"{self._home.name}-{name}", memory_mib) if memory_mib else None
-            self.brokers[name] = Broker(self._home / name, given, memory)
+            self.brokers[name] = Broker(
+                self._home / name, given, memory, has_own_session=has_own_sessions
+            )
         try:
             self._wait()
         except BaseException:
