@@ -15,7 +15,7 @@ from pathlib import Path
 
 import taskq
 
-# A payload may hold 1 MiB. Bytes.
+# A payload may hold 3 MiB. Bytes.
 PIECE_SIZE = 256 * 1024
 
 
