@@ -408,9 +408,11 @@ def _begin_handing_on(state: State, key: bytes, task: Task, head: StepsHead) -> 
         if state.runs(levels.BACKLOG_STAYS):
             head.handing_key = key
         task_ids.append(head.id)
-        memory.add_chore(state, head)
     if task_ids:
         set_handing_tasks(state, key, [*handing_tasks(state, key), *task_ids])
+    if head.start_count:
+        memory.add_chore(state, head)
+    elif task_ids:
         backlog.resume(state, task_ids[-1])
 
 

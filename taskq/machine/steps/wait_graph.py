@@ -17,7 +17,6 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from taskq.machine.flow.lines.line import Line
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.flow.lines.slots import slot_owners
 from taskq.machine.flow.unique import holder_before
@@ -33,6 +32,8 @@ from taskq.messages.steps import SEPARATOR
 
 # The records that one search reads. A larger deadlock is not found.
 SEARCH_SIZE_MAX: Final = 2_000
+# So many keys of one scan count as one record.
+_KEYS_PER_READ: Final = 16
 
 _TASK: Final = "task"
 _GATHER: Final = "gather"
@@ -48,6 +49,7 @@ class _Node(NamedTuple):
     name: str = ""  # of the gather, lane or limit
     queue: str = ""  # of the lane
     size: int = 0  # how many tasks fill the lane or limit
+    skipped: int = 0  # how many of its lines are left out, because another node stands for them
 
 
 class _Needs(NamedTuple):
@@ -92,6 +94,7 @@ class WaitGraph:
         self._waiters: dict[_Node, list[_Node]] = defaultdict(list)
         # For each node, how many more of its `others` may turn out to be free. Below 0 it is free.
         self._spare: dict[_Node, int] = {}
+        self._rooms: dict[_Node, tuple[list[int], int]] = {}
         self._suspended: set[_Node] = set()
         self._timed: set[_Node] = set()
         # The tasks that are awaited as children, each with its parent or its gather.
@@ -125,7 +128,8 @@ class WaitGraph:
         pending = [self._root]
         while pending and not self._is_free(self._root):
             node = pending.pop()
-            if node in self._needs:
+            is_wanted = node == self._root or not all(map(self._is_free, self._waiters[node]))
+            if node in self._needs or not is_wanted:
                 continue
             needs = self._needs_of(node) if self.size < self._size_max else _NOTHING
             self._needs[node] = needs
@@ -155,9 +159,7 @@ class WaitGraph:
             return self._needs_of_task(node)
         if node.kind == _GATHER:
             return _Needs(1, self._as_children(node, self._gathered(node.task_id, node.name)))
-        owners = slot_owners(self._state, self._lines_of(node), self._size_max)
-        self.size += len(owners) // 16  # They are keys of one scan.
-        return _Needs(node.size, [_Node(_TASK, owner) for owner in owners])
+        return self._needs_of_room(node)
 
     def _needs_of_task(self, node: _Node) -> _Needs:
         task = self._state.tasks.load(node.task_id)
@@ -262,15 +264,44 @@ class WaitGraph:
                 obstacles.append(_Node(_LIMIT, name=limit.name, size=limit.concurrency))
         return obstacles
 
-    def _lines_of(self, room: _Node) -> list[Line]:
-        """Returns the lines with kept slots in a room, in the same order on every node."""
+    def _needs_of_room(self, room: _Node) -> _Needs:
+        """Mostly one free owner is enough. Then a node has the owners of one line, and a further
+        node stands for the other lines, so that they are read only if need be."""
         flow = self._state.memory(Flow)
-        if room.kind == _LANE:
-            numbers = [line.number for line in flow.lanes[room.name][room.queue].lines]
-        else:
-            numbers = list(flow.limits[room.name].slot_lines)
-        lines = [flow.lines[number] for number in sorted(numbers)]
-        return [line for line in lines if line.keeps_slots]
+        numbers, kept = self._lines_of(room)
+        if kept > self._size_max:
+            return _NOTHING
+        is_split = kept == room.size
+        end = room.skipped + 1 if is_split else len(numbers)
+        lines = [flow.lines[number] for number in numbers[room.skipped : end]]
+        owners = slot_owners(self._state, [line for line in lines if line.keeps_slots], kept)
+        self.size += len(lines) + len(owners) // _KEYS_PER_READ
+        others = [_Node(_TASK, owner) for owner in owners]
+        if not is_split:
+            return _Needs(room.size, others)
+        if end < len(numbers):
+            others.insert(0, room._replace(skipped=end))
+        return _Needs(len(others), others)
+
+    def _lines_of(self, room: _Node) -> tuple[list[int], int]:
+        """Returns the numbers of a room's lines, in the same order on every node, and how many
+        slots they keep. The last line keeps some."""
+        flow = self._state.memory(Flow)
+        whole = room._replace(skipped=0)
+        if whole not in self._rooms:
+            if room.kind == _LANE:
+                lane = flow.lanes[room.name][room.queue]
+                numbers = sorted([line.number for line in lane.lines])
+                kept = lane.kept
+            else:
+                limit = flow.limits[room.name]
+                numbers = sorted(limit.slot_lines)
+                kept = limit.kept
+            while not flow.lines[numbers[-1]].keeps_slots:
+                numbers.pop()
+            self.size += len(numbers) // _KEYS_PER_READ
+            self._rooms[whole] = numbers, kept
+        return self._rooms[whole]
 
     # --- cycles -----------------------------------------------------------------------------------
 
