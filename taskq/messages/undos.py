@@ -47,29 +47,34 @@ OWING_STATES: Final = RUNNING_STATES | {UndoState.PENDING, UndoState.COMMITTING}
 
 
 class UndoEntry(NamedTuple):
-    """The value of an entry. Each field is one line; the last one may be any bytes."""
+    """The value of an entry. It has four lines: the pending undos, the two steps for a redrive, the
+    event and the task, which may be any bytes. Tabs separate the names in a line."""
 
     # The task names of the pending undos.
     pending: Sequence[str] = ()
-    # Once the undos have run: the latest step from which the workflow may be redriven.
+    # Once the undos have run: the first step whose work they may have reversed.
     redrive_from: str = ""
     # What has happened, as JSON. Only runs read it. It is empty in an entry of the machine.
     event: bytes = b""
     # The packed task of a new undo. Only runs get it, because its arguments may be hidden.
     task: bytes = b""
+    # The latest step from which the workflow may be redriven, if that is not `redrive_from`.
+    redrive_limit: str = ""
 
     def encode(self) -> bytes:
         """Returns the value of the step."""
         names = "\t".join([" ".join(name.split()) for name in self.pending])
-        return b"\n".join([names.encode(), self.redrive_from.encode(), self.event, self.task])
+        steps = "\t".join(filter(None, [self.redrive_from, self.redrive_limit]))
+        return b"\n".join([names.encode(), steps.encode(), self.event, self.task])
 
 
 def decode_entry(value: bytes | None) -> UndoEntry:
     """Reads the value of an entry. It accepts any bytes, because any worker may have sent them."""
     lines = [*(value or b"").split(b"\n", 3), b"", b"", b""]
-    names, redrive_from, event, task = lines[:4]
+    names, steps, event, task = lines[:4]
+    redrive_from, _, redrive_limit = _text_of(steps).partition("\t")
     pending = _text_of(names).split("\t") if names else []
-    return UndoEntry(pending[:PENDING_NAME_COUNT_MAX], _text_of(redrive_from), event, task)
+    return UndoEntry(pending[:PENDING_NAME_COUNT_MAX], redrive_from, event, task, redrive_limit)
 
 
 def _text_of(line: bytes) -> str:

@@ -49,7 +49,7 @@ def settle(run: Run) -> Any:
             raise run.fail(error_of_undo(failed[0]))
         if log.ending in (Happened.ROLLED_BACK, Happened.FAILED):
             _warn_of_cancelled_children(run)
-        run.exchange.store(log.add(Event(Happened.FINISHED), redrive_from=_redrive_point(run)))
+        _record_finish(run)
     return _end(run)
 
 
@@ -120,16 +120,38 @@ def _wait(run: Run, children: list[str], note: str) -> NoReturn:
     raise run.halt(run.exchange.wait(len(children), note=note))
 
 
-def _redrive_point(run: Run) -> str:
-    """Returns the first step whose work may have been undone: the one after the last commit."""
+def _record_finish(run: Run) -> None:
+    """Stores that all undos have run, and from which steps the workflow can be redriven."""
+    log = run.undos.log
+    candidates = _steps_since_commit(run)
+    first = entry_name(log.last_commit) if log.last_commit else ""
+    limit = ""
+    if candidates:
+        first = candidates[0].name.removesuffix(TIMEOUT)
+        latest = _first_after_oldest_undo(run, candidates)
+        if latest is not candidates[0]:
+            limit = latest.name.removesuffix(TIMEOUT)
+    entry = log.add(Event(Happened.FINISHED), redrive_from=first, redrive_limit=limit)
+    run.exchange.store(entry)
+
+
+def _steps_since_commit(run: Run) -> list[Step]:
+    """Returns the steps whose work may have been undone: those after the last commit."""
     log = run.undos.log
     steps = run.history.steps
     began = steps[entry_name(log.last_commit)].made if log.last_commit else 0
     ending = steps[entry_name(log.length)]
-    undone = [step for step in run.steps.unreached() if began < step.made < ending.made]
-    if undone:
-        return undone[0].name.removesuffix(TIMEOUT)
-    return entry_name(log.last_commit) if log.last_commit else ""
+    return [step for step in run.steps.unreached() if began < step.made < ending.made]
+
+
+def _first_after_oldest_undo(run: Run, candidates: Sequence[Step]) -> Step:
+    """Returns the first step that an undo without `always` was declared before, or else the last
+    step. Only the operator can tell whether an undo has reversed earlier work, too."""
+    ordinary = run.undos.log.ordinary
+    if not ordinary:
+        return candidates[-1]
+    declared = run.history.steps[entry_name(ordinary[0].serial)].made
+    return next((step for step in candidates if step.made > declared), candidates[-1])
 
 
 def _end(run: Run) -> Any:

@@ -26,7 +26,6 @@ from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
 from taskq.workflows.coroutines.lookout import POLL_SECS_MAX
 from taskq.workflows.coroutines.stepping import awaited_within, step_in_branch
 from taskq.workflows.runs.attempts import OF_SEND, OF_WORKFLOW, Attempts, StepKeywords, StepOptions
-from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import NOTE, PATCHED, STEP
 from taskq.workflows.runs.refused_sends import pass_failed_send
@@ -118,7 +117,7 @@ def _step(
     name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
     run = blocking_run("step")
-    name = run.names.take(name, describe_call(function, args, kwargs))
+    name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if options.is_send:
         name = pass_failed_send(run, name)
     stored = run.steps.use(name, STEP, True)
@@ -173,7 +172,7 @@ async def step_on_own_loop(
     That loop stands still while the cluster is asked. It differs from `_step` in the call, which is
     awaited, and in that it also notes the shield of a step that it replays."""
     run = blocking_run("step")
-    name = run.names.take(name, describe_call(function, (), {}))
+    name = run.names.take(name, run.names.calls.describe(function, (), {}))
     stored = run.steps.use(name, STEP, True)
     schema = schema_of_step(run, function, UNSET)
     is_shielded = run.cancel.spares(name)

@@ -72,7 +72,8 @@ def _why_undos_forbid(state: State, task: Task, first: int) -> Refusal | None:
         text = f"task {shown(task.id)} has not finished its undos: redrive it without a step"
         return refuse(ErrorCode.WRONG_STATE, text)
     if undo_state in RUNNING_STATES or undo_state in FINISHED_STATES:
-        latest = undo_log.last_entry(state, task).redrive_from
+        entry = undo_log.last_entry(state, task)
+        latest = entry.redrive_limit or entry.redrive_from
         if first > max(_first_made(state, task, latest), 1):
             return undo_log.work_was_undone(state, task)
     return None

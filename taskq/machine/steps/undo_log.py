@@ -133,10 +133,14 @@ def _append_to_reason(task: Task, text: str) -> None:
 
 def work_was_undone(state: State, task: Task) -> Refusal:
     """Returns the refusal of a redrive that would rely on the results of undone steps."""
-    step = last_entry(state, task).redrive_from
+    entry = last_entry(state, task)
+    step = entry.redrive_from
     option = f"--from {shlex.quote(step)}" if step else "--from-start"
     command = f"`taskq dead redrive {shown(task.id)} {option}`"
-    advice = f"{command} does the work again, with new idempotency keys, even what no undo reversed"
+    advice = f"{command} does the work again, with new idempotency keys"
+    if entry.redrive_limit:
+        latest = shlex.quote(entry.redrive_limit)
+        advice += f". To keep work that no undo has reversed, name a later step, up to {latest}"
     return refuse(ErrorCode.WRONG_STATE, f"its undos have run; {advice}")
 
 

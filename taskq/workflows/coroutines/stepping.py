@@ -27,7 +27,6 @@ from taskq.workflows.coroutines.interruptions import await_noted_timeout, repeat
 from taskq.workflows.coroutines.step_threads import awaiting_threads
 from taskq.workflows.coroutines.watched_threads import WatchedCall
 from taskq.workflows.runs.attempts import Attempts, StepOptions
-from taskq.workflows.runs.digests import describe_call
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.history import LAST, STEP, Interrupted
 from taskq.workflows.runs.refused_sends import pass_failed_send
@@ -52,7 +51,7 @@ async def step_in_branch(
     """`step_async` with these options."""
     conductor = conductor_of("step_async")
     run = conductor.run
-    name = run.names.take(name, describe_call(function, args, kwargs))
+    name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if run.is_halted:
         await conductor.check()
     if options.is_send:

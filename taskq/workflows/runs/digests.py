@@ -46,6 +46,25 @@ def describe_call(function: object, args: Sequence[Any], kwargs: Mapping[str, An
     return ",".join(parts).encode("utf-8", "replace")
 
 
+class StepCalls:
+    """Describes the calls of the steps in one run."""
+
+    def __init__(self) -> None:
+        # By id, the objects whose methods were steps, with their descriptions at the first call.
+        self._owners: dict[int, tuple[object, bytes]] = {}
+
+    def describe(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """As `describe_call`. If nothing else tells a call of a method from others, its mutable
+        object does. That counts as it was at first, because a replay does not repeat changes."""
+        description = describe_call(function, args, kwargs)
+        if description or type(function) is not MethodType:
+            return description
+        owner = function.__self__
+        if id(owner) not in self._owners:
+            self._owners[id(owner)] = owner, describe_call(None, [owner], {})
+        return self._owners[id(owner)][1]
+
+
 def _bound_values(function: object) -> list[Any]:
     """Returns the `customer` of `lambda: pay(customer)` or `customer.pay`. Mutable values are left
     out, because the step may change them, which a replay does not repeat."""

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from taskq.functions.rules import NoRetry
 from taskq.messages.steps import REPEATS_NOTE, Restart
 from taskq.warning import warn_once
+from taskq.workflows.runs.digests import StepCalls
 from taskq.workflows.runs.errors import Suspended
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ class StepNames:
 
     def __init__(self, run: Run) -> None:
         self._run = run
+        self.calls = StepCalls()
         # How often each name has been given out or asked for.
         self._counts: dict[str, int] = {}
         # Names that were used once, with other arguments than the stored step has had.

@@ -135,10 +135,13 @@ class UndoLog:
             return UndoState.COMMITTING
         return UndoState.PENDING if self.pending else UndoState.CLEAR
 
-    def add(self, event: Event, *, task: bytes = b"", redrive_from: str = "") -> StepResult:
+    def add(
+        self, event: Event, *, task: bytes = b"", redrive_from: str = "", redrive_limit: str = ""
+    ) -> StepResult:
         """Adds an entry. Returns the result that the caller must store."""
         self._apply(event, task)
-        entry = UndoEntry(self.pending_names, redrive_from, json.dumps(event).encode(), task)
+        encoded = json.dumps(event).encode()
+        entry = UndoEntry(self.pending_names, redrive_from, encoded, task, redrive_limit)
         return StepResult(entry_name(self.length), self.state.value, entry.encode())
 
     def _apply(self, event: Event, task: bytes) -> None:

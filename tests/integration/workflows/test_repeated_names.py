@@ -190,3 +190,31 @@ def test_children_that_are_sent_with_a_wait_keep_their_digests(shop, app, broker
     approved.send(handle, True)
     assert shop.play(handle) == "DEAD: ann bob"
     assert "'do' has other arguments" in error_of(handle)
+
+
+def test_the_object_of_a_method_tells_calls_apart(shop, app, broker):
+    payees = ["ann", "bob"]
+
+    @dataclass
+    class Payout:
+        payee: str
+        count: int = 0
+
+        def send(self):
+            self.count += 1
+            shop.call(self.payee)
+
+    @app.workflow
+    def payroll():
+        for payout in map(Payout, payees):
+            taskq.step("pay", payout.send)
+            taskq.step("pay", payout.send)
+            approved.wait()
+
+    handle = payroll.submit()
+    broker.run(app)
+    approved.send(handle, True)
+    broker.run(app)
+    payees.reverse()
+    approved.send(handle, True)
+    assert shop.play(handle) == "DEAD: ann ann bob bob"

@@ -163,6 +163,30 @@ def test_a_redrive_after_undoing_must_go_back_far_enough(either, app):
     assert len(either.keys_of("charge")) == 2
 
 
+@pytest.mark.parametrize(("always", "latest"), [(False, "reserve"), (True, "mail")])
+def test_a_redrive_after_undoing_may_keep_earlier_work(shop, app, always, latest):
+    @app.workflow(max_retries=0)
+    def order():
+        taskq.step("fee", shop.call, "fee")
+        taskq.undo(shop.do.spec("release"), always=always)
+        taskq.step("reserve", shop.call, "reserve")
+        taskq.step("mail", shop.call, "mail")
+
+    shop.broken = {"mail"}
+    handle = order.submit()
+    shop.play(handle)
+    (skipped,) = app.client.call(ActOnTasks("redrive", task_ids=[handle.id.bytes])).skipped
+    assert "--from fee" in skipped.message
+    assert skipped.message.endswith(f"up to {latest}")
+    if not always:
+        with pytest.raises(taskq.RequestRefused):
+            app.client.steps.redrive(handle.id, from_step="mail")
+    shop.broken = set()
+    app.client.steps.redrive(handle.id, from_step=latest)
+    assert shop.play(handle).startswith("COMPLETED")
+    assert shop.effects.count("fee") == 1
+
+
 def test_a_redrive_after_undoing_keeps_what_was_committed(shop, app):
     @app.workflow(max_retries=0)
     def parcels():
