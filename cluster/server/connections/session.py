@@ -201,6 +201,8 @@ class ClientSession(asyncio.Protocol):
         """Drops requests and answers. Commands that are in the log are carried out all the same."""
         self.closed = True
         self._out.clear()
+        if self._is_uploading:  # requests in the log keep the session, but need not keep that frame
+            self._connection = ServerConnection(pack_array)
         self.account.clear()
         self._transport = None
         while self.deferred:

@@ -21,6 +21,7 @@ from typing import Any
 from cluster.server.forwarding.forward_messages import Answers, Reset
 from cluster.server.forwarding.forward_stream import Forwarded, ForwardStream
 from cluster.server.requests.counters import Counters
+from cluster.server.requests.quota import LARGE_REQUEST_SIZE
 from cluster.server.requests.replica import ReplicaPort
 from cluster.server.requests.requester import Handler, Requester, Tag
 from cluster.server.waiting.wait_clock import WaitClock
@@ -302,6 +303,7 @@ class Forwarding:
             else:
                 self._counters.forwarded_lost += 1
                 one.session.answer(one.tag, _unknown(peer_id))
+        stream.under_way.clear()  # as a reference cycle, they would stay until a rare collection
 
     def _review(self) -> None:
         """Ends requests that a connected node has not answered in time. Their clients have given
@@ -416,6 +418,7 @@ class HeldRequests:
         self.clock = WaitClock(loop, count_max)
         self.queue: deque[Forwarded] = deque()
         self._ended_count = 0  # since the queue was last cleaned
+        self._has_ended_large = False  # whether a large request is among those
 
     def __len__(self) -> int:
         return len(self.queue)
@@ -433,6 +436,7 @@ class HeldRequests:
     def end(self, one: Forwarded) -> None:
         """The request waits no more. The caller answers it or carries it out."""
         self._ended_count += 1
+        self._has_ended_large |= one.tag.size > LARGE_REQUEST_SIZE
         self.clock.remove(one)
         one.session.forwarded.discard(one)
 
@@ -467,8 +471,9 @@ class HeldRequests:
         queue = self.queue
         while queue and queue[0].answered:
             queue.popleft()
-        if 2 * self._ended_count > len(queue) + PRUNE_COUNT:
+        if self._has_ended_large or 2 * self._ended_count > len(queue) + PRUNE_COUNT:
             self._ended_count = 0
+            self._has_ended_large = False
             left = [one for one in queue if not one.answered]
             queue.clear()
             queue.extend(left)

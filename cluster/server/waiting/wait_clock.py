@@ -1,6 +1,7 @@
 """The deadlines of waiting requests, in one heap with one timer.
 
-An answered request stays in the heap until its deadline, or until most of the heap is answered.
+An answered request stays in the heap until its deadline, or until most of the heap is answered. A
+large one leaves at once, because no quota counts its bytes any more.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any, Protocol
 
+from cluster.server.requests.quota import LARGE_REQUEST_SIZE
 from cluster.server.requests.requester import Requester, Tag
 
 # Answered requests are removed from the heap only if there are more than this.
@@ -23,6 +25,7 @@ class Timed(Protocol):
     """A request that the clock watches. At its deadline the clock calls `expire` with it, unless it
     is answered."""
 
+    tag: Tag
     deadline: float  # loop time
     answered: bool
     timed: bool  # the clock has it
@@ -93,7 +96,8 @@ class WaitClock:
         if waiter.timed:
             waiter.timed = False
             self.count -= 1
-            if len(self._heap) > _SLACK + 2 * self.count:
+            is_large = waiter.tag.size > LARGE_REQUEST_SIZE
+            if is_large or len(self._heap) > _SLACK + 2 * self.count:
                 self._heap = [entry for entry in self._heap if not entry[2].answered]
                 heapify(self._heap)
 

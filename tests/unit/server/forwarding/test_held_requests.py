@@ -21,7 +21,7 @@ def test_dropping_many_in_the_round_of_their_arrival_takes_linear_work() -> None
     held = HeldRequests(VirtualLoop(), 10_000)
     held.queue = Counting()
     session = SimpleNamespace(forwarded=set())
-    tag = SimpleNamespace(request=SimpleNamespace(command=None))
+    tag = SimpleNamespace(size=0, request=SimpleNamespace(command=None))
     requests = [Forwarded(session, tag, 0.0, held.end) for _ in range(2_000)]
     for one in requests:
         held.add(one)

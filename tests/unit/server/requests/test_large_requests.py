@@ -69,6 +69,21 @@ def test_a_trickle_keeps_its_turn_only_while_nobody_waits():
     assert waiting.finish().task_id == task_id(2)
 
 
+def test_a_large_request_that_has_waited_for_a_leader_is_not_kept():
+    rig = node(8 * MIB)
+    rig.replica.lose_leadership()
+    uploads = [Upload(rig, number) for number in (1, 2)]
+    rig.peer().send(submit(3))
+    assert [upload.finish() for upload in uploads] == [None, None]
+    held = rig.server.sessions.forwarding._held
+    assert len(held) == len(held.clock._heap) == 3
+
+    for upload in uploads:
+        upload.peer.hang_up()
+
+    assert len(held) == len(held.clock._heap) == 1
+
+
 def claims_of_deaf_workers(rig):
     """Three workers that do not read claim a large task each. Two answers fill the node."""
     for number in range(1, 4):
