@@ -126,7 +126,7 @@ def test_on_failure_has_the_arguments_of_a_run_that_cannot_call_it(lab):
         ["batch", "ChildProcessError", f"[{DAY}]", "{}"],
         ["batch", "ChildProcessError", "[datetime.date(2027, 1, 3)]", "{}"],
         ["flow", "ChildProcessError", f"[{DAY}]", "{}"],
-        ["large", "InvalidRequest", "[2000000]", "{}"],
+        ["large", "InvalidRequest", "[4000000]", "{}"],
         ["stuck", "ChildProcessError", "[7]", "{}"],
         ["typed", "ChildProcessError", f"[{DAY}]", "{'copies': 3}"],
     ]

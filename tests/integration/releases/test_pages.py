@@ -78,7 +78,9 @@ REWORDED = {
     "the mail server does not answer\n": "the mail server does not answer...\n",
     "'bob' has no @\n": "'bob' has no @...\n",
 }
-EDITS = REWORDED | {one.wrong: one.right for one in CORRECTED}
+# A page shows a refusal with a payload that is too large, and the default limit has been raised.
+TOO_LARGE = {"bytes(2_000_000)": "bytes(4_000_000)"}
+EDITS = REWORDED | TOO_LARGE | {one.wrong: one.right for one in CORRECTED}
 
 # The tests that play a page or an example, below tests/integration of a release that has them.
 PLAYERS = (
