@@ -26,7 +26,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 import taskq
 from chaos.live.node import LiveNode
 from cluster.gateway.grpc.messages import describe
-from taskq.limits import ERROR_SIZE_MAX, MIB
+from taskq.limits import CONTENT_SIZE_DEFAULT, ERROR_SIZE_MAX, MIB
 from tests.integration.gateway.grpc_node import Worker, generate, grpc_node
 from tests.integration.gateway.rest_node import gateway_of
 from tests.integration.gateway.test_callers import auth, lines
@@ -273,6 +273,21 @@ def test_large_tasks_reach_a_default_client_in_order(pb: ModuleType, stub: Any) 
     ]
     assert replies[0].tasks == replies[1].tasks, "a repeat gets the same tasks"
     assert [task.task_id for reply in replies[1:] for task in reply.tasks] == submitted
+
+
+@pytest.mark.lengthy
+def test_a_default_client_reads_several_of_the_largest_values(pb: ModuleType, stub: Any) -> None:
+    values = {"a": bytes(3 * MIB // 2), "b": bytes(CONTENT_SIZE_DEFAULT)}
+    task_id = stub.SubmitTask(pb.SubmitTaskRequest(queue="largest", payload=values["b"])).task_id
+    for key, value in values.items():
+        stub.SetKey(pb.SetKeyRequest(map="largest", key=key, value=value))
+        stub.Signal(pb.SignalRequest(task_id=task_id, name=key, value=value))
+
+    assert stub.GetKeys(pb.GetKeysRequest(map="largest", keys=["a", "b"])).looked_at == 1
+    steps = {"task_id": task_id, "value_size_max": CONTENT_SIZE_DEFAULT}
+    first = stub.ReadSteps(pb.ReadStepsRequest(**steps))
+    second = stub.ReadSteps(pb.ReadStepsRequest(**steps, after=first.after))
+    assert [step.value for step in (*first.steps, *second.steps)] == list(values.values())
 
 
 def test_large_pages_are_shortened_and_lose_nothing(pb: ModuleType, stub: Any) -> None:
