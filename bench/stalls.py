@@ -28,7 +28,18 @@ from taskq import AsyncClient, Client, commands
 from taskq.client.identifier import IdSource
 from taskq.errors import NotFound
 from taskq.levels import LEVEL_MAX
-from taskq.messages import actions, catalogue, flow, mailbox, maps, output, schedules, search, steps
+from taskq.messages import (
+    actions,
+    catalogue,
+    flow,
+    mailbox,
+    needed,
+    maps,
+    output,
+    schedules,
+    search,
+    steps,
+)
 from taskq.results import TaskState
 from taskq.workflows.runs.exchange import Pending
 
@@ -210,6 +221,7 @@ def questions(task_id: bytes) -> list[Any]:
         search.ListWaits(limit=most),
         *(catalogue.ListFunctions(limit=most), catalogue.GetFunction("later", "absent")),
         *(steps.ReadSteps(task_id), steps.FindKey("later", "absent")),
+        needed.FindNeededTask([task_id], ["later"]),
         *(output.ReadOutput(task_id), output.ReadLog(task_id)),
         *(output.ReadValues(task_id), mailbox.ReadAnswer(task_id, "absent", "absent")),
     ]

@@ -42,7 +42,7 @@ _WIRE = {
 
 @keywords
 class _Content:
-    __slots__ = ("_call", "_maker")  # no fields; see `call_of` and `maker_of`
+    __slots__ = ("_call_arguments", "_maker")  # no fields; see `call_of` and `maker_of`
 
     queue: str
     payload: bytes = b""
@@ -118,12 +118,12 @@ def set_maker(spec: TaskSpec[Any], task: Any) -> None:
 
 def call_of(spec: TaskSpec[Any]) -> tuple[Sequence[Any], Mapping[str, Any]] | None:
     """Returns the positional and keyword arguments of a spec that a workflow has made."""
-    return getattr(spec, "_call", None)
+    return getattr(spec, "_call_arguments", None)
 
 
 def set_call(spec: TaskSpec[Any], call: tuple[Sequence[Any], Mapping[str, Any]]) -> None:
     """Notes the arguments from which a spec was made."""
-    spec._call = call  # type: ignore[attr-defined]
+    spec._call_arguments = call  # type: ignore[attr-defined]
 
 
 def _compile_options_set_in() -> Callable[[TaskSpec], dict[str, Any]]:

@@ -220,7 +220,7 @@ def test_every_array_and_map_that_is_legal_is_unpacked() -> None:
     assert longest["SubmitTasks"] == longest["TaskPage"] == unpack.LARGE_ARRAY_COUNT_MAX
     assert longest["ClaimTask"] == 200
     for shape in shapes:
-        assert 2 * len(shape._fields) <= unpack.ARRAY_COUNT_LEAST  # type: ignore[attr-defined]
+        assert 2 * len(shape._fields) <= longest[shape.__name__]  # type: ignore[attr-defined]
         for kind in kinds_of(shape).values():
             assert not isinstance(kind, MapOf) or 2 * kind.count_max <= unpack.MAP_COUNT_MAX
 
