@@ -68,6 +68,8 @@ GOALS = {
 }
 # Waiting calls are answered again within this time after an election. Seconds.
 RESUMED_GOAL_SECS = 3.0
+# A failover run alone stays below this load average.
+BUSY_LOAD_AVERAGE = 6
 
 
 def counts_for(row: Row, version: str) -> bool:
@@ -192,8 +194,13 @@ def _resumed(row: Row) -> str:
     return (
         f"; after the election, a waiting claim resumes in a median of {claim['p50'] * 1000:,.0f}"
         f" ms and a result in {result['p50'] * 1000:,.0f} ms, worst {worst * 1000:,.0f} ms"
-        f"{_goal(Goal(RESUMED_GOAL_SECS), [worst])}; load average up to {load_average:.0f}"
+        f"{_goal(Goal(RESUMED_GOAL_SECS), [worst])}; {_busy(load_average)}"
     )
+
+
+def _busy(load_average: float) -> str:
+    remark = "the machine was busy, with a" if load_average > BUSY_LOAD_AVERAGE else "at a"
+    return f"{remark} load average of up to {load_average:.0f}"
 
 
 def _goal(goal: Goal | None, gaps: Sequence[float]) -> str:
