@@ -63,14 +63,16 @@ def test_a_lost_task_is_in_the_verdict_and_in_the_row_of_its_fault() -> None:
 
 def test_a_goal_that_was_missed_is_told() -> None:
     assert "**missed**" not in page(results())
-    assert "**missed**" in changed("failover", gaps=[9.0])
+    assert "**missed**" in changed("failover", fault="leader-pause", gaps=[9.0])
+    late = {"p50": 1.0, "max": 9.0}
+    assert "**missed**" in changed("failover", claim_resumed=late, result_resumed=late)
 
 
 @pytest.mark.lengthy
 def test_the_newest_run_replaces_the_one_before_except_what_broke_a_promise(
     tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, text in results().items():
+    for name, text in of_one_version().items():
         (tmp_path / f"{name}.jsonl").write_text(text)
     monkeypatch.setattr(record, "RESULTS", tmp_path)
     monkeypatch.setattr(record, "PAGE", tmp_path / "page.md")
