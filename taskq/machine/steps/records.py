@@ -183,7 +183,11 @@ class StepsHead:
         self.has_mailbox = False
         # From feature level 4 on: its arguments are no longer those that its parent gave.
         self.has_restarted = False
-        # From feature level 5 on: how many of `count` are notes about turns.
+        self._init_level_5()
+
+    def _init_level_5(self) -> None:
+        """Sets the fields that are stored from feature level 5 on."""
+        # How many of `count` are notes about turns.
         self.turn_note_count = 0
         # The length of its undo log.
         self.undo_entry_count = 0

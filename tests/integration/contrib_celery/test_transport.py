@@ -258,7 +258,7 @@ def test_a_task_that_is_too_large_does_not_stop_a_move(
     from taskq.contrib.celery.move import move_queue
 
     with app.connection_for_write("memory://") as old:
-        for name, size in (("a", 1), ("b", 2**21), ("c", 1)):
+        for name, size in (("a", 1), ("b", 2**22), ("c", 1)):
             app.send_task(name, ["x" * size], queue=prefix, connection=old)
         assert move_queue(old, connection, app.amqp.queues[prefix], threading.Event()) == 2
         assert (names(take(old, prefix)), names(take(connection, prefix))) == ("b", "ac")

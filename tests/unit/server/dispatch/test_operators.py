@@ -10,6 +10,7 @@ from taskq.limits import GATEWAY_WORKER_MARK
 from taskq.machine.machine import QUESTIONS
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks, ListTaskNames, StopWorker
 from taskq.messages.mailbox import ReadAnswer
+from taskq.messages.needed import FindNeededTask
 from taskq.messages.schedules import ReviewWorker
 from taskq.messages.steps import FindReceiver, LoadSteps
 from taskq.registry import MESSAGES, Sort
@@ -163,7 +164,7 @@ def test_a_viewer_may_send_every_question_and_nothing_else(node):
     others |= {commands.GetCluster, commands.GetHistory}
     questions = {*QUESTIONS} - {LoadSteps, FindReceiver}  # only for the holder of a lease
     questions.remove(ReadAnswer)  # only for senders
-    questions.remove(ReviewWorker)  # only for workers
+    questions -= {ReviewWorker, FindNeededTask}  # only for workers
     assert {MESSAGES[code].shape for code in codes_of("viewer")} == questions | others
     (task,), viewer = fill(node, 1, "q"), node.peer("viewer")
     assert node.ask(viewer, commands.Ping()).role == "viewer"
