@@ -85,11 +85,32 @@ def _check(state: State, head: StepsHead) -> int:
     waited_ms = state.wall - head.waited_wall
     pause_ms = min(waited_ms, _PAUSE_MS_MAX, graph.next_ready - state.elapsed)
     cycle = graph.last_cycle()
-    if cycle is not None and cycle.holder_ids and not cycle.has_timeout:
+    if cycle is not None and cycle.holder_ids and not _may_time_out(state, cycle):
         _wake_victim(state, cycle)
         pause_ms = 0  # The task may be behind a further cycle.
     _check_at(state, head, state.elapsed + max(pause_ms, _PAUSE_MS_MIN))
     return 1 + graph.size
+
+
+def _may_time_out(state: State, cycle: Cycle) -> bool:
+    """Whether a timeout may end a cycle: that of a member, or that of an ancestor which gives its
+    child a deadline, and may then cancel it."""
+    if cycle.has_timeout:
+        return True
+    examined: set[bytes] = set()
+    pending = list(cycle.holder_ids)
+    while pending:
+        task = state.tasks.load(pending.pop())
+        if task is None or task.state >= COMPLETED or task.id in examined:
+            continue
+        examined.add(task.id)
+        head = state.memory(Workflows).read_head(task.id)
+        events = [] if head is None else decode_awaited(head.awaited)
+        if TIME in events and any(event != TIME for event in events):
+            return True
+        if task.parent:
+            pending.append(task.parent)
+    return False
 
 
 def _wake_victim(state: State, cycle: Cycle) -> None:
@@ -109,7 +130,9 @@ def fatal_cycle(state: State, head: StepsHead, scope: KeyScope | None) -> list[s
     if not head.is_deadlock_victim:
         return []
     cycle = WaitGraph(state, head.id, sees_victims=True).own_cycle()
-    return [] if cycle is None or cycle.has_timeout else _shown(state, cycle.task_ids, scope)
+    return (
+        [] if cycle is None or _may_time_out(state, cycle) else _shown(state, cycle.task_ids, scope)
+    )
 
 
 def cycles_of(state: State, tasks: list[Task], scope: KeyScope | None) -> dict[bytes, list[str]]:

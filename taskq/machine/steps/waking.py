@@ -173,13 +173,16 @@ def signal(
     )
     if may_expire(state, command.key) if moved is None else moved.key_expires:
         step = step._replace(key_expires=True)
-    refusal = _why_ended(state, task, moved is not None) or _why_no_room(state, task, head, step)
+    # A workflow gets its own backlog however it has ended, because it may be redriven.
+    is_own = head is not None and bool(head.backlog) and _is_from_backlog(state, head, moved)
+    refusal = None if is_own else _why_ended(state, task, moved is not None)
+    refusal = refusal or _why_no_room(state, task, head, step)
     if refusal is not None:
         return refusal
     if head is not None and is_closed(state, task.id, command.name):
         text = f'task {shown(task.id)} has closed the signal "{command.name}"'
         return refuse(ErrorCode.WRONG_STATE, text)
-    if head is not None and head.backlog and not _is_from_backlog(state, head, moved):
+    if head is not None and head.backlog and not is_own:
         return _add_to_backlog(state, memory.head_of(state, task), step, moved is not None)
     is_first = head is None
     head = memory.head_of(state, task)
@@ -193,6 +196,8 @@ def signal(
     head.has_mailbox |= bool(start)
     head.told += 1
     state.step_counts.signals += 1
+    if is_own and task.state >= COMPLETED and not task.is_dead_with_undos and head.reads == KNOWN:
+        state.step_counts.unread_signals += 1
     wake_if_reached(state, head)
     return Signalled(task.id, known=False)
 

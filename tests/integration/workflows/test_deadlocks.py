@@ -263,3 +263,28 @@ def test_an_undo_that_needs_the_other_slot(app, bank):
     handles = bank.ring(transfer, "a", "b")
     bank.run()
     assert states(handles) == ["DEAD", "COMPLETED"], "the younger one finishes its undos"
+
+
+@pytest.mark.parametrize("cancels", [True, False])
+def test_the_deadline_of_a_parent_comes_first(bank, app, cancels):
+    @app.workflow(**ORDERED)
+    def transfer(account, to):
+        taskq.sleep("fraud check", 1)
+        bank.credit.submit(to).result()
+
+    @app.workflow
+    def payment(account, to):
+        child = transfer.submit(account, to)
+        try:
+            child.result(timeout=10)
+        except TimeoutError:
+            if cancels:
+                child.cancel()
+                return
+            child.result()
+
+    payments = bank.ring(payment, "a", "b")
+    bank.run(8)
+    assert states(payments) == ["SCHEDULED", "SCHEDULED"]
+    bank.run(20)
+    assert sorted(states(payments)) == ["COMPLETED", "COMPLETED" if cancels else "DEAD"]

@@ -61,3 +61,35 @@ def test_workflows_that_end_read_a_backlog_in_order(app, broker, style):
     broker.run(app)
     assert [number for batch in batches for number in batch] == list(range(60))
     assert len(batches) == (2 if style in ("drain", "poll") else 12)
+
+
+@pytest.mark.parametrize("force", [False, True])
+def test_a_cancelled_workflow_keeps_its_backlog_for_a_redrive(app, broker, force):
+    taken = []
+    is_down = [True]
+
+    @app.workflow(unique=[], keep_args=True)
+    def deliver():
+        for number in islice(added.each(), 10):
+            if number == 15 and taskq.step("is down", bool, is_down):
+                taskq.sleep("back off", 3600)
+            taskq.step(f"post {number}", taken.append, number)
+
+    @app.workflow
+    def asker():
+        added.ask(deliver.spec(), 50, start=True)
+
+    for number in range(50):
+        added.send(deliver.spec(), number, start=True)
+    asking = asker.submit()
+    broker.run(app)
+    second = deliver.submit()
+    second.cancel(force=force)
+    broker.run(app)
+    assert second.status().unread_signals == 35
+    assert app.client.stats().totals["unread_signals"] == 35
+    assert f"{second.id} does not answer" in asking.status().reason
+    is_down.clear()
+    app.client.steps.redrive(second.id, from_step="is down")
+    broker.run(app)
+    assert taken == list(range(51))
