@@ -134,6 +134,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         living = next((one for one in self.line() if not (one.task and one.task.done())), None)
         return None if living is self else living
 
+    def has_unread_error(self) -> bool:
+        """See `Caller`. asyncio keeps this flag to log exceptions that were never retrieved."""
+        return bool(getattr(self.task, "_log_traceback", False))
+
     def is_handling(self) -> bool:
         """Whether it has waited in a handler of an exception, and has not left that since."""
         return bool(self.handled())

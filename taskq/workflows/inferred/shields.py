@@ -45,6 +45,10 @@ class Caller:
         """If it has ended, the nearest of its makers that has not."""
         return None
 
+    def has_unread_error(self) -> bool:
+        """Whether its asyncio task has ended with an exception that no code has asked for."""
+        return False
+
     def is_handling(self) -> bool:
         """Whether it stands in the handler of an exception that `sys.exception()` misses."""
         return False

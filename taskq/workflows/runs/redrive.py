@@ -29,8 +29,12 @@ class Redrive:
         self._run = run
         # The steps whose stored errors the code has got, each with the count of earlier ones.
         self._errors: dict[str, int] = {}
+        # In the same order, the code that has got each of them.
+        self._receivers: list[Caller] = []
         # How many of those errors a further step may have followed from.
         self._acted_on_count = 0
+        # The places of those among them that have only ended a task which nobody had awaited yet.
+        self._unread: set[int] = set()
         # For callers whose submit has paused, how many errors they knew of at the call.
         self._counts_at_call: dict[Caller, int] = {}
         # For each child, how many steps the code had made when it first stopped waiting for it.
@@ -42,8 +46,12 @@ class Redrive:
 
     def error_raised(self, name: str) -> None:
         """The caller gets the stored error of a step, and may pass it on to its makers."""
-        self._errors.setdefault(name, len(self._errors))
-        caller: Caller | None = self._run.cancel.caller()
+        receiver = self._run.cancel.caller()
+        if name not in self._errors:
+            self._errors[name] = len(self._errors)
+            self._receivers.append(receiver)
+        self._unread.discard(self._errors[name])
+        caller: Caller | None = receiver
         while caller is not None:
             caller.error_count = len(self._errors)
             caller = caller.maker
@@ -70,8 +78,12 @@ class Redrive:
 
     def step_reached(self) -> None:
         """The caller has come to a step, which may follow from the errors that it knows of."""
-        if self._acted_on_count < len(self._errors):
-            self._acted_on_count = max(self._acted_on_count, self.known_error_count())
+        if self._acted_on_count == len(self._errors) and not self._unread:
+            return
+        known_count = max(self._acted_on_count, self.known_error_count())
+        places = [*self._unread, *range(self._acted_on_count, known_count)]
+        self._unread = {place for place in places if self._receivers[place].has_unread_error()}
+        self._acted_on_count = known_count
 
     @contextmanager
     def called_earlier(self, error_count: int) -> Iterator[None]:
@@ -85,7 +97,8 @@ class Redrive:
 
     def is_acted_on(self, name: str) -> bool:
         """Whether a further step may have followed from the error of this one."""
-        return self._errors[name] < self._acted_on_count
+        place = self._errors[name]
+        return place < self._acted_on_count and place not in self._unread
 
     def wait_began(self, child: str) -> None:
         """An asyncio task begins to wait for a child."""

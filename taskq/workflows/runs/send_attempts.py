@@ -38,7 +38,13 @@ class SendAttempts(Attempts):
         if isinstance(error, run.definition.rules.give_up_on):
             return False
         is_dead = error.code == ErrorCode.WRONG_STATE and error.retry_after > 0
-        return is_dead or isinstance(error, QueueFull)
+        return isinstance(error, QueueFull) or (is_dead and not self._is_child())
+
+    def _is_child(self) -> bool:
+        """Whether the workflow has a parent. Only an operator can end the wait for a dead receiver,
+        and a parent may be written to handle the failure of its child instead."""
+        page = self._run.exchange.page
+        return bool(self._run.state.key_header if page is None else page.parent)
 
     def store(self) -> None:
         """See `Attempts`."""

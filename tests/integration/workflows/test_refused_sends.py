@@ -195,3 +195,40 @@ def test_only_its_own_dead_child_is_not_waited_for(app, shop, is_child):
     handle = order.submit(None if is_child else str(broken.submit().id))
     shop.run(3)
     assert state_of(handle) == ("DEAD" if is_child else "SCHEDULED")
+
+
+def test_a_send_in_the_background_waits_although_other_steps_have_followed(app, shop):
+    @app.workflow(max_retries=0)
+    async def order():
+        sending = asyncio.create_task(added.send_async(shop.cart.spec("ann"), 7, start=True))
+        await taskq.sleep_async("cool off", 5)
+        await taskq.step_async("ship", int)
+        return await sending
+
+    handle = order.submit()
+    shop.run(3)
+    assert "max_waiting" in handle.status().waits.text
+    shop.open()
+    shop.run(2)
+    assert handle.result(timeout=0) is True
+    assert shop.received == [7]
+
+
+def test_a_parent_gets_the_failure_of_a_child_whose_receiver_is_dead(app, shop):
+    @app.workflow(max_retries=1)
+    def bill(name):
+        return added.send(shop.cart.spec(name), 7, start=True)
+
+    @app.workflow
+    def billing():
+        outcomes = taskq.gather("bills", [bill.spec("first"), bill.spec("ann")], errors="return")
+        return [outcome is True for outcome in outcomes]
+
+    shop.is_broken = True
+    added.send(shop.first, 1)
+    shop.open()
+    shop.run(0)
+    shop.is_broken = False
+    handle = billing.submit()
+    shop.run(3)
+    assert handle.result(timeout=0) == [False, True]
