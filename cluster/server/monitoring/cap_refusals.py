@@ -49,7 +49,7 @@ class CapRefusals:
         for queue, count in self._unlogged.most_common(LOGGED_QUEUE_COUNT_MAX):
             log.warning(
                 "submits were refused at the cap of a queue or of one of its lanes. Add workers, or"
-                " raise the cap with `taskq queues create`",
+                " raise the cap with `taskq queues create NAME --max-waiting COUNT`",
                 queue=queue,
                 count=count,
             )

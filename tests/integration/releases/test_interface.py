@@ -23,6 +23,9 @@ Interface = dict[str, dict[str, list[str]]]
 HARMLESS = {
     r"taskq(\.app)?\.Task\(\) .*": "Only `App.task` makes a task.",
     r"setting webhooks.concurrency no longer: defaults to `16`": "The limit is higher.",
+    r"setting broker.(payload|result)_size_max no longer: defaults to `1MiB`": (
+        "The limits are higher."
+    ),
     r"taskq.outbox.add(_async)? no longer: wake defaults to True": (
         "NOTIFY made the application's commits take turns. The relay finds the row without it."
     ),

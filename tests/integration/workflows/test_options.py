@@ -120,8 +120,8 @@ def test_a_run_sees_only_its_own_headers(app, broker):
 
 
 @pytest.mark.slow
-def test_run_names_a_plain_task_that_waits_for_another(app, broker):
-    inner = app.task(name="inner")(lambda: None)
+def test_run_lets_a_plain_task_wait_for_another(app, broker):
+    inner = app.task(name="inner")(lambda: 7)
     handle = app.task(name="outer")(lambda: inner.submit().result()).submit()
     broker.run(app)
-    assert "make the waiting task a workflow" in handle.status().attempts[-1].error
+    assert handle.result(0) == 7
