@@ -76,10 +76,10 @@ class WaitingRun(Protocol):
     def gets_extra_slot(self) -> bool:
         """Whether its worker would run a task of those queues for it, if all runs wait."""
 
-    def wait_begins(self, awaited: WaitTarget) -> None:
+    def wait_begins(self, *, awaited: WaitTarget) -> None:
         """The run begins to wait."""
 
-    def wait_ends(self, awaited: WaitTarget) -> None:
+    def wait_ends(self, *, awaited: WaitTarget) -> None:
         """That wait is over."""
 
     def raise_if_hopeless(self, task_id: bytes) -> None:
@@ -156,11 +156,11 @@ def waiting_for(awaited: WaitTarget) -> Iterator[None]:
     if run is None:
         yield
         return
-    run.wait_begins(awaited)
+    run.wait_begins(awaited=awaited)
     try:
         yield
     finally:
-        run.wait_ends(awaited)
+        run.wait_ends(awaited=awaited)
 
 
 def refuse_in_workflow(caller: str) -> None:

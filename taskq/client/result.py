@@ -128,11 +128,11 @@ class RunWait:
         self.has_ended = False  # the task has
 
     def __enter__(self) -> RunWait:
-        self._run.wait_begins(self._awaited)
+        self._run.wait_begins(awaited=self._awaited)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._run.wait_ends(self._awaited)
+        self._run.wait_ends(awaited=self._awaited)
         if self._note is not None and not self.has_ended:
             try:
                 self._client.send(self._note._replace(waits=False)).add_done_callback(_ignore)
@@ -143,9 +143,9 @@ class RunWait:
         """The run now depends on this task, because its signal has moved there."""
         awaited = awaited_task(WaitTargetKind.OUTCOME, task_id, self._seconds)
         if awaited != self._awaited:
-            self._run.wait_ends(self._awaited)
+            self._run.wait_ends(awaited=self._awaited)
             self._awaited = awaited
-            self._run.wait_begins(awaited)
+            self._run.wait_begins(awaited=awaited)
 
     def raise_if_hopeless(self) -> None:
         """The part of `look` that needs no request."""

@@ -390,20 +390,25 @@ class TaskContext:
 
     # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
 
-    def wait_begins(self, awaited: WaitTarget) -> None:
-        """The run begins to wait."""
+    def wait_begins(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
+        """The run begins to wait: for `awaited`, or else for room or for some task."""
         if self._waits is not None:
-            self._waits(self.token, True, awaited)
+            self._waits(self.token, True, awaited or _unknown_target(for_room=for_room))
 
-    def wait_ends(self, awaited: WaitTarget) -> None:
+    def wait_ends(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
         """That wait is over."""
+        awaited = awaited or _unknown_target(for_room=for_room)
         if awaited.kind is not WaitTargetKind.UPDATE:
             self.is_stuck = False
         if self._waits is not None:
             self._waits(self.token, False, awaited)
 
-    def set_stuck(self, stuck: bool, gets_extra_slot: bool) -> None:
-        """The worker says whether all its runs wait, and whether this wait would get a slot."""
+    def set_stuck(
+        self, stuck: bool, queues: Sequence[str], *, gets_extra_slot: bool = False
+    ) -> None:
+        """The worker, which serves these queues, says whether all its runs wait, and whether this
+        wait would get a slot."""
+        self.served_queues = queues
         self.gets_extra_slot = gets_extra_slot
         self.is_stuck = stuck
         self._was_stuck |= stuck
@@ -525,3 +530,7 @@ def enter(context: TaskContext) -> None:
 
 def _title(context: TaskContext) -> str:
     return f"{context.name} {context.id}".lstrip()
+
+
+def _unknown_target(*, for_room: bool) -> WaitTarget:
+    return WaitTarget(WaitTargetKind.CAPACITY if for_room else WaitTargetKind.OUTCOME)

@@ -153,7 +153,7 @@ class Runner:
         queues = [task.queue, *self._workload.queues]
         context = extra_slot.context = run.context(self._extend(task), waits, self._host, queues)
         # Only the tasks that it waits for can run before it has ended.
-        context.set_stuck(True, gets_extra_slot=False)
+        context.set_stuck(True, context.served_queues)
         self._running[task.token] = task.task_id
         try:
             return self._workload.clean.run(self._call, found, context, run.task.payload)

@@ -405,7 +405,7 @@ class PoolChild:
     def _set_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
         context = self._current
         if context is not None and context.token == token:
-            context.set_stuck(stuck, gets_extra_slot)
+            context.set_stuck(stuck, context.served_queues, gets_extra_slot=gets_extra_slot)
 
     # --- the steps of workflows -----------------------------------------------------------------
 

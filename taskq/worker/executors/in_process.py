@@ -103,7 +103,7 @@ class InProcess:
 
     def _tell_stuck(self, token: int, stuck: bool, gets_extra_slot: bool) -> None:
         if context := self._line.context(token) or self._threads.line.context(token):
-            context.set_stuck(stuck, gets_extra_slot)
+            context.set_stuck(stuck, context.served_queues, gets_extra_slot=gets_extra_slot)
 
     # --- on the loop of the coroutines ----------------------------------------------------------
 
