@@ -8,6 +8,7 @@ asks for a task that its runs need, and claims that task by its id.
     ready, and may start                a worker
     ready, in a lane or limit           the tasks that go first, or that keep the slots
     a suspended workflow                its open children, and the workflows that it has asked
+    one that has restarted              also the children that it has made before
     the successor of a unique key       the holder of that key
     an ended task with a backlog        the workflow that will read those signals
     running                             nothing: its own worker looks after its waits
@@ -26,7 +27,7 @@ from taskq.machine.flow.questions import tasks_ahead, what_holds
 from taskq.machine.flow.unique import find_hold, holder_before, key_in
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
-from taskq.machine.records.keys import PLACE_SIZE
+from taskq.machine.records import keys
 from taskq.machine.records.record import unpack
 from taskq.machine.records.view import pairs_of
 from taskq.machine.rules.claim import Granted, begin_claim, end_claim, grant, lease_ms_in
@@ -45,6 +46,8 @@ _SIZE_PER_WORK: Final = 1_024
 _STEPS_AT_ONCE: Final = 4
 # The children of a workflow are read so many at a time. Usually the first one is ready.
 _CHILDREN_AT_ONCE: Final = 16
+# So many ready tasks of a queue are searched for the children of a workflow that has restarted.
+_READY_COUNT_MAX: Final = 250
 
 
 def find_needed_task(
@@ -62,6 +65,8 @@ def find_needed_task(
     # To find the asks of a workflow takes a scan of its steps, so they come last.
     while needed is None and search.workflows and search.work_left > 0:
         needed = search.needed_by(search.receivers_of(search.workflows.popleft()))
+    if needed is None and search.restarted:
+        needed = search.needed_by(search.earlier_children())
     return NeededTask(needed)
 
 
@@ -76,6 +81,8 @@ class _Search:
         self.work_left = WORK_MAX
         # The suspended workflows that it has met, whose asks it has yet to follow.
         self.workflows: deque[bytes] = deque()
+        # Those of them that have restarted, and so no longer have steps for all their children.
+        self.restarted: set[bytes] = set()
 
     def needed_by(self, task_ids: Iterable[bytes]) -> bytes | None:
         """The first task that may start, among these and the tasks that they depend on."""
@@ -95,6 +102,9 @@ class _Search:
                 return task_id
             if task.steps & SUSPENDED:
                 self.workflows.append(task_id)
+                head = state.memory(Workflows).read_head(task_id)
+                if head is not None and head.life > 1:
+                    self.restarted.add(task_id)
             path.append(_dependencies(state, task))
         return None
 
@@ -113,6 +123,24 @@ class _Search:
             if len(found) < _STEPS_AT_ONCE:
                 return
             before = found[-1][0]
+
+    def earlier_children(self) -> Iterator[bytes]:
+        """The ids of the children of restarted workflows, among the first ready tasks of each
+        queue. No index leads to them."""
+        state = self._state
+        for name in self._queues:
+            queue = state.queues.find(name)
+            if queue is None or self.work_left <= 0:
+                continue
+            prefix = queue.window.prefix
+            ready = state.view.scan(prefix, prefix + keys.before(queue.low), _READY_COUNT_MAX)
+            task_ids = [task_id for _, task_id in ready]
+            task_ids += state.flow.ready_ids(state, name, _READY_COUNT_MAX - len(task_ids))
+            for task_id in task_ids:
+                self.work_left -= 1
+                task = state.tasks.load(task_id)
+                if task is not None and task.parent in self.restarted:
+                    yield task_id
 
     def _present_receiver(self, asked_id: bytes) -> bytes:
         """A workflow that ends hands its unread signals on to the next task of its unique key."""
@@ -166,7 +194,7 @@ def _first_in_lane(state: State, task: Task) -> bytes:
         has_room = line.free > 0 and all(line.kind.room_of(limit) > 0 for limit in line.kind.limits)
         if has_room and line.kind.barrier.is_open:
             fronts.append(line.front[0])
-    return min(fronts)[PLACE_SIZE:]
+    return min(fronts)[keys.PLACE_SIZE :]
 
 
 def _dependencies(state: State, task: Task) -> Iterator[bytes]:

@@ -227,3 +227,21 @@ def test_a_wait_for_a_workflow_that_sleeps_is_an_error_in_the_test_broker(broker
     assert broker.run(app) == 2
     with pytest.raises(taskq.TaskFailed, match="time stands still"):
         handle.result(timeout=0)
+
+
+@pytest.mark.lengthy
+def test_a_child_from_before_a_restart_gets_an_extra_slot():
+    done = taskq.Signal("done", int)
+    with Broker() as broker, taskq.App(broker.url) as app:
+        record = app.workflow(name="record")(lambda parent: done.send(parent, 7))
+
+        @app.workflow(name="window")
+        def window(has_begun):
+            if not has_begun:
+                record.submit(str(taskq.current_task().id))
+                taskq.restart(True)
+            return done.wait()
+
+        handle = app.task(name="nightly")(lambda: window.submit(False).result()).submit()
+        broker.run(app)
+        assert handle.result(0) == 7
