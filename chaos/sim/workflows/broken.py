@@ -63,7 +63,7 @@ def _silent_death(stack: ExitStack) -> None:
 
 @build("a repeated signal that counts again after a restart", "signal:")
 def _keys_forgotten(stack: ExitStack) -> None:
-    _around(stack, signals, "remember", lambda *_: None)
+    stack.enter_context(patch.object(signals, "remember", lambda *_, **__: None))
 
 
 @build("a result that keeps the retries used up", "has had no retry")
