@@ -162,7 +162,8 @@ def _end(run: Run) -> Any:
         run.halt(run.exchange.wait(cancelled=True))
         raise CancelRequested(f"task {run.context.id} was cancelled")
     if how is Happened.FAILED:
-        raise run.fail(RolledBack(f"{outcome} (undone: {', '.join(_undone_tasks(run))})"))
+        undone = ", ".join(_undone_tasks(run))
+        raise run.fail(RolledBack(f"{outcome} (undone: {undone})" if undone else outcome))
     return outcome
 
 

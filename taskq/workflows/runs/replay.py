@@ -119,7 +119,7 @@ class RunSteps:
         self._interrupted: set[str] = set()
         # The names of the interrupted steps whose notes this run has stored, in that order.
         self._kept_interruptions: list[str] = []
-        self._has_new_children = False
+        self._new_children: list[str] = []
 
     # --- names ------------------------------------------------------------------------------------
 
@@ -135,7 +135,8 @@ class RunSteps:
                 self.check_name(name)
             if self._interruptions or run.turn_log.ticks or run.turn_log.marks:
                 self.keep_interruptions(name)
-            self._has_new_children |= kind == CHILD
+            if kind == CHILD:
+                self._new_children.append(name)
         if name in self.used:
             raise run.final(
                 ValueError(
@@ -179,8 +180,15 @@ class RunSteps:
     @property
     def has_children(self) -> bool:
         """Whether a child may be open."""
-        steps = self._history.steps.values()
-        return self._has_new_children or any(one.kind == CHILD and not one.number for one in steps)
+        return bool(self._new_children) or self.has_open_children
+
+    @property
+    def has_open_children(self) -> bool:
+        """Whether there is a child whose end the run has not read."""
+        steps = self._history.steps
+        if any(name not in steps for name in self._new_children):
+            return True
+        return any(step.kind == CHILD and not step.number for step in steps.values())
 
     # --- how far the run has come -----------------------------------------------------------------
 

@@ -146,12 +146,7 @@ class Undos:
         """The function has ended with this value or error, and all its steps are stored. If undos
         are due, the run ends with a command that stores its outcome."""
         run = self._run
-        # Even without pending undos, it waits for its cancelled children, or the undos of its
-        # parent would overtake them.
-        is_cancelled = isinstance(run.report, Wait) and run.report.cancelled
-        is_awaited = self.log.length > 0 or self.precedes_other_undos
-        awaits_children = is_cancelled and is_awaited and run.steps.has_children
-        if self.log.ending or not (self.ending or self.log.pending or awaits_children):
+        if self.log.ending or not (self.ending or self.log.pending or self._awaits_children(error)):
             return
         if run.exchange.is_cut_off or (isinstance(run.report, Wait) and run.report.children):
             self.ending = None  # Some steps were not stored, so the next run repeats the end.
@@ -168,6 +163,17 @@ class Undos:
         entry = self.log.add(Event(self.ending.how))
         run.failure = None
         run.report = run.exchange.wait(results=[*outcome, entry], note="its undos")
+
+    def _awaits_children(self, error: BaseException | None) -> bool:
+        """Whether a workflow without pending undos must stop its children before it ends, because
+        the undos of an ancestor would overtake them."""
+        run = self._run
+        if isinstance(run.report, Wait) and run.report.cancelled:
+            is_awaited = self.log.length > 0 or self.precedes_other_undos
+            return is_awaited and run.steps.has_children
+        if error is None or run.report is not None or run.failure is not None:
+            return False
+        return self.precedes_other_undos and self.is_failure(error) and run.steps.has_open_children
 
     def _ending_after(self, value: object, error: BaseException | None) -> Ending | None:
         """Returns None if no undo is due: the workflow continues, has succeeded, or has a bug."""

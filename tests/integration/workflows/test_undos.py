@@ -750,3 +750,21 @@ def test_an_undo_runs_in_the_slot_that_its_workflow_keeps(shop, app, slot):
 
     order.submit()
     assert shop.play(order.submit()) == "COMPLETED: charge refund charge refund"
+
+
+def test_a_child_that_fails_stops_its_children_before_the_undos_of_its_parent(shop, app):
+    @app.workflow
+    def parcel():
+        shop.do.options(delay=5).submit("ship")
+        raise taskq.NoRetry("sold out")
+
+    @app.workflow
+    def order():
+        taskq.undo(shop.do.spec("refund"))
+        parcel.submit().result()
+
+    handle = order.submit()
+    shop.play(handle)
+    shop.broker.advance(60)
+    assert shop.play(handle) == "DEAD: refund"
+    assert "sold out" in error_of(handle)
