@@ -3,7 +3,8 @@
 The rule: the members are the set in the newest membership entry of the own log, recomputed at
 append, truncation and start; the next change waits until the last is committed, and for an entry of
 the leader's own term; a leader outside its newest set does not count itself, and steps down when
-its removal is committed. Membership decides whose votes and acknowledgements count, not who is
+its removal is committed. A node may campaign until it knows that its removal is committed, but its
+own vote does not count. Membership decides whose votes and acknowledgements count, not who is
 answered.
 
 State: four nodes (term, log, members as it believes, commit index) and what was committed. An entry
@@ -12,7 +13,8 @@ votes; a node that is never reached is a step that is not taken.
 
 Bound: terms up to 3, logs of four entries, and up to two changes that are given with each
 beginning: three members, 3 to be added and 0 removed; four members, 3 and 0 to be removed;
-3 was added and 1 removed, node 0 is down and node 2 behind; 3 was added and 0 removed.
+two members, the leader to be removed; 3 was added and 1 removed, node 0 is down and node 2 behind;
+3 was added and 0 removed.
 
 What was committed is never replaced; and with a majority up, some node can be elected and commit.
 """
@@ -47,6 +49,7 @@ class Wording(StrEnum):
     RESTART_FORGETS = "after a restart the configured peers are the members, not the log's"
     TRUNCATION_FORGETS = "when a membership entry is cut off, its set stays"
     OUTSIDERS_UNANSWERED = "a node does not answer who is no member of its own set"
+    LEAVING_NEVER_CAMPAIGNS = "a node does not campaign once its log has removed it"
 
 
 class Node(NamedTuple):
@@ -79,7 +82,7 @@ class Model:
 
     def initial(self) -> Iterator[State]:
         """See the bound."""
-        for members, changes in ((range(3), (3, 0)), (NODES, (3, 0))):
+        for members, changes in ((range(3), (3, 0)), (NODES, (3, 0)), (range(2), (0,))):
             log: Log = ((1, frozenset(members)),)
             nodes = tuple(
                 Node(1, log, i == 0, frozenset(members), 1)
@@ -137,14 +140,17 @@ class Model:
     def _elect(self, state: State, i: int) -> Iterator[Step[State]]:
         """Node i stands in a term that is new to all who vote for it."""
         node, nodes = state.nodes[i], state.nodes
-        if node.leads or i not in node.members or len(node.log) >= self.log_max:
+        if node.leads or not self._may_campaign(node, i) or len(node.log) >= self.log_max:
             return
         willing = [
             j
             for j in sorted(node.members & state.up - {i})
             if _last(nodes[j].log) <= _last(node.log) and self._answers(nodes[j], i)
         ]
-        for voters in combinations(willing, len(node.members) // 2):
+        votes_needed = len(node.members) // 2 + 1
+        if i in node.members:
+            votes_needed -= 1
+        for voters in combinations(willing, votes_needed):
             term = 1 + max(nodes[j].term for j in (i, *voters))
             # Nodes 1 and 2 begin alike: whoever of them leads first is called 1.
             mirrored = i == 2 and _last(nodes[1].log) >= _last(node.log)
@@ -155,6 +161,16 @@ class Model:
             for j in voters:
                 after = _with(after, j, nodes[j]._replace(term=term, leads=False))
             yield Step("elect", f"{i} by {list(voters)} in term {term}", after)
+
+    def _may_campaign(self, node: Node, i: int) -> bool:
+        """Whether node i is a member, or its newest set removes it and may be uncommitted."""
+        if i in node.members:
+            return True
+        if self.wording is Wording.LEAVING_NEVER_CAMPAIGNS:
+            return False
+        sets = [members for _, members in node.log if members is not None]
+        is_pending = any(members is not None for _, members in node.log[node.commit :])
+        return is_pending and len(sets) > 1 and i in sets[-2]
 
     def _answers(self, node: Node, i: int) -> bool:
         return self.wording is not Wording.OUTSIDERS_UNANSWERED or i in node.members

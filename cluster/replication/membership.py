@@ -327,9 +327,9 @@ class Membership:
             self._changed()
 
     def _dismiss(self, core: Core) -> None:
-        """Members may know a later set than this node's log, and this node may not be in it."""
+        """Tells the roster if the newest committed set is known to exclude this node."""
         roster, known = core.raft.roster, self._trust.known
-        if known.entry > roster.newest.entry and self._group.node_id not in known.members:
+        if known.entry >= roster.newest.entry and self._group.node_id not in known.members:
             roster.dismissed(known.entry)
 
     # --- the core ---------------------------------------------------------------------------------

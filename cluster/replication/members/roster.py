@@ -47,7 +47,7 @@ class Roster:
     def __init__(self, node_id: str, base: Voters) -> None:
         self._node_id = node_id
         self._sets = [base]
-        # Members said that this entry removed this node. Its own log does not have the entry.
+        # A committed entry whose set excludes this node. This node's log may lack the entry.
         self.dismissed_index = 0
         self.number = 0
         self._take()

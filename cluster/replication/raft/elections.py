@@ -118,10 +118,16 @@ class Elections:
     # --- asking -----------------------------------------------------------------------------------
 
     def _may_campaign(self) -> bool:
-        """A10: only a member may. A8: not if it lost its log. An uncertain member may, and needs
-        every vote."""
+        """Whether this node may become a candidate.
+
+        A node that has lost its log may not, but an uncertain one may (A8). A node that is being
+        removed may until the removal is committed, because it may have the only log that can win
+        (A10).
+        """
         raft = self._raft
-        return raft.is_member and (not raft.loss or raft.uncertain)
+        if raft.loss and not raft.uncertain:
+            return False
+        return raft.is_member or raft.is_leaving
 
     def _again(self) -> None:
         spread = AGAIN_MIN + (AGAIN_MAX - AGAIN_MIN) * self._rng.random()
@@ -146,9 +152,10 @@ class Elections:
         """Whether these are a majority of certain votes, or the votes of all present members
         (A10)."""
         raft = self._raft
-        counted = [yes[one] for one in (raft.node_id, *raft.others) if one in yes]
+        members = raft.roster.newest.members
+        counted = [yes[member] for member in members if member in yes]
         certain = sum(not uncertain for uncertain in counted)
-        return certain >= raft.majority or len(counted) == len(raft.others) + 1
+        return certain >= raft.majority or len(counted) == len(members)
 
     def campaign(self) -> None:
         """Becomes a candidate in a new term. The vote requests go out when term, vote and log are

@@ -90,8 +90,7 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
 
     last_index: int = _view("journal.last_index")  # flushed or not
     last_term: int = _view("journal.last_term")
-    # Of the newest set of members in the log (A10). A node that is not in it does not campaign and
-    # has no vote.
+    # Of the newest set of members in the log (A10). A node that is not in it has no vote.
     others: tuple[str, ...] = _view("roster.others")
     majority: int = _view("roster.majority")
     is_member: bool = _view("roster.is_member")
@@ -236,6 +235,13 @@ class Raft(SyncObj):  # type: ignore[misc]  # PySyncObj is not typed
         """Whether another set of members may be proposed: the newest set is committed and applied,
         and so is an entry of this leader's term."""
         return self.is_leader and self.roster.newest.entry <= self.applied_index
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the newest set removes this node, and is not known to be committed."""
+        roster = self.roster
+        is_pending = roster.newest.entry > max(self.commit_index, roster.dismissed_index)
+        return is_pending and self.node_id in roster.left()
 
     @property
     def tellable_index(self) -> int:

@@ -111,6 +111,27 @@ def test_a_leader_that_takes_itself_out_leads_until_that_is_committed(group: Gro
     assert group.leaders() in (["n2"], ["n3"])
 
 
+def test_a_node_campaigns_until_its_removal_is_committed(group):
+    leader = group.elect("n1")
+    removed(group, "n3")
+    group.crash("n2")
+    leader.consensus.changes._take_out("n1", leader.consensus.leading, group.loop.now)
+    leader.driver.wake()
+    group.flow()
+    group.crash("n1")
+    group.restart("n1")
+
+    group.tick(5.0, steps=20)
+    assert group["n1"].raft.is_leaving
+    assert group["n1"].consensus.elections.count == 0, "its own vote does not count"
+
+    group.restart("n2")
+    group.tick(5.0, steps=20)
+    assert group.leaders() == ["n2"]
+    assert group["n2"].raft.others == ()
+    assert not group["n1"].raft.is_leaving
+
+
 def test_a_node_that_learns_that_its_leader_was_removed_asks_for_votes_at_once(
     group: Group,
 ) -> None:
