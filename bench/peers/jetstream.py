@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -60,6 +60,7 @@ class Stream:
         self._client = client
         self._stream = client.jetstream()
         self._queue = queue
+        self._idle_subscriptions: list[Any] = []  # each serves one `take` at a time
 
     async def create(self) -> str:
         deadline = time.monotonic() + START_SECS
@@ -78,7 +79,11 @@ class Stream:
                 await asyncio.sleep(0.5)
 
     async def submit(self, payload: bytes, count: int) -> None:
-        sent = [await self._stream.publish_async(self._queue, payload) for _ in range(count)]
+        await self.submit_each([payload] * count)
+
+    async def submit_each(self, payloads: Sequence[bytes]) -> None:
+        """Returns when a task for each payload is confirmed."""
+        sent = [await self._stream.publish_async(self._queue, payload) for payload in payloads]
         for confirmed in sent:
             await confirmed
 
@@ -93,6 +98,23 @@ class Stream:
                 for message in messages:
                     await message.ack()
                 done(len(messages))
+
+    async def take(self, count: int) -> None:
+        """Fetches `count` tasks, and sends their acknowledgements."""
+        if self._idle_subscriptions:
+            subscription = self._idle_subscriptions.pop()
+        else:
+            subscription = await self._stream.pull_subscribe_bind(_CONSUMER, self._queue)
+        while count:
+            with contextlib.suppress(TimeoutError):
+                for message in await subscription.fetch(count):
+                    await message.ack()
+                    count -= 1
+        self._idle_subscriptions.append(subscription)
+
+    async def count_waiting(self) -> int:
+        """Returns how many tasks the stream holds."""
+        return int((await self._stream.stream_info(self._queue)).state.messages)
 
     async def discard(self) -> None:
         await self._stream.delete_stream(self._queue)

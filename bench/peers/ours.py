@@ -34,7 +34,7 @@ def start_from(stack: ExitStack, name: str, tree: Path) -> System:
 
 def build_of(tree: Path) -> str:
     """How the sources in this folder run."""
-    code = "import taskq; print(taskq.compiled.BUILD.is_compiled)"
+    code = "from taskq.compiled import BUILD; print(BUILD.is_compiled)"
     said = subprocess.run([sys.executable, "-c", code], cwd=tree, capture_output=True, check=False)
     return "compiled" if said.stdout.strip() == b"True" else "pure"
 
@@ -81,7 +81,7 @@ class Batches:
 
     async def _submit_many(self, payload: bytes, count: int) -> None:
         tasks = [TaskSpec(queue=self._queue, payload=payload) for _ in range(count)]
-        _check(await self._client.submit_many(tasks))
+        check_answers(await self._client.submit_many(tasks))
 
     async def work(self, done: Callable[[int], None]) -> None:
         session = self._client.worker(concurrency=HELD_COUNT)
@@ -111,7 +111,7 @@ class Batches:
         self, session: AsyncWorkerSession, done: Callable[[int], None]
     ) -> None:
         outcomes, self._outcomes = self._outcomes, []
-        _check(await session.complete_many(outcomes))
+        check_answers(await session.complete_many(outcomes))
         done(len(outcomes))
 
     async def discard(self) -> None:
@@ -141,7 +141,8 @@ class SingleCalls(Batches):
             done(len(tasks))
 
 
-def _check(answers: list[Any]) -> None:
+def check_answers(answers: list[Any]) -> None:
+    """Raises the first error among the answers to a batch."""
     for answer in answers:
         if isinstance(answer, TaskqError):
             raise answer

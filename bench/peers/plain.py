@@ -41,12 +41,16 @@ class Program(RunningProgram):
         self.run("trips")  # until the worker is there, and warm
 
     def turn(self) -> Figures:
-        """The figures of all loads, and the processor time of a task of the loop."""
+        """Runs all loads, and returns their figures."""
+        return self.loop() | self.run("trips") | self.run("pipeline")
+
+    def loop(self) -> Figures:
+        """Runs the loop. Its figures include the processor time of a task."""
         before = {name: cpu_secs(pids) for name, pids in self._pids.items()}
         figures = self.run("loop")
         for name, pids in self._pids.items():
             figures[name] = (cpu_secs(pids) - before[name]) * 1e6 / TASK_COUNT
-        return figures | self.run("trips") | self.run("pipeline")
+        return figures
 
 
 def on_taskq(stack: ExitStack, tree: Path) -> Program:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,9 @@ from bench.peers import installed
 from bench.peers.system import HELD_COUNT, HOST, NODE_COUNT, System, start_server
 from chaos.ports import free_port
 
+NAME = "RabbitMQ"
+# What `take` lets the server send ahead: as many tasks as six claims of taskq hold.
+_PREFETCH_COUNT = 60
 _PERSISTENT = pika.BasicProperties(delivery_mode=2)
 # Also for the short-lived Erlang nodes of the start script.
 _ON_LOOPBACK = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
@@ -42,7 +45,7 @@ def start(stack: ExitStack, home: Path, programs: Path) -> System:
         variables = shared | _configure(folder, number, port)
         pids.append(start_server(stack, [str(program)], port, folder / "output.log", variables))
     version = next(program.parents[1].glob("plugins/rabbit-*")).name.rpartition("-")[2]
-    return System("RabbitMQ", version, str(ports[0]), connect, pids)
+    return System(NAME, version, str(ports[0]), connect, pids)
 
 
 def _configure(folder: Path, number: int, port: int) -> dict[str, str]:
@@ -80,10 +83,10 @@ async def connect(port: str, queue: str) -> Channel:
     return channel
 
 
-async def _answer(method: Callable[..., Any], *arguments: Any, **named: Any) -> None:
+async def _answer(method: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
     answered: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     method(*arguments, **named, callback=answered.set_result)
-    await answered
+    return await answered
 
 
 class Channel:
@@ -96,6 +99,9 @@ class Channel:
         self._sent = 0
         # The number of the last message of each submit that is not confirmed.
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
+        # The delivery tags of the tasks that have arrived for `take`.
+        self._delivered: asyncio.Queue[int] = asyncio.Queue()
+        self._taking = asyncio.Lock()  # tags are acknowledged in order
 
     async def create(self) -> str:
         kind = {"x-queue-type": "quorum", "x-quorum-initial-group-size": NODE_COUNT}
@@ -103,9 +109,13 @@ class Channel:
         return self._port  # the node that makes a queue leads it
 
     async def submit(self, payload: bytes, count: int) -> None:
-        for _ in range(count):
+        await self.submit_each([payload] * count)
+
+    async def submit_each(self, payloads: Sequence[bytes]) -> None:
+        """Returns when a task for each payload is confirmed."""
+        for payload in payloads:
             self._channel.basic_publish("", self._queue, payload, _PERSISTENT)
-        self._sent += count
+        self._sent += len(payloads)
         confirmed = asyncio.get_running_loop().create_future()
         self._waiting.append((self._sent, confirmed))
         await confirmed
@@ -132,6 +142,23 @@ class Channel:
             done(len(tags))
             tags.clear()
             arrived.clear()
+
+    async def take(self, count: int) -> None:
+        """Waits for `count` tasks, and sends one acknowledgement for them."""
+        async with self._taking:
+            if not self._channel.consumer_tags:
+                await _answer(self._channel.basic_qos, prefetch_count=_PREFETCH_COUNT)
+                self._channel.basic_consume(self._queue, self._deliver)
+            tags = [await self._delivered.get() for _ in range(count)]
+            self._channel.basic_ack(tags[-1], multiple=True)
+
+    def _deliver(self, _channel: Any, method: Any, _properties: Any, _body: bytes) -> None:
+        self._delivered.put_nowait(method.delivery_tag)
+
+    async def count_waiting(self) -> int:
+        """Returns how many tasks are ready in the queue."""
+        frame = await _answer(self._channel.queue_declare, self._queue, passive=True)
+        return int(frame.method.message_count)
 
     async def discard(self) -> None:
         await _answer(self._channel.queue_delete, self._queue)

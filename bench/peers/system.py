@@ -54,6 +54,18 @@ class System(NamedTuple):
         """Processor time that the nodes have used."""
         return cpu_secs(self.pids)
 
+    def written_sizes(self) -> list[int]:
+        """Returns the bytes that each node has written to files, as the kernel counts them."""
+        return [_written_size(pid) for pid in self.pids]
+
+
+def _written_size(pid: int) -> int:
+    size = 0
+    for process in with_children([pid]):
+        with contextlib.suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # it has just ended
+            size += process.io_counters().write_bytes
+    return size
+
 
 def cpu_secs(pids: Sequence[int]) -> float:
     """Processor time that these processes and their children have used."""

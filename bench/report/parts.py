@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from bench.peers.installed import ENVIRONMENT
-from bench.report import alone, compared
+from bench.report import alone, compared, speed
 from bench.report.markdown import Line, Row
 
 
@@ -70,6 +70,7 @@ def _schedules(name: str, minutes: float, lines: Callable[[Row], Iterable[Line]]
 # In the order of the page.
 PARTS = (
     _table("peers", "batches", 3, compared.batches),
+    _table("speed", "aged", 5, speed.aged),
     _table("peers", "submits", 2, compared.submits),
     _table("peers", "plain", 0.5, compared.plain),
     Part("workers", f"bench.workers --theirs {ENVIRONMENT}", 2.5, "workers", {}, compared.workers),
@@ -77,6 +78,11 @@ PARTS = (
     _table("workflows", "steps", 1.5, compared.steps),
     _table("workflows", "fan-out", 3, compared.fan_out),
     _table("workflows", "talking", 1, compared.talking),
+    _table("speed", "asks", 2, speed.asks),
+    _table("speed", "batches-10k", 1, speed.large_batches),
+    _table("speed", "many-queues", 6, speed.many_queues),
+    _table("speed", "loop", 0.5, speed.loop),
+    _table("speed", "imports", 0.5, speed.imports),
     Part("further", "bench.peers --further", 3, "peers", {"part": "further"}, alone.further),
     Part("loads", "bench", 3.5, "results", {}, alone.loads),
     _whole("where", 1, alone.where),

@@ -26,6 +26,7 @@ SAME = {
     "schedules": ("experiment",),
     "peers": ("part",),
     "workflows": ("part",),
+    "speed": ("part",),
     "stalls": ("ids",),
     "where": ("load",),
     "backlog": ("tasks", "size", "queues"),

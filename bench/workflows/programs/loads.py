@@ -15,7 +15,7 @@ TIMEOUT_SECS = 300
 # Asks of one workflow; the guide restarts it after as many. The first and last are also shown.
 ASK_COUNT, END_COUNT = 200, 20
 
-Load = Callable[[], Mapping[str, float]]
+Load = Callable[..., Mapping[str, float]]
 
 
 def timed(run: Callable[[], int], wanted: int) -> float:
@@ -45,6 +45,16 @@ def talk(add_one: Callable[[], int], read: Callable[[], int]) -> dict[str, float
     return medians | {"rate": ASK_COUNT / sum(asks)}
 
 
+def ask_in_a_row(add_one: Callable[[], int], count: int) -> dict[str, float]:
+    """Adds to the total of a workflow `count` times, with nothing in between."""
+    secs = [timed(add_one, total) for total in range(1, count + 1)]
+    return {
+        "rate": count / sum(secs),
+        "first_ms": median(secs[:END_COUNT]) * 1000,
+        "last_ms": median(secs[-END_COUNT:]) * 1000,
+    }
+
+
 def serve(ten_steps: Callable[[], int], fan_out: Callable[[int], int], **more: Load) -> None:
     """Runs each load that a line of the standard input names, and prints its figures.
 
@@ -65,9 +75,10 @@ def serve(ten_steps: Callable[[], int], fan_out: Callable[[int], int], **more: L
         secs = timed(lambda: fan_out(PART_COUNT), sum(range(PART_COUNT)))
         return {"rate": PART_COUNT / secs, "secs": secs}
 
-    loads = {"warm-up": warm_up, "steps": steps, "fan-out": fan, **more}
+    loads: dict[str, Load] = {"warm-up": warm_up, "steps": steps, "fan-out": fan, **more}
     # Libraries may print, too.
     with os.fdopen(os.dup(1), "w") as answers:
         os.dup2(2, 1)
         for line in sys.stdin:
-            print(json.dumps(loads[line.strip()]()), file=answers, flush=True)
+            name, *counts = line.split()
+            print(json.dumps(loads[name](*map(int, counts))), file=answers, flush=True)

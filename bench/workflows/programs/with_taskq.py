@@ -4,7 +4,14 @@ import time
 from functools import partial
 from statistics import median
 
-from loads import STEP_COUNT, TIMEOUT_SECS, serve, talk, timed  # type: ignore[import-not-found]
+from loads import (  # type: ignore[import-not-found]
+    STEP_COUNT,
+    TIMEOUT_SECS,
+    ask_in_a_row,
+    serve,
+    talk,
+    timed,
+)
 
 import taskq
 
@@ -101,5 +108,20 @@ def talking() -> dict[str, float]:
     return figures
 
 
+def asks(count: int) -> dict[str, float]:
+    handle = counter.submit()
+    add = partial(added.ask, handle, timeout=TIMEOUT_SECS)
+    add(0)
+    figures: dict[str, float] = ask_in_a_row(partial(add, 1), count)
+    handle.cancel(force=True)
+    return figures
+
+
 if __name__ == "__main__":
-    serve(lambda: ten_steps.submit().result(TIMEOUT_SECS), fan_out, waits=waits, talking=talking)
+    serve(
+        lambda: ten_steps.submit().result(TIMEOUT_SECS),
+        fan_out,
+        waits=waits,
+        talking=talking,
+        asks=asks,
+    )

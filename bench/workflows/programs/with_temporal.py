@@ -21,7 +21,7 @@ from temporalio.service import RPCError
 from temporalio.worker import Worker
 
 with workflow.unsafe.imports_passed_through():
-    from loads import STEP_COUNT, TIMEOUT_SECS, serve, talk
+    from loads import STEP_COUNT, TIMEOUT_SECS, ask_in_a_row, serve, talk
 
 LIMIT = {"start_to_close_timeout": timedelta(seconds=TIMEOUT_SECS)}
 
@@ -117,10 +117,21 @@ async def main() -> None:
         wait(handle.terminate())
         return figures
 
+    def asks(count: int) -> dict[str, float]:
+        handle = wait(client.start_workflow(Counter.run, id=str(uuid.uuid4()), task_queue="bench"))
+        wait(handle.execute_update(Counter.add, 0))
+        figures = ask_in_a_row(lambda: wait(handle.execute_update(Counter.add, 1)), count)
+        wait(handle.terminate())
+        return figures
+
     work = {"workflows": [TenSteps, FanOut, Counter], "activities": [add_one, part, total]}
     async with Worker(client, task_queue="bench", **work):
         await asyncio.to_thread(
-            serve, partial(call, TenSteps.run), partial(call, FanOut.run), talking=talking
+            serve,
+            partial(call, TenSteps.run),
+            partial(call, FanOut.run),
+            talking=talking,
+            asks=asks,
         )
 
 

@@ -1,0 +1,95 @@
+"""`python -m bench.speed`: for each part, its figures and goals, and a line of JSON."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+import click
+
+from bench.harness.earlier import ROOT, tree_of
+from bench.peers import installed, ours
+from bench.report.markdown import Row, goal
+from bench.report.record import circumstances, finish
+from bench.report.speed import LINES
+from bench.speed import clusters, programs
+from bench.speed.plan import Plan
+from bench.workflows import systems
+from bench.workflows.tables import TEMPORAL
+
+# The quickest first.
+_PARTS = {
+    "imports": programs.imports,
+    "loop": programs.loop,
+    "batches-10k": clusters.large_batches,
+    "asks": programs.asks,
+    "aged": clusters.aged,
+    "many-queues": clusters.many_queues,
+}
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--only", multiple=True, type=click.Choice(list(_PARTS)), help="Only this part.")
+@click.option("--against", help="A commit (pure Python) or folder that takes turns.")
+@click.option("--rounds", default=3, type=click.IntRange(1), help="Turns of each system.")
+@click.option("--secs", default=8.0, type=click.FloatRange(0.5), help="Length of a cluster's turn.")
+@click.option("--scale", default=1.0, type=click.FloatRange(0.01, 1), help="Shrinks the loads.")
+@click.option("--peers/--no-peers", default=True, help="Measure the other systems, too.")
+@click.option("--keep/--no-keep", default=True, help="Keep the figures: with peers, at scale 1.")
+def main(
+    *,
+    only: tuple[str, ...],
+    against: str | None,
+    rounds: int,
+    secs: float,
+    scale: float,
+    peers: bool,
+    keep: bool,
+) -> None:
+    """Measure a cluster that is in use, in turns with another version and with other systems."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are ended
+    parts = only or tuple(_PARTS)
+    if peers and "aged" in parts:
+        installed.check(installed.FOLDER, [installed.RABBITMQ, installed.NATS])
+    if peers and "asks" in parts:
+        systems.check(systems.FOLDER, [TEMPORAL])
+    shared = circumstances()
+    with tempfile.TemporaryDirectory(prefix="taskq-speed-") as home:
+        trees = {ours.NAME: ROOT}
+        if against:
+            name, tree = _other_version(against, Path(home))
+            trees[name] = tree
+            shared["against"] = name
+        plan = Plan(trees, peers, rounds, secs, scale)
+        for part in parts:
+            row = {**shared, "part": part, "secs": secs, **_PARTS[part](plan)}
+            finish("speed", row, keep=keep and peers and scale == 1)
+            _show(row)
+
+
+def _other_version(source: str, home: Path) -> tuple[str, Path]:
+    """Returns its name and sources. Raises UsageError if it is not built like this version."""
+    try:
+        commit, tree = tree_of(source, home)
+    except subprocess.CalledProcessError:
+        raise click.UsageError(f"--against: {source} is not a commit or a clone") from None
+    own_build = ours.build_of(ROOT)
+    other_build = ours.build_of(tree)
+    if own_build != other_build:
+        raise click.UsageError(
+            f"this build is {own_build}, but that of {source} is {other_build}."
+            " Compile both, or set TASKQ_BUILD=pure"
+        )
+    return f"{ours.NAME} at {commit}", tree
+
+
+def _show(row: Row) -> None:
+    for line in LINES[row["part"]](row):
+        details = [line.figure, line.rival, *(goal(*outcome) for outcome in line.goals)]
+        print(line.what, *filter(None, details), sep="\n  ", flush=True)
+
+
+if __name__ == "__main__":
+    main()

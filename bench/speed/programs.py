@@ -1,0 +1,82 @@
+"""The parts that time an ordinary program: `asks`, `loop` and `imports`."""
+
+from __future__ import annotations
+
+import os
+import resource
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from bench.peers import plain
+from bench.peers.comparison import medians_of
+from bench.peers.loads import Figures
+from bench.report.markdown import Row
+from bench.speed.plan import Plan
+from bench.workflows import systems
+from bench.workflows.tables import TEMPORAL
+
+_ASK_COUNT = 1_000
+# Asks of another workflow beforehand. A cold start would flatter the ratio of last to first.
+_WARM_UP_ASK_COUNT = 20
+# Short loads vary more, so they get this many turns in each round.
+_SHORT_TURNS = 3
+# The arguments of Python for each figure.
+_COMMANDS = {
+    "python_ms": ["-c", "pass"],
+    "import_ms": ["-c", "import taskq; taskq.App(queue='shop')"],
+    "help_ms": [str(Path(sys.executable).with_name("taskq")), "--help"],
+}
+
+
+def asks(plan: Plan) -> Row:
+    """Measures a long row of asks of one workflow, and of updates in Temporal."""
+    count = plan.scaled(_ASK_COUNT)
+    with ExitStack() as stack:
+        running = {name: systems.on_taskq(stack, tree) for name, tree in plan.trees.items()}
+        if plan.has_peers:
+            running |= systems.start_peers(stack, systems.FOLDER, [TEMPORAL])
+        for program in running.values():
+            program.run(f"asks {_WARM_UP_ASK_COUNT}")
+        turns = {name: partial(program.run, f"asks {count}") for name, program in running.items()}
+        return {
+            "count": count,
+            "versions": {name: program.version for name, program in running.items()},
+            "figures": medians_of(turns, plan.rounds),
+        }
+
+
+def loop(plan: Plan) -> Row:
+    """Measures a loop of `submit()` whose results are all read."""
+    with ExitStack() as stack:
+        turns = {name: plain.on_taskq(stack, tree).loop for name, tree in plan.trees.items()}
+        return {"figures": medians_of(turns, plan.rounds * _SHORT_TURNS)}
+
+
+def imports(plan: Plan) -> Row:
+    """Measures the processor time of whole processes that import taskq."""
+    with tempfile.TemporaryDirectory(prefix="taskq-imports-") as folder:
+        turns = {name: partial(_start_costs, tree, folder) for name, tree in plan.trees.items()}
+        for turn in turns.values():
+            turn()  # writes the bytecode
+        return {"figures": medians_of(turns, plan.rounds * _SHORT_TURNS)}
+
+
+def _start_costs(tree: Path, folder: str) -> Figures:
+    variables = {**os.environ, "PYTHONPATH": str(tree), "PYTHONPYCACHEPREFIX": folder}
+    variables.pop("PYTHONDONTWRITEBYTECODE", None)
+    figures = {}
+    for name, arguments in _COMMANDS.items():
+        command = [sys.executable, *arguments]
+        before = _children_cpu_secs()
+        subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL, check=True)
+        figures[name] = (_children_cpu_secs() - before) * 1000
+    return figures | {"rate": 1000 / figures["import_ms"]}
+
+
+def _children_cpu_secs() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
