@@ -23,13 +23,11 @@ import weakref
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 from taskq.app.apps import APPS
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import UNCHANGED, GivenOptions
-from taskq.app.graph import Graph
-from taskq.app.graph_run import graph_workflow
 from taskq.app.handle import AsyncHandle, Decode, Handle
 from taskq.app.options import (
     BatchOptions,
@@ -39,10 +37,8 @@ from taskq.app.options import (
     run_rules,
 )
 from taskq.app.periodic import Periodic, send_declaration
-from taskq.app.publishing import publication, send_publication
 from taskq.app.registration import Registration, place_of
 from taskq.app.task import Submission, Task
-from taskq.app.workflow import Workflow
 from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.blocking import awaited
@@ -69,6 +65,7 @@ from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules
 from taskq.functions.target import WorkerError
 from taskq.limits import TASK_NAME_SIZE_MAX
+from taskq.loading import load_all
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import Declared, DeclareRelease
 from taskq.messages.steps import WORKFLOW_NAME_SIZE_MAX
@@ -78,7 +75,12 @@ from taskq.typed.codec import Codec, codec_named
 from taskq.typed.decorators import innermost, layers
 from taskq.typed.signature import Types
 from taskq.warning import warn_caller
-from taskq.worker.worker import Worker
+
+# `taskq.Worker` and `taskq.Graph` are loaded at their first use, which may be by `get_type_hints`.
+if TYPE_CHECKING:
+    import taskq
+else:
+    from taskq.loading import root_package as taskq
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -226,6 +228,8 @@ class App:
     def sync_schedules(self, *, force: bool = False) -> Declared:
         """Declares the schedules in code as a worker does: for tests and deploys. With `force`
         the app has only this code's schedules and published functions, whatever the cluster had."""
+        from taskq.app.publishing import send_publication
+
         release = self.worker_schedules()._replace(force=force)
         declared = send_declaration(self.client, release)
         if force:
@@ -274,6 +278,8 @@ class App:
 
         Each step has the task's retries, and `timeout` limits one run, not the waits between runs.
         """
+        from taskq.app.workflow import Workflow
+
         for name in options.keys() & {"batch", "batch_wait"}:
             raise unexpected("App.workflow", name)
         return self._decorate(Workflow, function, options)
@@ -395,9 +401,9 @@ class App:
         return await self.by_name(name).submit_async(*args, **kwargs)
 
     @takes(CallOptions, default=UNCHANGED)
-    def graph(self, **options: Any) -> Graph[None]:
+    def graph(self, **options: Any) -> taskq.Graph[None]:
         """A new, empty [graph](graphs.md). The keywords are options of the graph's own task."""
-        graph: Graph[None] = Graph(self)
+        graph: taskq.Graph[None] = taskq.Graph(self)
         return graph.options(**options) if options else graph
 
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
@@ -471,12 +477,13 @@ class App:
 
     def worker(
         self, queues: str | Sequence[str] | Mapping[str, int] = (), **options: Any
-    ) -> Worker:
+    ) -> taskq.Worker:
         """A worker for the app's tasks; `options` as for `taskq.Worker`. `.run()` starts it."""
-        return Worker(None, self, queues, **options)
+        return taskq.Worker(None, self, queues, **options)
 
     def worker_functions(self) -> dict[str, Callable[..., Any]]:
         """The functions by task name, those of `include` among them. Raises WorkerError."""
+        load_all()  # before the worker forks or runs a task
         in_main = self.home == "__main__"
         if in_main:
             share_main()
@@ -515,6 +522,8 @@ class App:
 
     def worker_graph(self) -> Task[..., Any]:
         """The built-in workflow that runs graphs."""
+        from taskq.app.graph_run import graph_workflow
+
         return graph_workflow(self)
 
     def worker_hooks(self) -> Hooks:
@@ -528,6 +537,8 @@ class App:
 
     def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
         """The options and types of the tasks. `release` is what `worker_schedules` returns."""
+        from taskq.app.publishing import publication
+
         return publication(list(self._tasks.values()), release)
 
     def worker_queues(self) -> list[str]:

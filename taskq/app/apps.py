@@ -5,9 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakKeyDictionary
 
+from taskq.client.current_run import current_workflow
 from taskq.client.submission import maker_of
+from taskq.functions.context import current_step
 from taskq.messages.steps import GRAPH_NAME
-from taskq.workflows.runs.run import Run, running_step, running_workflow
 
 if TYPE_CHECKING:
     from taskq.app.application import App
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
     from taskq.app.workflow import Workflow
     from taskq.client.submission import TaskSpec
     from taskq.functions.encryption import Encrypted
+    from taskq.workflows.runs.run import Run
 
 # In the order in which they were made.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()
@@ -56,8 +58,8 @@ def encryption_for(given: App | None) -> Encrypted | None:
 
 
 def _running_app() -> App | None:
-    scope = running_workflow() or getattr(running_step(), "run", None)
-    return None if scope is None else app_of(scope)
+    scope = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
+    return None if scope is None else app_of(cast("Run", scope))
 
 
 def app_of(run: Run) -> App:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, cast
+from typing import TYPE_CHECKING, Any, Generic, TypeGuard, cast
 
 from taskq import sealed
 from taskq.app.arguments import read_result
@@ -20,10 +20,10 @@ from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.encryption import Encrypted, opened, opened_output
 from taskq.typed.codec import codec_of
 from taskq.typed.signature import Types
-from taskq.workflows.children import ChildOfRun
 
 if TYPE_CHECKING:
     from taskq.app.application import App
+    from taskq.workflows.children import ChildOfRun
 
 # Reads a result. None: nobody knows how it was written, and the task's headers must be asked.
 Decode = Callable[[bytes], Any]
@@ -61,7 +61,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
 
     async def _result(self, timeout: Duration | None) -> Result:
         source = self._source
-        if isinstance(source, ChildOfRun) and source.is_in_parent:
+        if _is_child_in_parent(source):
             return cast("Result", await source.value_async(timeout))
         core = awaited(self._client)
         timeout = await source.arrive(core, timeout)
@@ -136,7 +136,7 @@ class Handle(_AppHandle[Result]):
         TimeoutError, NotFound, or DecryptionError.
         """
         source = self._source
-        if isinstance(source, ChildOfRun) and source.is_in_parent:
+        if _is_child_in_parent(source):
             return cast("Result", source.value(timeout))
         if (data := source.result(self._client, timeout)) is None:
             return cast("Result", None)
@@ -187,6 +187,11 @@ class AsyncHandle(_AppHandle[Result]):
     async def logs(self, attempt: int | None = None) -> TaskLog:
         """See `Handle.logs`."""
         return await self._logs(awaited(self._client), attempt)
+
+
+def _is_child_in_parent(source: Source) -> TypeGuard[ChildOfRun]:
+    """Returns whether the task is a child of the workflow whose code is the caller."""
+    return getattr(source, "is_in_parent", False)
 
 
 def app_of_handle(handle: object) -> App | None:

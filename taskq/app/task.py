@@ -13,12 +13,10 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
-from taskq.app.apps import app_of
 from taskq.app.arguments import Arguments, HasPlaceholders, OpenSpec
 from taskq.app.given_options import UNCHANGED, GivenOptions
 from taskq.app.handle import AsyncHandle, Decode, Handle
@@ -37,18 +35,12 @@ from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop
 from taskq.functions.rules import Rules
-from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.codec import Codec
 from taskq.warning import warn_once
-from taskq.workflows.children import ChildOfRun, id_of, start, step_of
-from taskq.workflows.coroutines.conductor import conductor_of
-from taskq.workflows.coroutines.detours import HookDetour
-from taskq.workflows.runs.digests import describe_call
-from taskq.workflows.runs.history import CHILD
-from taskq.workflows.runs.run import Run, running_workflow
 
 if TYPE_CHECKING:
     from taskq.app.application import App
+    from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
 
@@ -108,16 +100,12 @@ class Submission(Generic[P, Result]):
         Raises TypeError, naming the argument, for what the function does not take or the codec
         cannot carry, and what `Client.submit` raises.
         """
-        handle: Handle
-        hooks = self._app.hooks.around_submit
-        if (run := running_workflow()) is None:
-            handle = around(hooks, PendingSubmit(self, args, kwargs), self._send, self._hook_loop)
-            return handle
-        child = _ChildSubmit(run, self._step_in(run, args, kwargs), self, Handle)
-        if (handle := child.handle) is None:
-            with _outside_workflow(run):
-                send = functools.partial(self._send_child, child)
-                handle = around(hooks, PendingSubmit(self, args, kwargs), send, client_loop)
+        pending = PendingSubmit(self, args, kwargs)
+        if current_workflow.get(None) is not None:
+            from taskq.app.child_submit import submit_child
+
+            return submit_child(pending)
+        handle: Handle = around(self._app.hooks.around_submit, pending, self._send, self._hook_loop)
         return handle
 
     @overload
@@ -130,28 +118,13 @@ class Submission(Generic[P, Result]):
 
     async def submit_async(self, /, *args: Any, **kwargs: Any) -> AsyncHandle:
         """`submit` for asyncio code."""
-        hooks, pending = self._app.hooks.around_submit, PendingSubmit(self, args, kwargs)
-        if (run := running_workflow()) is None:
-            handle: AsyncHandle = await around_async(hooks, pending, self._send_async)
-            return handle
-        pauses, name = conductor_of("submit_async").pauses, self._step_in(run, args, kwargs)
-        return await pauses.submit(name, lambda: self._child_async(run, name, pending))
+        pending = PendingSubmit(self, args, kwargs)
+        if current_workflow.get(None) is not None:
+            from taskq.app.child_submit import submit_child_async
 
-    async def _child_async(self, run: Run, name: str, pending: PendingSubmit) -> AsyncHandle:
-        handle: AsyncHandle
-        child, hooks = _ChildSubmit(run, name, self, AsyncHandle), self._app.hooks.around_submit
-        detour = HookDetour(conductor_of("submit_async"), name)
-        await detour.repeat_waits()
-        if child.handle is not None:
-            handle = child.handle
-            return handle
-
-        async def send(changed: PendingSubmit) -> Any:
-            return self._send_child(child, changed)
-
-        with _outside_workflow(run):
-            sending = around_async(hooks, pending, send)
-            handle = await (detour.call(sending) if hooks else sending)
+            return await submit_child_async(pending)
+        hooks = self._app.hooks.around_submit
+        handle: AsyncHandle = await around_async(hooks, pending, self._send_async)
         return handle
 
     @overload
@@ -167,7 +140,7 @@ class Submission(Generic[P, Result]):
         does."""
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
-        if running_workflow() is not None:
+        if current_workflow.get(None) is not None:
             set_call(spec, self._arguments.normalized(args, kwargs))
         return spec
 
@@ -237,16 +210,6 @@ class Submission(Generic[P, Result]):
 
     def _send(self, pending: PendingSubmit) -> Handle:
         return self._app.submit_spec(self._spec(pending), self._arguments)
-
-    def _step_in(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-        """Takes the name of the step for a child with these arguments."""
-        name = step_of(run, self._name) if self._step is None else self._step
-        if self._name == GRAPH_NAME:  # A plan has headers and ciphertexts that differ in each run.
-            return run.names.take(name, b"")
-        return run.names.take(name, describe_call(None, *self._arguments.normalized(args, kwargs)))
-
-    def _send_child(self, child: _ChildSubmit, pending: PendingSubmit) -> Any:
-        return child.send(self._spec(pending))
 
     async def _send_async(self, pending: PendingSubmit) -> AsyncHandle:
         return await self._app.submit_spec_async(self._spec(pending), self._arguments)
@@ -325,7 +288,7 @@ class Task(Submission[P, R]):
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function here."""
-        if (run := running_workflow()) is not None:
+        if (run := cast("Run | None", current_workflow.get(None))) is not None:
             text = (
                 f"The workflow {run.context.name} calls the task {self._name} directly, so that "
                 "runs again at every wake. Submit it, or call it by taskq.step."
@@ -335,65 +298,6 @@ class Task(Submission[P, R]):
 
     def __repr__(self) -> str:
         return f"<Task {self._name}>"
-
-
-# --- in the code of a workflow, a submit makes a child --------------------------------------------
-
-
-class _ChildSubmit:
-    """One submit. `handle` is set if the child is stored; else `send` makes it."""
-
-    __slots__ = ("_is_shielded", "_kind", "_name", "_run", "_submission", "handle")
-
-    def __init__(
-        self,
-        run: Run,
-        name: str,
-        submission: Submission[..., Any],
-        kind: type[Handle | AsyncHandle],
-    ) -> None:
-        stored = run.steps.use(name, CHILD, True)
-        child = submission._name, submission._settings.is_delayed
-        self._is_shielded = run.cancel.spares_children(name, [child])
-        self._run, self._name, self._submission, self._kind = run, name, submission, kind
-        self.handle: Any = None
-        if stored is not None:
-            self._make_handle(id_of(stored))
-            return
-        if submission._app.worker_url() != app_of(run).worker_url() and not run.is_direct:
-            text = f"{submission._name} is a task of another cluster; submit it inside a step"
-            raise run.final(RuntimeError(text))
-        run.cancel.check(name, is_shielded=self._is_shielded)
-
-    def send(self, spec: TaskSpec[Any]) -> Any:
-        """Makes the child, and returns its handle."""
-        if self.handle is None:  # a hook may call twice
-            run, name = self._run, self._name
-            (task_id,) = start(run, {name: spec}, is_shielded=self._is_shielded)
-            if name in run.history.dropped:  # the dead child may go on: the next run has its id
-                run.start_again()
-            self._make_handle(task_id)
-        return self.handle
-
-    def _make_handle(self, task_id: bytes) -> None:
-        arguments = self._submission._arguments
-        source = ChildOfRun(self._run, self._name, arguments.form, task_id)
-        self.handle = self._kind(None, source, arguments.result, self._submission._app)
-
-
-@contextmanager
-def _outside_workflow(run: Run) -> Iterator[None]:
-    """For `around_submit` hooks, which run only when the child is made: what they submit is no
-    child, and the run is not suspended meanwhile."""
-    token = current_workflow.set(None)
-    try:
-        with nullcontext() if run.conductor is None else run.conductor.working():
-            yield
-    except (TypeError, ValueError) as error:  # the arguments will not fit the next time either
-        run.final(error)
-        raise
-    finally:
-        current_workflow.reset(token)
 
 
 def origin_of(spec: TaskSpec[Any]) -> tuple[App, Decode] | None:

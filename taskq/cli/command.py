@@ -18,13 +18,16 @@ from click.core import ParameterSource
 from taskq.cli import exits
 from taskq.cli.terminal.output import DEBUG_VARIABLE, ask, debugging, note, print_json_line
 from taskq.client import Client
+from taskq.client.leases.heartbeats import WorkerLost
 from taskq.client.network.credential import KEY_VARIABLE
 from taskq.client.network.tls import VARIABLES
 from taskq.errors import (
     ConnectionFailed,
     ErrorCode,
     NotFound,
+    OutcomeUnknown,
     PermissionDenied,
+    ProtocolError,
     RequestRefused,
     TaskError,
     TaskqError,
@@ -127,7 +130,7 @@ def report(error: BaseException, as_json: bool, task_id: UUID | None = None) -> 
     """Prints an error and returns its exit code. `task_id` goes into the JSON document."""
     if debugging():
         note("".join(traceback.format_exception(error)))
-    code = error.code if isinstance(error, Failure) else exits.exit_code_of(error)
+    code = error.code if isinstance(error, Failure) else exit_code_of(error)
     text = sentence(error)
     if as_json:
         document: dict[str, Any] = {"kind": type(error).__name__, "message": text, "exit": code}
@@ -139,6 +142,19 @@ def report(error: BaseException, as_json: bool, task_id: UUID | None = None) -> 
         print_json_line({"error": document})
     note(text)
     return code
+
+
+def exit_code_of(error: BaseException) -> int:
+    """The exit code for an error."""
+    if isinstance(error, KeyboardInterrupt):
+        return exits.INTERRUPTED
+    if isinstance(error, OutcomeUnknown):
+        return exits.UNKNOWN
+    if isinstance(error, ConnectionFailed | WorkerLost | ProtocolError):
+        return exits.UNREACHABLE
+    if isinstance(error, TimeoutError):
+        return exits.TIMED_OUT
+    return exits.FAILED
 
 
 def for_each(

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from taskq.client.leases.heartbeats import WorkerLost
-from taskq.errors import ConnectionFailed, OutcomeUnknown, ProtocolError
-
 OK = 0
 FAILED = 1
 USAGE = 2
@@ -22,16 +19,3 @@ ABOUT = (
     (TIMED_OUT, "timed out: the task has not finished"),
     (INTERRUPTED, "Ctrl-C"),
 )
-
-
-def exit_code_of(error: BaseException) -> int:
-    """The exit code for an error."""
-    if isinstance(error, KeyboardInterrupt):
-        return INTERRUPTED
-    if isinstance(error, OutcomeUnknown):
-        return UNKNOWN
-    if isinstance(error, ConnectionFailed | WorkerLost | ProtocolError):
-        return UNREACHABLE
-    if isinstance(error, TimeoutError):
-        return TIMED_OUT
-    return FAILED

@@ -9,72 +9,116 @@ import os
 import sys
 import traceback
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 
 from taskq.cli import exits, last_words
-from taskq.cli.command import report
 from taskq.cli.terminal.output import debugging, note, print_json_line
 
 # The commands that most people need. They also open docs/command-line.md.
 COMMON = "Common commands"
-# The headings of `taskq --help`. Below each, the commands with the modules that hold them.
-SECTIONS: dict[str, dict[str, str]] = {
+
+
+class Listing(NamedTuple):
+    """What the help page knows about a command without importing it."""
+
+    module: str  # below `taskq.cli`
+    summary: str  # the first sentence of the command's help; a test compares them
+
+
+# The headings of `taskq --help`, and the commands below each.
+SECTIONS: dict[str, dict[str, Listing]] = {
     COMMON: {
-        "dev": "local.dev",
-        "up": "local.up",
-        "worker": "workers.worker",
-        "submit": "submit.submit",
-        "status": "tasks.task",
-        "tasks": "tasks.tasks",
-        "cancel": "tasks.actions",
-        "dead": "tasks.dead",
-        "schedules": "flow.schedules",
-        "top": "top.top",
+        "dev": Listing(
+            "local.dev",
+            "Run a broker, its web page and a worker that restarts when your code changes.",
+        ),
+        "up": Listing(
+            "local.up", "Start a broker or a cluster on this machine, and a worker for an app."
+        ),
+        "worker": Listing(
+            "workers.worker", "Run the tasks of an app, or one function for each task of a queue."
+        ),
+        "submit": Listing("submit.submit", "Put a task into a queue and print its id."),
+        "status": Listing("tasks.task", "Show the state and history of a task, and why it waits."),
+        "tasks": Listing("tasks.tasks", "List or count tasks."),
+        "cancel": Listing("tasks.actions", "Cancel tasks."),
+        "dead": Listing("tasks.dead", "List, show, redrive and delete dead tasks."),
+        "schedules": Listing("flow.schedules", "List, create, pause and trigger schedules."),
+        "top": Listing("top.top", "Watch a cluster: members, rates, queues, workers."),
     },
     "Tasks": {
-        "result": "tasks.task",
-        "search": "tasks.tasks",
-        "signal": "submit.signal",
-        "redrive": "tasks.actions",
-        "run-now": "tasks.actions",
-        "delete": "tasks.actions",
+        "result": Listing("tasks.task", "Write the result of a task to standard output."),
+        "search": Listing("tasks.tasks", "Find tasks by a tag or a text, newest first."),
+        "signal": Listing("submit.signal", "Send a signal to a workflow."),
+        "redrive": Listing("tasks.actions", "Make dead tasks ready again."),
+        "run-now": Listing("tasks.actions", "Make scheduled and retrying tasks ready at once."),
+        "delete": Listing("tasks.actions", "Delete tasks permanently, with their results."),
     },
     "Queues": {
-        "stats": "queues.stats",
-        "queues": "queues.queues",
-        "names": "queues.stats",
-        "workers": "workers.workers",
+        "stats": Listing("queues.stats", "Show counts by state, queues and workers."),
+        "queues": Listing("queues.queues", "List, create, pause, resume, purge and delete queues."),
+        "names": Listing("queues.stats", "Show counts, failures and run times by task name."),
+        "workers": Listing("workers.workers", "List and stop workers."),
     },
     "Flow control": {
-        "limits": "flow.limits",
-        "lanes": "flow.lanes",
-        "block": "flow.blocks",
-        "unblock": "flow.blocks",
-        "blocks": "flow.blocks",
+        "limits": Listing("flow.limits", "Manage rate and concurrency limits across all workers."),
+        "lanes": Listing(
+            "flow.lanes", "List and weight lanes, the tenants that share a queue's workers."
+        ),
+        "block": Listing("flow.blocks", "Block tasks by name or lane, without a deploy."),
+        "unblock": Listing("flow.blocks", "Remove a block."),
+        "blocks": Listing("flow.blocks", "List the active blocks."),
     },
-    "Cluster": {"cluster": "members.cluster", "backup": "backup.backup"},
+    "Cluster": {
+        "cluster": Listing(
+            "members.cluster", "Show, add and remove members, change the leader, finish an upgrade."
+        ),
+        "backup": Listing(
+            "backup.backup", "Take a backup of a running cluster, check it, restore it."
+        ),
+    },
     "Processes": {
-        "check": "workers.check",
-        "outbox": "workers.outbox",
-        "broker": "node.broker",
-        "compile": "node.compile",
-        "config": "node.config",
-        "keys": "node.keys",
-        "encryption": "tasks.encryption",
-        "certs": "node.certs",
-        "repair": "node.repair",
+        "check": Listing(
+            "workers.check", "Check waiting workflows against your code before a deploy."
+        ),
+        "outbox": Listing(
+            "workers.outbox", "Relay the submits that an application commits to its database."
+        ),
+        "broker": Listing(
+            "node.broker", "Run a node from a configuration file (the same as tq-broker)."
+        ),
+        "compile": Listing(
+            "node.compile", "Compile this installation, so that its nodes run faster."
+        ),
+        "config": Listing(
+            "node.config", "Show the configuration of a node: every value and where it was set."
+        ),
+        "keys": Listing("node.keys", "Create API keys for auth.api_keys."),
+        "encryption": Listing(
+            "tasks.encryption", "Create keys for encrypted apps, and see which are in use."
+        ),
+        "certs": Listing("node.certs", "Create, renew and inspect TLS certificates."),
+        "repair": Listing("node.repair", "Repair the data folder of a stopped node."),
     },
-    "Other": {"demo": "local.demo", "maps": "queues.maps", "completion": "completion"},
+    "Other": {
+        "demo": Listing(
+            "local.demo", "Run everything once: a cluster of three nodes, a worker and real work."
+        ),
+        "maps": Listing("queues.maps", "List maps; read, set and delete their keys."),
+        "completion": Listing("completion", "Print a shell completion script."),
+    },
 }
 
-_MODULES = {name: module for section in SECTIONS.values() for name, module in section.items()}
+_MODULES = {
+    name: listing.module for section in SECTIONS.values() for name, listing in section.items()
+}
 
 
 def summaries(heading: str) -> list[tuple[str, str]]:
     """The commands of a section, each with the first sentence of its help."""
-    return [(name, _command(name).get_short_help_str(limit=80)) for name in SECTIONS[heading]]
+    return [(name, listing.summary) for name, listing in SECTIONS[heading].items()]
 
 
 def _command(name: str) -> click.Command:
@@ -187,6 +231,8 @@ def run(arguments: Sequence[str]) -> int:
         note("")
         return exits.INTERRUPTED
     except Exception as error:  # noqa: BLE001 - outermost: reported in one sentence
+        from taskq.cli.command import report  # imports the client
+
         if debugging():
             note(traceback.format_exc())
         return report(error, as_json=False)

@@ -178,10 +178,10 @@ if __name__ == "__main__":
     atexit.register(_hide, packages)  # before the imports, so that it runs after their handlers
 
     from cluster.node import main
-    from taskq.cli.main import SECTIONS, summaries
+    from taskq.cli.main import cli
 
-    for heading in SECTIONS:
-        summaries(heading)  # imports the commands
+    for name in cli.list_commands(None):
+        cli.get_command(None, name)  # imports it
     for name, imported in sys.modules.items():
         if name != "__main__" and name.partition(".")[0] not in sys.stdlib_module_names:
             packages[name] = imported

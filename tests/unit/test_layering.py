@@ -25,7 +25,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # Every module that lies directly in taskq/, but for the facade, its command and its warnings.
-SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py", "taskq/warning.py"}
+SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py", "taskq/loading.py", "taskq/warning.py"}
 CORE_FOLDERS = tuple(
     f"taskq/{name}/" for name in ("cron", "machine", "messages", "primitives", "protocol", "text")
 )
@@ -64,10 +64,12 @@ CLOSED = {
 
 # Who may import taskq.worker.
 WORKER_USERS = (
-    *("taskq/worker/", "taskq/__init__.py", "taskq/app/", "taskq/cli/"),
+    *("taskq/worker/", "taskq/public/deferred.py", "taskq/app/", "taskq/cli/"),
     *("taskq/contrib/django/worker.py", "taskq/contrib/django/management/"),
     "taskq/testing/runner.py",
 )
+# `App` writes `taskq.Worker` and `taskq.Graph`, which are loaded late, also in its annotations.
+DEFERRED_NAMES = ("taskq/app/application.py", "taskq/__init__.py")
 # Imported only for a connection of the framework that they serve.
 ADAPTERS = ("taskq/outbox/in_django.py", "taskq/outbox/in_sqlalchemy.py")
 
@@ -289,12 +291,14 @@ def circles(files: dict[str, str]) -> list[str]:
     """Circles among the files and folders that lie side by side, with the imports that make them.
 
     Every import counts, also in a function or for types only. The one exception is a type from a
-    file in the same folder, because an object may refer to its owner.
+    file in the same folder, because an object may refer to its owner. `DEFERRED_NAMES` is exempt.
     """
     arrows: dict[str, dict[str, dict[str, str]]] = defaultdict(lambda: defaultdict(dict))
     for path, source in files.items():
         for one in imports(parsed(source)):
             if (target := _file_of(one.module, files)) in (None, path):
+                continue
+            if (path, target) == DEFERRED_NAMES:
                 continue
             ours, theirs = path.split("/"), target.split("/")
             depth = next(n for n, part in enumerate(ours) if part != theirs[n])

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 from taskq.client.runtime.parent import KILL, send_signal
+from taskq.loading import load_all
 from taskq.worker.executors import child, pipe
 from taskq.worker.executors.signals import STOP_SIGNALS
 from taskq.worker.executors.workload import Workload
@@ -38,6 +39,7 @@ _POLL_MS = 1_000
 
 def fork_template(workload: Workload) -> tuple[int, socket.socket]:
     """Forks the template. Returns its process id and the socket to it. Raises OSError."""
+    load_all()  # so that the pool processes share these modules
     worker_pid = os.getpid()
     worker_end, template_end = socket.socketpair()
     # The template must not receive these before it has its own handlers.

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from taskq.cli import exits
-from taskq.cli.exits import exit_code_of
+from taskq.cli.command import exit_code_of
 from taskq.cli.local.process import BROKER_MODULES
 from taskq.cli.main import run
 from taskq.client.leases.heartbeats import WorkerLost

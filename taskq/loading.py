@@ -1,0 +1,94 @@
+"""Imports the parts of the public interface, and copies their names into the package `taskq`."""
+
+import os
+import sys
+import weakref
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
+from types import ModuleType
+
+from taskq.primitives.interrupts import keep_interrupts
+
+# The package `taskq`. A strong reference would keep all its modules alive until late in Python's
+# shutdown, where destroying a log handler prints an error under eventlet.
+root_package: ModuleType = weakref.proxy(sys.modules["taskq"])
+
+
+def is_help_command() -> bool:
+    """Returns whether this process is `taskq --help`, which needs none of the library.
+
+    Python imports the package before the command's entry point, so the command cannot say this
+    itself. If a wrapper script of that name uses the library, `find_attribute` loads it.
+    """
+    arguments = getattr(sys, "argv", [])
+    return arguments[1:] in (["--help"], ["-h"]) and os.path.basename(arguments[0]) == "taskq"
+
+
+def load_core() -> None:
+    """Loads the names for declaring and submitting tasks."""
+    _export("taskq.public.core")
+    for name, module in sys.modules.copy().items():
+        if name.startswith("taskq.") and module is not None:
+            _expose_submodules(module)
+
+
+def load_all() -> None:
+    """Loads all public names, including those of workers and workflows."""
+    if "__all__" in vars(root_package):
+        return
+    restore_hook = keep_interrupts()
+    try:
+        names = _export("taskq.public.core") + _export("taskq.public.deferred")
+    finally:
+        restore_hook()
+    vars(root_package)["__all__"] = sorted(names)
+
+
+def find_attribute(name: str) -> object:
+    """Returns an attribute of `taskq` that is not loaded yet. Raises AttributeError."""
+    if _has_submodule(root_package, name):
+        return _import_submodule(root_package, name)
+    # Tools probe every module for names such as `__wrapped__`, which must load nothing.
+    if name == "__all__" or not name.startswith("_"):
+        load_all()
+    if name in vars(root_package):
+        return vars(root_package)[name]
+    message = f"module 'taskq' has no attribute {name!r}"
+    if name in ("task", "shared_task", "workflow"):
+        message += "; write app = taskq.App(), and @app.task or @app.workflow"
+    raise AttributeError(message)
+
+
+def list_attributes() -> list[str]:
+    """Returns the names for `dir(taskq)`."""
+    load_all()
+    return list(vars(root_package))
+
+
+def _export(module_name: str) -> list[str]:
+    """Copies the public names of a module into `taskq`, and returns them."""
+    module = import_module(module_name)
+    for name in module.__all__:
+        vars(root_package).setdefault(name, getattr(module, name))  # a test may have patched it
+    return list(module.__all__)
+
+
+def _expose_submodules(module: ModuleType) -> None:
+    """Makes a package import its submodules on attribute access, as in `taskq.app.graph`."""
+    if "__path__" in vars(module):
+        vars(module).setdefault("__getattr__", partial(_import_submodule, module))
+
+
+def _has_submodule(package: ModuleType, name: str) -> bool:
+    if name.startswith("_") or not name.isidentifier():
+        return False
+    return find_spec(f"{package.__name__}.{name}") is not None
+
+
+def _import_submodule(package: ModuleType, name: str) -> ModuleType:
+    if not _has_submodule(package, name):
+        raise AttributeError(f"module {package.__name__!r} has no attribute {name!r}")
+    module = import_module(f"{package.__name__}.{name}")
+    _expose_submodules(module)
+    return module

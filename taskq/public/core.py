@@ -1,0 +1,217 @@
+"""The public names for declaring and submitting tasks. `import taskq` loads this module."""
+
+import sys
+
+import taskq.messages  # first, because other modules make tables from the whole registry
+import taskq.workflows.runs.host  # noqa: F401 - keeps `time.monotonic` before a test can patch it
+from taskq.app.application import App
+from taskq.app.handle import AsyncHandle, Handle
+from taskq.app.task import PendingSubmit, Submission, Task
+from taskq.client.asynchronous import AsyncClient
+from taskq.client.blocking import Client, WorkerSession
+from taskq.client.features.actions import ActionResult, Actions, AsyncActions
+from taskq.client.features.flow import (
+    AsyncBlocks,
+    AsyncLanes,
+    AsyncLimits,
+    Blocks,
+    BlockStatus,
+    Lanes,
+    LaneStatus,
+    Limits,
+    LimitStatus,
+)
+from taskq.client.features.maps import AsyncMap, AsyncMaps, Map, Maps
+from taskq.client.features.schedules import (
+    AsyncSchedule,
+    AsyncSchedules,
+    Schedule,
+    ScheduledRun,
+    Schedules,
+    ScheduleStatus,
+)
+from taskq.client.features.search import FoundTask, TaskCount, TaskNames, TaskNameStatus
+from taskq.client.features.steps import AsyncSteps, Steps, StepStatus, TaskSteps
+from taskq.client.handle import AsyncTaskHandle, TaskHandle
+from taskq.client.output import (
+    Again,
+    AsyncOutputStream,
+    Gap,
+    LogLine,
+    OutputStream,
+    Piece,
+    Progress,
+    TaskLog,
+)
+from taskq.client.pipeline import FailedSubmit, Pipeline, PipelineFailed
+from taskq.client.submission import TaskSpec
+from taskq.client.views import (
+    CancelStatus,
+    Failure,
+    Failures,
+    QueueStatus,
+    RunningTask,
+    TaskAttempt,
+    TaskStatus,
+    WaitReason,
+    WorkerStatus,
+    set_state,
+)
+from taskq.client.worker_session import AsyncWorkerSession, CancelNotice
+from taskq.errors import (
+    ConnectionFailed,
+    ErrorCode,
+    InvalidRequest,
+    NotAnswered,
+    NotFound,
+    OutcomeUnknown,
+    PermissionDenied,
+    ProtocolError,
+    QueueFull,
+    RequestRefused,
+    StaleToken,
+    TaskCancelled,
+    TaskError,
+    TaskExpired,
+    TaskFailed,
+    TaskqError,
+    Unavailable,
+)
+from taskq.functions.context import TaskContext, current_task
+from taskq.functions.encryption import DecryptionError, Encrypted
+from taskq.functions.function import raw
+from taskq.functions.interruption import RunStopped, SoftTimeout
+from taskq.functions.rules import NoRetry, Pause, Retry
+from taskq.functions.target import WorkerError
+from taskq.messages.maps import MapView, Pair
+from taskq.results import ClaimedTask, HeartbeatReply, Stats, TaskState
+
+__all__ = [
+    "ActionResult",
+    "Actions",
+    "Again",
+    "App",
+    "AsyncActions",
+    "AsyncBlocks",
+    "AsyncClient",
+    "AsyncHandle",
+    "AsyncLanes",
+    "AsyncLimits",
+    "AsyncMap",
+    "AsyncMaps",
+    "AsyncOutputStream",
+    "AsyncSchedule",
+    "AsyncSchedules",
+    "AsyncSteps",
+    "AsyncTaskHandle",
+    "AsyncWorkerSession",
+    "BlockStatus",
+    "Blocks",
+    "CancelNotice",
+    "CancelStatus",
+    "ClaimedTask",
+    "Client",
+    "ConnectionFailed",
+    "DecryptionError",
+    "Encrypted",
+    "ErrorCode",
+    "FailedSubmit",
+    "Failure",
+    "Failures",
+    "FoundTask",
+    "Gap",
+    "Handle",
+    "HeartbeatReply",
+    "InvalidRequest",
+    "LaneStatus",
+    "Lanes",
+    "LimitStatus",
+    "Limits",
+    "LogLine",
+    "Map",
+    "MapView",
+    "Maps",
+    "NoRetry",
+    "NotAnswered",
+    "NotFound",
+    "OutcomeUnknown",
+    "OutputStream",
+    "Pair",
+    "Pause",
+    "PendingSubmit",
+    "PermissionDenied",
+    "Piece",
+    "Pipeline",
+    "PipelineFailed",
+    "Progress",
+    "ProtocolError",
+    "QueueFull",
+    "QueueStatus",
+    "RequestRefused",
+    "Retry",
+    "RunStopped",
+    "RunningTask",
+    "Schedule",
+    "ScheduleStatus",
+    "ScheduledRun",
+    "Schedules",
+    "SoftTimeout",
+    "StaleToken",
+    "Stats",
+    "StepStatus",
+    "Steps",
+    "Submission",
+    "Task",
+    "TaskAttempt",
+    "TaskCancelled",
+    "TaskContext",
+    "TaskCount",
+    "TaskError",
+    "TaskExpired",
+    "TaskFailed",
+    "TaskHandle",
+    "TaskLog",
+    "TaskNameStatus",
+    "TaskNames",
+    "TaskSpec",
+    "TaskState",
+    "TaskStatus",
+    "TaskSteps",
+    "TaskqError",
+    "Unavailable",
+    "WaitReason",
+    "WorkerError",
+    "WorkerSession",
+    "WorkerStatus",
+    "current_task",
+    "raw",
+]
+
+# A pickle, for example in a web app's cache, names the module of each class. These keep the module
+# names of 0.3.0, so that each version loads the pickles of the other.
+_FORMER_MODULES: dict[str, list[object]] = {
+    "taskq.client.features.blocks": [AsyncBlocks, Blocks, BlockStatus],
+    "taskq.client.features.lanes": [AsyncLanes, Lanes, LaneStatus],
+    "taskq.client.features.limits": [AsyncLimits, Limits, LimitStatus],
+    "taskq.client.features.schedule_status": [ScheduledRun, ScheduleStatus],
+    "taskq.client.operations.actions": [ActionResult, Actions, AsyncActions],
+    "taskq.client.operations.search": [FoundTask, TaskCount],
+    "taskq.client.operations.task_names": [TaskNames, TaskNameStatus],
+    "taskq.client.output.items": [Again, Gap, LogLine, Piece, Progress, TaskLog],
+    "taskq.client.output.stream": [AsyncOutputStream, OutputStream],
+    "taskq.client.pipeline.block": [Pipeline, PipelineFailed],
+    "taskq.client.pipeline.sender": [FailedSubmit],
+    "taskq.client.waiting": [Failure, Failures, WaitReason],
+}
+for _former, _moved in _FORMER_MODULES.items():
+    sys.modules[_former] = sys.modules[_moved[0].__module__]
+    sys.modules.setdefault(_former.rpartition(".")[0], sys.modules[_former])  # its package
+    for _class in _moved:
+        _class.__module__ = _former
+
+
+for _class in (
+    *(Failure, QueueStatus, StepStatus, TaskAttempt),
+    *(TaskStatus, TaskSteps, WaitReason, WorkerStatus),
+):
+    _class.__setstate__ = set_state  # type: ignore[union-attr]

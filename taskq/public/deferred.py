@@ -1,0 +1,63 @@
+"""The public names of workers and workflows, which are loaded at their first use.
+
+This module also imports everything that `App` and `Task` import late. A worker therefore has all of
+it before it forks or runs a task.
+"""
+
+from taskq.app import child_submit, graph_run, publishing, workflow  # noqa: F401
+from taskq.app.events import server_sent_events
+from taskq.app.graph import Graph, Part, chain, group
+from taskq.app.signals import Signal, each
+from taskq.app.values import Value
+from taskq.client.leases.heartbeats import WorkerLost
+from taskq.worker.worker import Worker
+from taskq.workflows.children import first, first_async, gather, gather_async
+from taskq.workflows.compensation import commit, rollback, undo
+from taskq.workflows.runs.errors import CancelRequested, StepFailed, Suspended
+from taskq.workflows.steps import (
+    now,
+    patched,
+    restart,
+    shield,
+    sleep,
+    sleep_async,
+    step,
+    step_async,
+    uuid,
+)
+
+__all__ = [
+    "CancelRequested",
+    "Graph",
+    "Part",
+    "Signal",
+    "StepFailed",
+    "Suspended",
+    "Value",
+    "Worker",
+    "WorkerLost",
+    "chain",
+    "commit",
+    "each",
+    "first",
+    "first_async",
+    "gather",
+    "gather_async",
+    "group",
+    "now",
+    "patched",
+    "restart",
+    "rollback",
+    "server_sent_events",
+    "shield",
+    "sleep",
+    "sleep_async",
+    "step",
+    "step_async",
+    "undo",
+    "uuid",
+]
+
+# Pickles name the module that these functions had in 0.3.0. `taskq/__init__.py` provides it.
+chain.__module__ = "taskq.workflows.graphs.building"
+group.__module__ = "taskq.workflows.graphs.building"
