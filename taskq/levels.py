@@ -165,6 +165,8 @@ READY_TIMES = 4
 # Workers publish their functions.
 CATALOGUE = 4
 
+# A node stores large log entries in files. This changes its disk format, and no entry's effect.
+ENTRY_FILES = 5
 # Schedules and functions are those of the latest release that has running workers.
 RUNNING_CODE = 5
 # Notes about the turns of an async workflow don't count among the steps that a task may have.

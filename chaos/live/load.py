@@ -34,7 +34,12 @@ LARGE_SIZE = 3 * MIB
 
 
 def payload_of(task_id: bytes) -> bytes:
-    """A payload that belongs to this id and no other, 32 to 1,280 bytes."""
+    """Returns a payload that belongs to this id and no other.
+
+    Most have 32 to 1,280 bytes. One in 256 has 64 KiB, so that the log uses its entry files.
+    """
+    if task_id[-1] == 0:
+        return task_id.hex().encode() * 2_048
     return task_id.hex().encode() * (1 + task_id[-1] % 40)
 
 

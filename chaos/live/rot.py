@@ -150,7 +150,7 @@ def _database(part: str) -> tuple[Place, ...]:
     )
 
 
-LOG_PLACES = _database("log")
+LOG_PLACES = (*_database("log"), Place("log: an entry file", "log/*.entries", _anywhere))
 STATE_PLACES = _database("state")
 WITNESS = Place("a slot of the witness", "witness", _slot)
 # What a snapshot, a backup or a scan could take for the end of the data.

@@ -32,6 +32,8 @@ from taskq.primitives.pairs import unpack_pairs
 LOG, STATE = "log", "state"
 # A snapshot that is being received, and one that will be the state from the next opening on.
 INCOMING, RECEIVED = "state.incoming", "state.received"
+# Far below the real size, so that every simulated log has entries both in files and in LevelDB.
+LARGE_COMMAND_SIZE = 300
 
 
 class SimDirectory:
@@ -123,7 +125,7 @@ class SimDirectory:
             files, self.path / name, self._before_write(), self._disk.spoils
         )
         handle.fence = self._fence
-        return SimDatabase(handle, self.path / name, files)
+        return SimDatabase(handle, self.path / name, files, self._before_write())
 
     def _view(self, name: str) -> SimDatabase:
         """The database as an opening would find it, for checks; nothing is changed."""
@@ -187,6 +189,7 @@ class SimDirectory:
         assert disk.witness is not None
         witness = SimWitness(disk.witness, head.log_id, disk, self._fence)
         log = LogStore(database, witness, number, head, opened, self)
+        log.large_command_size = LARGE_COMMAND_SIZE
         if not self.identity.log_created:
             self.update_identity(self.identity.with_log())
         return log

@@ -191,7 +191,16 @@ class Disk:
             block = keys[place : place + BLOCK_COUNT]
             files.rotten.update(block)
             return f"{name}: {len(block)} keys of a table rotten"
+        if how == "middle" and any(files.side_files.values()) and self._chance.random() < 0.5:
+            return self._damage_side_file(name, files)
         return self._damage_write_ahead(name, files.records(), how, files)
+
+    def _damage_side_file(self, name: str, files: Files) -> str:
+        number = self._chance.choice([number for number, data in files.side_files.items() if data])
+        content = files.side_files[number]
+        offset = self._chance.randrange(len(content))
+        content[offset] ^= 1
+        return f"{name}: byte {offset} of entry file {number}"
 
     def _damage_witness(self, how: str) -> str:
         if self.witness is None:

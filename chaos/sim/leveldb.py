@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
+from chaos.sim.side_files import SimSideFiles
 from chaos.sim.sorted_map import SortedMap
 from cluster.storage.errors import DataDamaged
 from cluster.storage.leveldb.database import Database
@@ -85,6 +86,7 @@ class Files:
     def __init__(self, tables: dict[bytes, bytes] | None = None) -> None:
         self.tables = SortedMap(tables)
         self.rotten: set[bytes] = set()
+        self.side_files: dict[int, bytearray] = {}
         self.write_aheads = [WriteAhead()]
 
     @property
@@ -357,8 +359,15 @@ class SimDatabase(Database):
     # No read is slow: a run must not depend on real time.
     clock = work_clock = staticmethod(lambda: 0.0)
 
-    def __init__(self, handle: Any, directory: Path, files: Files) -> None:
+    def __init__(
+        self,
+        handle: Any,
+        directory: Path,
+        files: Files,
+        before_write: Callable[[int], None] = lambda size: None,
+    ) -> None:
         super().__init__(handle, directory)
+        self.side_files = SimSideFiles(files.side_files, before_write)
         self._files = files
 
     def merge_size(self) -> int:

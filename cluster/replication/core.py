@@ -36,6 +36,7 @@ from cluster.replication.state.applier import Applier
 from cluster.replication.state.unread_state import UnreadState
 from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state.state_store import StateStore
+from taskq import levels
 
 notes = structlog.get_logger(__name__)
 
@@ -114,6 +115,7 @@ class Core:
         state = self.state if self._applies else UnreadState(self.state)
         self.applier = Applier(state, environment.build, self._skips)
         machine = self.applier.machine
+        self.log.may_use_files = lambda: machine.level >= levels.ENTRY_FILES
         self.raft = Raft(
             node_id,
             LogJournal(self.log),

@@ -22,6 +22,7 @@ from cluster.storage.folder.files import is_missing_or_empty
 from cluster.storage.folder.held_folder import HeldDatabase
 from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.manifest import read_manifest, table_path
+from cluster.storage.leveldb.side_files import DiskSideFiles, SideFiles
 from cluster.storage.leveldb.table import check_table
 
 # The number of open tables, and ten other files. Each table costs about 30 KiB for its index and
@@ -44,6 +45,8 @@ class OrderedStore(Protocol):
 
     @property
     def directory(self) -> Path: ...
+    @property
+    def side_files(self) -> SideFiles: ...
     @property
     def failed(self) -> bool: ...
     @property
@@ -89,7 +92,7 @@ def _translate(error: Exception, directory: Path, doing: str) -> Exception:
     return StorageFailed(f"{doing} in {directory} failed: {text}")
 
 
-def _unreadable(path: Path, error: OSError) -> Exception:
+def error_of_unreadable(path: Path, error: OSError) -> Exception:
     """Our exception for a file that cannot be read. It is damage only if the disk reports an error.
     A missing permission or file handle is temporary, and no data may be given up for it."""
     if error.errno == errno.ENOENT:
@@ -118,7 +121,7 @@ def find_damage(directory: Path) -> DataDamaged | None:
     except FileNotFoundError:
         return DataDamaged(path, "the file is missing")
     except OSError as error:
-        unreadable = _unreadable(path, error)
+        unreadable = error_of_unreadable(path, error)
         if not isinstance(unreadable, DataDamaged):
             raise unreadable from error
         return unreadable
@@ -143,6 +146,7 @@ class Database:
         self._folder = folder
         self._failure: str | None = None
         self.directory = directory
+        self.side_files: SideFiles = DiskSideFiles(directory)
         self.write_count = 0  # batches since it was opened
 
     @classmethod
@@ -337,7 +341,7 @@ class Database:
                 check_table(path)
             except OSError as error:
                 if number in read_manifest(self.directory).tables:
-                    raise _unreadable(path, error) from error
+                    raise error_of_unreadable(path, error) from error
             yield path
 
     def close(self) -> None:
@@ -349,6 +353,8 @@ class Database:
         folder, self._folder = self._folder, None
         used = set() if folder is None else _tables_of(self._handle)
         self._handle.close()
+        with suppress(OSError):  # every write to it was synced or reported
+            self.side_files.close()
         if folder is None:
             return
         with suppress(StorageError, OSError):

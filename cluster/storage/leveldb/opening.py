@@ -29,6 +29,7 @@ from cluster.storage.folder.files import (
 )
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.manifest import Manifest, live_logs, read_manifest, table_path
+from cluster.storage.leveldb.side_files import side_file_paths
 from cluster.storage.leveldb.wal import Scan, scan
 
 
@@ -97,16 +98,16 @@ def _later_batches(broken: Scan) -> DataDamaged:
 def copy_folder(condition: Condition, target: Path) -> None:
     """Make a copy of the examined folder at `target`, without torn ends. `target` must be missing.
 
-    Tables are hard links if the file system supports them. Raises OSError.
+    Tables and side files are hard links if the file system supports them. Raises OSError.
     """
     target.mkdir()
     source = condition.directory
-    for number in condition.manifest.tables:
-        table = table_path(source, number)
+    tables = [table_path(source, number) for number in condition.manifest.tables]
+    for path in [*tables, *side_file_paths(source)]:
         try:
-            os.link(table, target / table.name)
+            os.link(path, target / path.name)
         except OSError:
-            shutil.copyfile(table, target / table.name)
+            shutil.copyfile(path, target / path.name)
     shutil.copyfile(source / "CURRENT", target / "CURRENT")
     for path in [condition.manifest.path, *(found.path for found in condition.logs)]:
         content = path.read_bytes()

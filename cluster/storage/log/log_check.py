@@ -10,8 +10,9 @@ import struct
 from cluster.storage.errors import DataDamaged
 from cluster.storage.folder.recovery import Recovery
 from cluster.storage.folder.witness import Attestation
-from cluster.storage.leveldb.batches import check_batches, check_format, newest_batch
+from cluster.storage.leveldb.batches import check_batches, newest_batch
 from cluster.storage.leveldb.database import OrderedStore
+from cluster.storage.log.entry_files import read_command
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
     Head,
@@ -54,7 +55,7 @@ def check_entries(database: OrderedStore, head: Head, recovery: Recovery) -> int
     expected, term = head.first, 0
     recovery.begin("examining the log", head.last - head.first + 1 if head.last else 0)
     for key, record in database.iterate(entry_key(head.first), ENTRY_STOP, fill_cache=False):
-        check_format(database, record)
+        read_command(database, record)
         index = entry_index(key)
         if index != expected or index > head.last:
             raise DataDamaged(

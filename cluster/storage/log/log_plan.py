@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster.storage.log.log_records import Head, LogBatch, encode_entry, entry_key
+from cluster.storage.log.log_records import Entry, Head, LogBatch, encode_entry, entry_key
 
 # A checkpoint may drop hundreds of thousands of entries. Each batch deletes only a few of them, so
 # that no write takes long. That is still more than the one or two entries that each batch adds.
@@ -18,8 +18,8 @@ DELETIONS_PER_DROP = 1_024
 
 
 class Plan:
-    """The keys to write, without the batch record. `size`: bytes of the commands. `last_term`: the
-    term of the last entry after the write."""
+    """The keys to write, without the batch record. `size`: bytes of the commands in `puts`.
+    `last_term`: the term of the last entry after the write."""
 
     def __init__(self, head: Head, last_term: int) -> None:
         self.head = head
@@ -27,14 +27,22 @@ class Plan:
         self.size = 0
         self.puts: list[tuple[bytes, bytes]] = []
         self.deletes: list[bytes] = []
+        # Entries that are not in `puts`, because their commands belong in a file.
+        self.large_entries: list[Entry] = []
 
 
 def plan_batch(
-    head: Head, last_term: int, batch: LogBatch, floor: int, term_at: Callable[[int], int]
+    head: Head,
+    last_term: int,
+    batch: LogBatch,
+    floor: int,
+    term_at: Callable[[int], int],
+    large_size: int | None = None,
 ) -> Plan:
     """The plan for `batch` on a log with `head`, whose last entry has `last_term`.
 
     `floor` goes into the new head; `term_at(index)` reads the term of an entry from the disk.
+    Commands of at least `large_size` bytes go into `large_entries`.
     Raises ValueError for a batch that breaks the order of the log.
     """
     plan = Plan(head, last_term)
@@ -64,8 +72,11 @@ def plan_batch(
         if not last:
             first = lowest = index
         last, plan.last_term = index, term
-        plan.puts.append((entry_key(index), encode_entry(term, command)))
-        plan.size += len(command)
+        if large_size is not None and len(command) >= large_size:
+            plan.large_entries.append((index, term, command))
+        else:
+            plan.puts.append((entry_key(index), encode_entry(term, command)))
+            plan.size += len(command)
     if batch.drop_below is not None:
         if batch.drop_below > last:
             raise ValueError(f"dropping below {batch.drop_below} would empty the log")

@@ -5,7 +5,8 @@
                            (8 each), then JSON [vote, flags]
 
 Numbers are big-endian, so that keys sort by index. The head in the newest batch record describes
-the log. Older heads only prove that their batch was written.
+the log. Older heads only prove that their batch was written. `entry_files.py` has the records of
+large entries.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ Entry = tuple[int, int, bytes]  # index, term, command
 ENTRY_STOP = b"f"
 _ENTRY_KEY = struct.Struct(">cQ")
 _ENTRY_HEAD = struct.Struct(">BQ")
+ENTRY_HEAD_SIZE = _ENTRY_HEAD.size
 _HEAD = struct.Struct(">BQQQQQQQ")
 
 
@@ -48,7 +50,7 @@ def entry_term(record: bytes) -> int:
 
 def entry_command(record: bytes) -> bytes:
     """The command in an entry's record."""
-    return record[_ENTRY_HEAD.size :]
+    return record[ENTRY_HEAD_SIZE:]
 
 
 @dataclass(slots=True)

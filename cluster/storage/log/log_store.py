@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import enum
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Protocol
@@ -30,17 +31,18 @@ from cluster.storage.leveldb.batches import FENCE, Batches, batch_key
 from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
+from cluster.storage.log.entry_files import LARGE_COMMAND_SIZE, EntryFiles, read_command
 from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
 from cluster.storage.log.log_check import check_log, check_witness, read_head
-from cluster.storage.log.log_plan import plan_batch
+from cluster.storage.log.log_plan import Plan, plan_batch
 from cluster.storage.log.log_records import (
+    ENTRY_HEAD_SIZE,
     ENTRY_STOP,
     Entry,
     Head,
     LogBatch,
     encode_head,
     encode_tail,
-    entry_command,
     entry_index,
     entry_key,
     entry_term,
@@ -85,6 +87,7 @@ class LogStore:
     write. The indices are 0 if the log is empty.
     `opened`: how the log was found.
     `note`: None if the caller keeps no note of the members.
+    `may_use_files()`: whether large commands may go into files, which older versions cannot read.
     """
 
     def __init__(
@@ -101,6 +104,12 @@ class LogStore:
         self._batches = Batches(number, head.floor)
         self._tail = encode_tail(head.vote, head.flags)
         self._last_term = self._term_on_disk(head.last)
+        try:
+            self._files = EntryFiles(database)
+        except OSError as error:
+            raise StorageFailed(f"opening {database.directory} failed: {error}") from error
+        self.may_use_files: Callable[[], bool] = lambda: False
+        self.large_command_size = LARGE_COMMAND_SIZE
         self.compactor = Compactor(database)
         self.opened = opened
         self.note = note
@@ -217,7 +226,8 @@ class LogStore:
         """
         drops = self._batches.next_drops()
         floor = self._head.floor + len(drops)
-        plan = plan_batch(self._head, self._last_term, batch, floor, self._term_on_disk)
+        large_size = self.large_command_size if self.may_use_files() else None
+        plan = plan_batch(self._head, self._last_term, batch, floor, self._term_on_disk, large_size)
         head = plan.head
         if head.vote != self._head.vote or head.flags != self._head.flags:
             self._tail = encode_tail(head.vote, head.flags)
@@ -228,6 +238,9 @@ class LogStore:
         if batch.rebase is not None or batch.truncate_from is not None:
             # Readers in other threads must not read entries that are about to be deleted.
             self.last_index = min(self.last_index, (batch.truncate_from or 1) - 1)
+        if plan.large_entries and not self.failed:
+            self._write_large_entries(plan, number)
+        unused_files = self._files.drop_unused(plan)
         self._db.write(plan.puts, drops + plan.deletes)
         try:
             self._witness.write(number)
@@ -237,6 +250,19 @@ class LogStore:
         self._batches.written(len(drops), plan.size + RECORD_OVERHEAD * len(plan.puts))
         self._last_term = plan.last_term
         self._adopt(head)
+        if unused_files:
+            with suppress(OSError):  # the next opening deletes them
+                self._files.remove(unused_files)
+
+    def _write_large_entries(self, plan: Plan, batch_number: int) -> None:
+        """Syncs the plan's large commands. After a failure, the log accepts no more writes (L2)."""
+        try:
+            self._files.append(plan, batch_number)
+        except BaseException as error:
+            self._db.fail(f"an entry file could not be written: {error}")
+            if isinstance(error, OSError):
+                raise StorageFailed(f"writing to {self._db.directory} failed: {error}") from error
+            raise
 
     def read(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
         """At most `count` entries from index `first` on; fewer at the end of the log.
@@ -258,10 +284,16 @@ class LogStore:
             index = entry_index(key)
             if index != expected:
                 break
-            size += len(record)
+            try:
+                command = read_command(self._db, record)
+            except DataDamaged:
+                if index < self.first_index:
+                    break  # another thread has dropped the entry, and deleted its file
+                raise
+            size += ENTRY_HEAD_SIZE + len(command)
             if size_max is not None and size > size_max and entries:
                 return entries
-            entries.append((index, entry_term(record), entry_command(record)))
+            entries.append((index, entry_term(record), command))
             expected += 1
         if expected < min(stop, self.last_index + 1):
             if expected < self.first_index:
@@ -284,12 +316,13 @@ class LogStore:
         return self._head.lowest
 
     def size(self) -> int:
-        """Bytes of entries in table files, without those that are only in memory."""
-        return self._db.approximate_size(entry_key(0), ENTRY_STOP)
+        """Bytes of entries in tables and entry files, without those that are only in memory."""
+        return self._db.approximate_size(entry_key(0), ENTRY_STOP) + self._files.size()
 
     def scrub(self) -> Iterator[Path]:
-        """Check every table file, one per step. Raises DataDamaged."""
-        return self._db.scrub()
+        """Check every table and entry file, one per step. Raises DataDamaged."""
+        yield from self._db.scrub()
+        yield from self._files.scrub()
 
     def close(self) -> None:
         """Sync the witness and close the log. A second call does nothing."""

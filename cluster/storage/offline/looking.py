@@ -15,12 +15,12 @@ from cluster.storage.folder.swap import received_name
 from cluster.storage.folder.witness import read_witness
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.opening import Condition, check_folder
+from cluster.storage.log.entry_files import read_command
 from cluster.storage.log.log_check import check_log, check_witness
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
     Entry,
     Head,
-    entry_command,
     entry_index,
     entry_key,
     entry_term,
@@ -101,7 +101,7 @@ def _look_at_log(path: Path, on_entry: Callable[[Entry], None], found: Look) -> 
         found.last_term = entry_term(record)
         start = entry_key(max(head.first, found.index + 1))
         for key, value in database.iterate(start, ENTRY_STOP):
-            on_entry((entry_index(key), entry_term(value), entry_command(value)))
+            on_entry((entry_index(key), entry_term(value), read_command(database, value)))
 
     try:
         check_folder(path / "log", verify)

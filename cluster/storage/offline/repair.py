@@ -20,14 +20,17 @@ from cluster.storage.folder.unfinished import refuse_unfinished
 from cluster.storage.leveldb.batches import FENCE, batch_key
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.opening import copy_folder, create_whole
+from cluster.storage.log.entry_files import read_command
 from cluster.storage.log.log_check import check_log
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
     Head,
+    encode_entry,
     encode_head,
     encode_tail,
     entry_index,
     entry_key,
+    entry_term,
 )
 from cluster.storage.offline.examination import (
     Examination,
@@ -142,16 +145,18 @@ def _build_log(directory: Path, log: LogReport) -> None:
 
 
 def _copy_entries(source: Database, target: Database, first: int, last: int) -> int:
-    """Copy entries `first` to `last`, and return the last one's term."""
+    """Copy entries `first` to `last`, and return the last one's term. Commands from entry files
+    are copied into the database, too."""
     term = 0
     chunk: list[tuple[bytes, bytes]] = []
     size = 0
     for key, record in source.iterate(entry_key(first), ENTRY_STOP):
         if entry_index(key) > last:
             break
-        term = int.from_bytes(record[1:9], "big")
-        chunk.append((key, record))
-        size += len(record)
+        term = entry_term(record)
+        command = read_command(source, record)
+        chunk.append((key, encode_entry(term, command)))
+        size += len(command)
         if size >= CHUNK_SIZE:
             target.write(chunk)
             chunk, size = [], 0

@@ -20,7 +20,9 @@ from cluster.storage.leveldb.batches import PREFIX, STOP, batch_number, check_fo
 from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.manifest import live_logs, read_manifest, table_path
+from cluster.storage.leveldb.side_files import side_file_paths
 from cluster.storage.leveldb.wal import frame_records, readable_records
+from cluster.storage.log.entry_files import read_command
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
     Head,
@@ -49,7 +51,7 @@ def salvaged_copy(directory: Path) -> Iterator[Database]:
     discard_unfinished(copy)
     try:
         copy.mkdir()
-        for path in _files_to_copy(directory):
+        for path in [*_files_to_copy(directory), *side_file_paths(directory)]:
             target = copy / path.name
             if path.suffix == ".log":
                 # LevelDB's repair ignores the checksums of these files, and would keep a flipped
@@ -93,7 +95,10 @@ def readable_runs(database: Database, first: int) -> list[tuple[int, int]]:
     runs: list[tuple[int, int]] = []
     term = 0
     for key, record in database.iterate(entry_key(first), ENTRY_STOP):
-        check_format(database, record)
+        try:
+            read_command(database, record)
+        except DataDamaged:
+            continue
         index, following = entry_index(key), entry_term(record)
         if following < term:
             break

@@ -141,21 +141,23 @@ def test_a_newer_record_is_refused_before_anything_changes(
     log = LogStore.open(root / "log", root / "witness")
     import cluster.storage.log.log_records as records
 
+    # The format after `FORMAT` is in use for the entries that are stored in files.
+    newer = FORMAT + 1 if record == "head" else FORMAT + 2
     with monkeypatch.context() as patch:
         if record == "head":
-            patch.setattr(records, "FORMAT", FORMAT + 1)
+            patch.setattr(records, "FORMAT", newer)
         else:
             encode = records.encode_entry
             patch.setattr(
                 "cluster.storage.log.log_plan.encode_entry",
-                lambda term, command: bytes((FORMAT + 1,)) + encode(term, command)[1:],
+                lambda term, command: bytes((newer,)) + encode(term, command)[1:],
             )
         damage.write_entries(log, 21, 21)
     log.close()
     before = content(root)
     with (
         DataDirectory.open(root, "n1") as directory,
-        pytest.raises(NewerFormat, match=f"data/log has storage format {FORMAT + 1}"),
+        pytest.raises(NewerFormat, match=f"data/log has storage format {newer}"),
     ):
         directory.open_stores()
     assert content(root) == before

@@ -34,6 +34,7 @@ def folder(tmp_path: Path, table: bytes) -> Path:
             (tmp_path / part / name).write_bytes(frame_records(RECORDS))
         (tmp_path / part / "000005.ldb").write_bytes(table)
         (tmp_path / part / "CURRENT").write_bytes(b"MANIFEST-000003\n")
+    (tmp_path / "log" / "000002.entries").write_bytes(RECORDS[1])
     slot = b"s" * SLOT_SIZE
     (tmp_path / "witness").write_bytes(slot.ljust(SLOT_SPACING, b"\0") + slot)
     (tmp_path / "node.json").write_bytes(b"{}")

@@ -1,0 +1,185 @@
+"""Stores the commands of large log entries in append-only files.
+
+LevelDB writes every value several times: to its write-ahead file, to a table, and again whenever it
+merges tables. For a large entry, it therefore stores only the command's location and checksum.
+
+LevelDB alone decides what belongs to the log. A command is synced before the batch that refers to
+it, and a file is deleted after the batch that drops it. So a crash can leave only bytes to which no
+record refers.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.storage.errors import DataDamaged, FolderGone, StorageFailed
+from cluster.storage.leveldb.batches import check_format
+from cluster.storage.leveldb.database import OrderedStore, error_of_unreadable
+from cluster.storage.leveldb.side_files import side_file_path
+from cluster.storage.log.log_plan import Plan
+from cluster.storage.log.log_records import entry_command, entry_key
+from taskq.limits import KIB, MIB
+
+# For smaller commands, the second sync would cost more than the file saves.
+LARGE_COMMAND_SIZE = 64 * KIB
+# A file of this size gets no more commands. Disk space is released one file at a time.
+FULL_FILE_SIZE = 4 * MIB
+
+# The format byte of the records in this module. Versions before 0.5.0 refuse it.
+_FORMAT = 3
+_LOCATION = struct.Struct(">BQQQQI")  # the format, and a `_Location`
+_FILE = struct.Struct(">BQQ")  # the format, and a `_File`
+_FILE_KEY = struct.Struct(">cQ")  # the prefix, and the file's number
+_FILE_PREFIX = b"a"
+_FILE_STOP = b"b"
+
+
+class _Location(NamedTuple):
+    """The record of an entry whose command is in a file."""
+
+    term: int  # comes first, as in every entry's record
+    file_number: int
+    offset: int
+    size: int
+    checksum: int  # the CRC-32 of the command
+
+
+class _File(NamedTuple):
+    """The record of a file that belongs to the log."""
+
+    last_index: int  # no entry with a higher index refers to this file
+    size: int
+
+
+def read_command(database: OrderedStore, record: bytes) -> bytes:
+    """Returns the command of an entry's record, from its file if necessary.
+
+    Raises DataDamaged, NewerFormat, OlderFormat and StorageFailed.
+    """
+    if not record or record[0] != _FORMAT:
+        check_format(database, record)
+        return entry_command(record)
+    if len(record) != _LOCATION.size:
+        raise DataDamaged(database.directory, "the location of an entry is malformed")
+    location = _Location(*_LOCATION.unpack(record)[1:])
+    path = side_file_path(database.directory, location.file_number)
+    try:
+        command = database.side_files.read(location.file_number, location.offset, location.size)
+    except FileNotFoundError as error:
+        if not database.directory.exists():
+            raise FolderGone(database.directory, f"reading {path.name} failed") from error
+        raise DataDamaged(database.directory, f"the file {path.name} is missing") from error
+    except OSError as error:
+        raise error_of_unreadable(path, error) from error
+    if len(command) < location.size:
+        raise DataDamaged(path, "the file ends within an entry", offset=location.offset)
+    if zlib.crc32(command) != location.checksum:
+        raise DataDamaged(path, "an entry does not match its checksum", offset=location.offset)
+    return command
+
+
+class EntryFiles:
+    """Writes and deletes the entry files of an open log.
+
+    Creating it deletes the files that a crash has left behind. Raises OSError.
+    """
+
+    def __init__(self, database: OrderedStore) -> None:
+        self._database = database
+        self._disk = database.side_files
+        # The files of the log by number, oldest first.
+        self._files: dict[int, _File] = {}
+        # The file that gets the next command. A log that is opened again starts a new file, because
+        # the previous one may end with a torn write.
+        self._current_number: int | None = None
+        for key, record in database.iterate(_FILE_PREFIX, _FILE_STOP):
+            _, number = _FILE_KEY.unpack(key)
+            self._files[number] = _File(*_FILE.unpack(record)[1:])
+        self.remove(sorted(self._disk.numbers() - self._files.keys()))
+
+    def size(self) -> int:
+        """Returns the total size of the files."""
+        return sum(file.size for file in list(self._files.values()))
+
+    def append(self, plan: Plan, batch_number: int) -> None:
+        """Syncs the plan's large commands to a file, and adds their records to the plan.
+
+        A new file is named after the batch. Raises OSError and StorageFailed.
+        """
+        number = self._current_number
+        if number is None or self._files[number].size >= FULL_FILE_SIZE:
+            number = batch_number
+            self._disk.create(number)
+            self._current_number = number
+            offset = 0
+        else:
+            offset = self._files[number].size
+        for index, term, command in plan.large_entries:
+            location = _Location(term, number, offset, len(command), zlib.crc32(command))
+            plan.puts.append((entry_key(index), _LOCATION.pack(_FORMAT, *location)))
+            offset += len(command)
+            self._files[number] = _File(last_index=index, size=offset)
+        plan.puts.append((_file_key(number), _FILE.pack(_FORMAT, *self._files[number])))
+        self._disk.append([command for _, _, command in plan.large_entries])
+        self._check_none_deleted()
+
+    def _check_none_deleted(self) -> None:
+        """Raises StorageFailed if a file is missing. Writes to a deleted file would succeed."""
+        missing = self._files.keys() - self._disk.numbers()
+        if missing:
+            path = side_file_path(self._database.directory, min(missing))
+            raise StorageFailed(f"{path} was deleted while it was in use")
+
+    def drop_unused(self, plan: Plan) -> list[int]:
+        """Makes the plan drop the oldest files, as far as all their entries are deleted.
+
+        Returns their numbers. Pass those to `remove` once the plan is written.
+        """
+        unused = []
+        for number, file in self._files.items():
+            if file.last_index >= plan.head.lowest:
+                break
+            unused.append(number)
+        for number in unused:
+            del self._files[number]
+            plan.deletes.append(_file_key(number))
+            if number == self._current_number:
+                self._current_number = None
+        return unused
+
+    def remove(self, numbers: list[int]) -> None:
+        """Deletes files that no longer belong to the log. Raises OSError."""
+        if self._current_number is None:
+            self._disk.close()  # an open file would keep its disk space
+        for number in numbers:
+            self._disk.remove(number)
+
+    def scrub(self) -> Iterator[Path]:
+        """Verifies all commands in files, one file per step. Raises like `read_command`."""
+        start = 0
+        for number, file in list(self._files.items()):
+            stop = file.last_index + 1
+            self._verify(start, stop)
+            start = max(start, stop)
+            yield side_file_path(self._database.directory, number)
+
+    def _verify(self, start: int, stop: int) -> None:
+        """Reads a range of entries. Those that are deleted meanwhile do not count as damaged."""
+        database = self._database
+        records = database.iterate(entry_key(start), entry_key(stop), fill_cache=False)
+        with closing(records):
+            for key, record in records:
+                try:
+                    read_command(database, record)
+                except DataDamaged:
+                    if database.get(key) == record:
+                        raise
+
+
+def _file_key(number: int) -> bytes:
+    return _FILE_KEY.pack(_FILE_PREFIX, number)
