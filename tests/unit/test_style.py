@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 
-FUNCTION_LINES_MAX = 70
+FUNCTION_LINES_MAX = 70  # without the docstring
 # Names under which anything can be put.
 VAGUE = {"util", "utils", "helper", "helpers", "common", "base", "manager", "managers", "misc"}
 # They run code, or crash, when fed with bytes from outside.
@@ -30,6 +30,9 @@ def _sizes(nodes: list[ast.AST]) -> Iterator[str]:
     for node in nodes:
         if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
+            if ast.get_docstring(node) is not None:
+                docstring = node.body[0]
+                length -= docstring.end_lineno - docstring.lineno + 1
             if length > FUNCTION_LINES_MAX:
                 yield (
                     f"{node.lineno}: {node.name} has {length} lines; at most {FUNCTION_LINES_MAX}"
