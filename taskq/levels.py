@@ -197,6 +197,8 @@ LARGE_BUDGETS = 5
 LARGE_DEFAULTS = 5
 # A claim ends with its first large task, so one answer never keeps the leader for long.
 LARGE_TASK_ENDS_CLAIM = 5
+# The run of a busy workflow may wait briefly for its next signal, without being suspended.
+RUNS_LINGER = 5
 
 
 class Build(NamedTuple):

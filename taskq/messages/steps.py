@@ -11,10 +11,12 @@ from typing import Annotated, Any, Final, NamedTuple
 
 from taskq import limits
 from taskq.commands import Error, ListLimit, NewPayload, RepeatId, Stale
+from taskq.commands import Wait as WaitMs
 from taskq.fields import Id, Int, JsonName, ListOf, MapOf, Maybe, Record, Text, Time
 from taskq.messages.flow import NewTask
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
+    NAME,
     STATE,
     U63,
     Count,
@@ -35,6 +37,8 @@ from taskq.results import (
     Words,
 )
 
+# Most queues in `LoadSteps.yields_to`. A longer list would need a new message.
+YIELD_QUEUE_COUNT_MAX: Final = 32
 # The feature level of everything in this module.
 LEVEL: Final = 3
 # Keys of dropped signals that a task keeps. An older one stays known for the repeat window.
@@ -344,6 +348,9 @@ class StepPage(NamedTuple):
     payload_size_max: Annotated[
         Count, "in LoadSteps, most bytes of a payload; 0: the node is older"
     ] = 0
+    may_linger: Annotated[
+        Flag, "in LoadSteps, true: the run may wait for its next signal with `wait_ms`"
+    ] = False
 
 
 class Signalled(NamedTuple):
@@ -495,6 +502,9 @@ class LoadSteps(NamedTuple):
     With `keeps_signals`, the answer in another generation may have `kept`. Then forget all steps
     except the signals after `read_to`. If these and the new ones are not `signal_count` in all,
     read again from the beginning.
+
+    After an answer with `may_linger`, a run can wait for its next signal with `wait_ms`, and keep
+    its lease. If the answer to that lacks `may_linger`, ignore it, and end the run with Wait.
     """
 
     task_id: TaskId
@@ -506,6 +516,13 @@ class LoadSteps(NamedTuple):
     keeps_signals: Annotated[
         Flag, "true: the reader still has the signals up to `after`; version 0.3.0 refuses it"
     ] = False
+    wait_ms: Annotated[WaitMs, "how long to wait for a result; version 0.4.0 refuses it"] = 0
+    known_count: Annotated[Count, "with `wait_ms`, `ended` plus `told` of the last answer"] = 0
+    yields_to: Annotated[
+        list[str],
+        ListOf(NAME, YIELD_QUEUE_COUNT_MAX),
+        "the run may not linger while a task of these queues could start",
+    ] = []
 
 
 @message(

@@ -33,6 +33,7 @@ from taskq.machine.settings import Settings
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
+from taskq.messages.steps import StepPage
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
     Claimed,
@@ -230,6 +231,8 @@ class Engine:
         reply = self.machine.ask(command)
         if type(reply) in (Explained, TaskDetails):
             return reply._replace(wall_ms=self.wall_ms)
+        if type(reply) is StepPage and reply.may_linger:  # in virtual time, it would wait for ever
+            return reply._replace(may_linger=False)
         if type(reply) is QueuePage:
             return aged(reply, self.wall_ms - self.machine.wall_ms)
         if type(command) is commands.GetStats:

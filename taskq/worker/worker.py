@@ -44,7 +44,7 @@ from taskq.functions.function import Ended
 from taskq.functions.target import NOTEBOOK_ADVICE, WorkerError, may_begin
 from taskq.limits import HEARTBEAT_TOKEN_COUNT_MAX, WORKER_NAME_SIZE_MAX
 from taskq.messages.flow import ReturnTasks
-from taskq.messages.steps import PutSteps, StepsStored
+from taskq.messages.steps import LoadSteps, PutSteps, StepsStored
 from taskq.primitives.tracebacks import hides_variables
 from taskq.results import ClaimedTask
 from taskq.worker import step_requests, supervision
@@ -62,6 +62,7 @@ from taskq.worker.executors.workload import Work
 from taskq.worker.extra_slots import ExtraSlots
 from taskq.worker.failure_hooks import FailureHooks
 from taskq.worker.health import HealthPort
+from taskq.worker.lingering_runs import LingeringRuns
 from taskq.worker.logs.lines import configure
 from taskq.worker.logs.records import OffLoop, replay
 from taskq.worker.metering import Metering
@@ -379,6 +380,7 @@ class Worker:
         self._keeper = keeper = Keeper(
             self._link, holder, self.name, self._interval_secs, self._inactivity_secs
         )
+        self._lingering = LingeringRuns(self._link, keeper.held, self._concurrency, self.queues)
         self._loop = asyncio.get_running_loop()
         try:
             keeper.claim_from(tuple(self.queues))
@@ -465,6 +467,7 @@ class Worker:
                 self._set_limit(task.token, limit_ms / 1000)
             start_by = None if is_extra else metering.deadline(task)
             self._executor.run(TaskRun(task, now, deadline_wall, start_by, is_extra))
+        self._lingering.yield_slots()
 
     def _may_keep(self, task: ClaimedTask) -> bool:
         """Whether a claimed task may stay in a worker that expects lanes or limits."""
@@ -616,6 +619,8 @@ class Worker:
 
         if type(command) is PutSteps:
             self.output.flush(command.token, send)
+        elif _lingers(command):
+            self._lingering.read(command, done)
         else:
             send()
 
@@ -623,6 +628,8 @@ class Worker:
         """See `Runs`."""
         if self._given_link is not None or self.output.may_have(command.token):
             return None
+        if _lingers(command):
+            return None  # only the loop can end that wait early
         reply = step_requests.ask_directly(self._client.channel, self._keeper.held, command)
         return self._for_run(reply)
 
@@ -642,6 +649,7 @@ class Worker:
     async def _shut_down(self) -> None:
         keeper, running = self._keeper, self._keeper.held.unfinished_count
         keeper.claim_from()
+        self._lingering.drain()
         self._give_back_all()
         if self._extra_slots is None or not self._extra_slots.drain():
             self._serving_waits.cancel()
@@ -667,6 +675,11 @@ class Worker:
             self._release(holding.task.token, Nack)
         close_secs = QUICK_CLOSE_SECS if self._is_hurried else CLOSE_SECS
         await keeper.close(close_secs, close_secs)
+
+
+def _lingers(command: Any) -> bool:
+    """Whether a run's request waits for its next signal."""
+    return type(command) is LoadSteps and command.wait_ms > 0
 
 
 def _queues_of(work: Work, given: str | Sequence[str] | Mapping[str, int]) -> list[str]:

@@ -1,7 +1,7 @@
 """Drives the run of a plain function, in that function's thread.
 
 A plain function has one thing to do at a time. So each request blocks until its reply is there, and
-a wait without a result suspends the run at once: `Suspended` unwinds the function.
+a wait without a result suspends the run, unless it lingers. `Suspended` unwinds the function.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from taskq.client.current_run import current_workflow
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.host import ask
+from taskq.workflows.runs.linger import try_to_linger
 from taskq.workflows.runs.run import Run, running_workflow, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
@@ -77,7 +78,7 @@ def wait(run: Run, waitable: Waitable) -> Any:
             run.exchange.wants_read = True
         elif waitable.is_cancelled(run):
             break
-        else:
+        elif not try_to_linger(run, [waitable]):
             run.suspend([waitable])
         exchange(run)
     return waitable.end(run, number)

@@ -25,6 +25,7 @@ from taskq.errors import ErrorCode, PermissionDenied, TaskqError, Unavailable
 from taskq.messages.flow import PauseRun
 from taskq.messages.mailbox import Answer
 from taskq.messages.output import OutputPage, ValuePage
+from taskq.messages.steps import StepPage
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import FINAL_STATES, Claimed, PingReply, TaskView
 
@@ -378,6 +379,8 @@ def _ends_the_wait(command: Any, reply: Any) -> bool:
         return bool(reply.outcome)
     if type(reply) is ValuePage:
         return reply.version != command.version or reply.state in FINAL_STATES
+    if type(reply) is StepPage:
+        return not reply.may_linger or reply.ended + reply.told != command.known_count
     if type(reply) is OutputPage:
         return bool(reply.entries) or reply.state in FINAL_STATES
     return bool(reply.tasks if type(reply) is Claimed else reply.pairs)

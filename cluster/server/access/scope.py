@@ -30,6 +30,7 @@ from taskq.messages.actions import StopWorker
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.flow import PauseRun
 from taskq.messages.mailbox import ReadAnswer
+from taskq.messages.steps import LoadSteps
 from taskq.registry import MESSAGE_OF, By, Message
 
 # The first bytes of a worker's id, of 16, that tell its scope.
@@ -150,6 +151,8 @@ def refusal_of(
     if shape is ReadAnswer and command.wait_ms:  # a wait would tell that the signal exists
         answer = read_answer(machine.state, command, scope)
         return answer if isinstance(answer, Refusal) else None
+    if shape is LoadSteps and command.yields_to:
+        return _task(scope, machine, command.task_id) or _queues(scope, machine, command.yields_to)
     if rule in (By.ANSWER, By.WORKER) or shape in BY_MEMBER:
         return None
     return _JUDGES[rule](scope, machine, getattr(command, rule.value))

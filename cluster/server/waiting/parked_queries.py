@@ -26,8 +26,8 @@ class ParkedQueries:
     def __init__(self, replica: ReplicaPort, clock: WaitClock) -> None:
         self._replica = replica
         self._clock = clock
-        # By what they wait for: the id of a task, or a key of the state. If one is ever taken for
-        # the other, a query is looked at once too often.
+        # By what they wait for: the id of a task, a key of the state, or a queue that gets a ready
+        # task. If one is ever taken for another, a query is looked at once too often.
         self._waiters: dict[bytes, dict[Waiter, None]] = {}
         self._awaited: dict[Waiter, list[bytes]] = {}
         self._due: deque[Waiter] = deque()  # their answers are there; they are still parked
@@ -73,7 +73,8 @@ class ParkedQueries:
             return
         was_idle = not self._due
         # Sorted: the order of a set differs between processes, and a simulation must repeat.
-        for one in (*applied.ended, *sorted(applied.written)):
+        readied = map(str.encode, sorted(applied.readied))
+        for one in (*applied.ended, *sorted(applied.written), *readied):
             # Taken out, or each further entry would add them again while they wait for their turn.
             self._due.extend(self._waiters.pop(one, ()))
         if was_idle and self._due:

@@ -18,6 +18,7 @@ from taskq.machine.steps import (
     backlog,
     deadlocks,
     deferral,
+    lingering,
     mailbox,
     needed,
     questions,
@@ -308,7 +309,7 @@ STEPS = Feature(
         ReadAnswer: answers.read_answer,
         FindNeededTask: needed.find_needed_task,
     },
-    awaited={ReadAnswer: answers.awaited},
+    awaited={ReadAnswer: answers.awaited, steps.LoadSteps: lingering.awaited},
     scope_rules={
         steps.PutSteps: _by_run,
         steps.Wait: _by_run,

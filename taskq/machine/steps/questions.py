@@ -18,6 +18,7 @@ from taskq.machine.records.record import unpack
 from taskq.machine.rules.outcome import stale
 from taskq.machine.steps.answers import dead_holder
 from taskq.machine.steps.deadlocks import fatal_cycle
+from taskq.machine.steps.lingering import may_linger
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import SIGNAL, TIMER, StepsHead, StoredStep, child_key
 from taskq.machine.steps.runs import retries_left
@@ -83,6 +84,7 @@ def load_steps(state: State, question: LoadSteps, scope: KeyScope | None) -> Ste
         fatal_error=_fatal_error(state, task),
         fatal_cycle=fatal_cycle(state, head, scope),
         stopping=count_stopping(state, head) if head.cancel and not head.cancel_point else 0,
+        may_linger=may_linger(state, lease, head, question.yields_to),
     )
     if head.note and task.attempt == head.waited_attempt + 1:
         return page._replace(waited_for=head.note, waited_wall_ms=head.waited_wall)

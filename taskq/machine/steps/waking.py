@@ -20,6 +20,7 @@ from taskq.machine.rules.outcome import stale
 from taskq.machine.rules.schedule import end_wait, wait_until
 from taskq.machine.rules.submit import RETRY_AFTER_MS
 from taskq.machine.steps import backlog
+from taskq.machine.steps.lingering import notify_run
 from taskq.machine.steps.memory import Workflows
 from taskq.machine.steps.records import (
     CANCEL,
@@ -121,6 +122,7 @@ def is_reached(head: StepsHead) -> bool:
 
 def wake_if_reached(state: State, head: StepsHead) -> None:
     """A count has grown."""
+    notify_run(state, head)
     if is_reached(head):
         wake(state, head)
 
@@ -346,6 +348,7 @@ def store_cancel(state: State, task: Task) -> None:
     memory.add(state, head, StoredStep("", CANCEL, head.last + 1, state.wall, OK, state.wall))
     head.cancel, head.wanted_told = head.last, 0
     head.told += 1
+    notify_run(state, head)
     memory.add_sweep(state, head, SPARING)
     task.steps |= CANCEL_STORED
     if task.state in (SCHEDULED, RETRYING) and not head.drop_from:

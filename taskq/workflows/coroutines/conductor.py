@@ -86,6 +86,7 @@ from taskq.workflows.coroutines.uncaught import UncaughtTimeouts
 from taskq.workflows.coroutines.undoing import Undoing
 from taskq.workflows.coroutines.waiters import Waiter, Waiters
 from taskq.workflows.runs.errors import CancelRequested, Suspended
+from taskq.workflows.runs.linger import try_to_linger
 from taskq.workflows.runs.run import Run, workflow_run
 from taskq.workflows.runs.waits import Waitable
 
@@ -443,6 +444,11 @@ class Conductor:
                 until.release()
                 run.exchange.version += 1
                 return True
+        # A lock or a timer could resume a branch, whose requests would wait behind the read.
+        needs_result = is_idle and WaitKind.LOCK not in kinds and not self.ticks.pending
+        if needs_result and try_to_linger(run, waitables):
+            self.lookout.stop()
+            return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
         if is_idle and (WaitKind.LOCK not in kinds or self.lookout.has_looked):
             if not run.cancel.forget_point():

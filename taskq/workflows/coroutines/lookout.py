@@ -58,9 +58,10 @@ class Lookout:
             self._timer = clock.call_later(secs, partial(self._look, secs))
 
     def stop(self) -> None:
-        """The run is over."""
+        """Cancels the next look."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
 
     def _look(self, secs: float) -> None:
         self._timer, self._secs = None, min(2 * self._secs, POLL_SECS_MAX)

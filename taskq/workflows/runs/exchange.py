@@ -84,6 +84,12 @@ class Exchange:
         # Undos and repeated names cannot wait for a read. A level never falls, so once a process
         # has seen theirs, its new tasks skip this one.
         self.wants_read |= run.host.level < DECLARED_UNDOS and not run.is_direct
+        # How long the next read waits for a result; see `linger.py`.
+        self._linger_ms = 0
+        # Whether such a read was declined, or has brought nothing.
+        self._has_lingered_in_vain = False
+        # For how long the task was suspended before this run.
+        self.suspended_ms = 0
         # Whether the next requests store all that is pending.
         self.wants_flush = False
         # Whether something is pending that must be stored before a step has its effects.
@@ -151,6 +157,16 @@ class Exchange:
     def is_settled(self) -> bool:
         """Whether all is stored and read."""
         return not (self._is_closed or self.pending or self.wants_read or self._pages)
+
+    @property
+    def may_linger(self) -> bool:
+        """Whether the node has allowed the run to linger, and nobody has declined since."""
+        return self.page is not None and self.page.may_linger and not self._has_lingered_in_vain
+
+    def linger(self, wait_ms: int) -> None:
+        """Requests that all pending steps are stored, and then a read that waits for a result."""
+        self.wants_flush = True
+        self._linger_ms = wait_ms
 
     def store(self, result: StepResult) -> None:
         """Adds a result that is stored before any further step runs."""
@@ -249,15 +265,30 @@ class Exchange:
         self.wants_flush = False
         if self.wants_read:
             self.wants_read = False
-            known = self._run.history
-            place = known.last, known.generation, known.origin
-            return LoadSteps(task_id, token, *place, keeps_signals=known.keeps_signals)
+            self._linger_ms = 0
+            return self._next_read()
+        if self._linger_ms and not self._run.is_halted:
+            wait_ms = self._linger_ms
+            self._linger_ms = 0
+            return self._next_read()._replace(wait_ms=wait_ms, known_count=sum(self._counts))
         if self.is_announcing:
             self.is_announcing = False
             if self.page is not None and self.page.level >= WORKFLOW_ANNOUNCED:
                 self._run.host.announced.add((self._run.context.queue, self._run.context.name))
                 return PutSteps(task_id, token, [_ANNOUNCEMENT])
         return None
+
+    def _next_read(self) -> LoadSteps:
+        """Returns the request for the steps that the run has not read."""
+        run = self._run
+        return LoadSteps(
+            run.state.task_id,
+            run.context.token,
+            run.history.last,
+            run.history.generation,
+            run.history.origin,
+            keeps_signals=run.history.keeps_signals,
+        )
 
     def _rides_along(self) -> bool:
         """Whether the last batch goes with the command that ends the run."""
@@ -279,6 +310,8 @@ class Exchange:
             assert isinstance(command, PutSteps)
             if command.results != [_ANNOUNCEMENT]:
                 self._stored(command, reply)
+        elif isinstance(command, LoadSteps) and command.wait_ms:
+            self._end_lingering(reply)
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
@@ -292,6 +325,18 @@ class Exchange:
             self.cut_off(reply)
         if self._is_concluded:
             self._run.fail_if_refused()
+
+    def _end_lingering(self, reply: Any) -> None:
+        """Takes the new results if the run may act on them. Otherwise they are left to the next
+        run: `Wait` counts from the last read, so it makes the task ready at once."""
+        may_continue = isinstance(reply, StepPage) and reply.may_linger
+        if may_continue and (reply.ended, reply.told) != self._counts:
+            self._add_page(reply)
+            return
+        self._has_lingered_in_vain = True
+        # A cancellation that the run knows of must not overtake unread signals.
+        if not self._run.cancel.number:
+            self.is_behind = False
 
     def _can_open_reserve(self, reply: Any) -> bool:
         """Whether the result of a step was refused because the task has no space left."""
@@ -330,6 +375,7 @@ class Exchange:
     def _add_page(self, page: StepPage) -> None:
         if page.waited_wall_ms and self.page is None and not self._pages:
             self._run.steps.awaited = Suspension(page.waited_for)
+            self.suspended_ms = page.wall_ms - page.waited_wall_ms
             waited(self._run.context, page.waited_for, page.waited_wall_ms, page.wall_ms)
         self._pages.append(page)
         if page.after is not None:

@@ -266,14 +266,18 @@ class Run:
         if self.fail_if_deadlocked(awaited):
             return
         self.exchange.awaited = awaited
-        self.steps.keep_interruptions()
-        self.mailbox.before_suspension()
-        for waitable in waitables:
-            waitable.arm(self)
+        self.prepare_waits(waitables)
         if self.state.output is not None:  # the next run must not tell the same again
             self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, waitables, has_locks=has_locks))
         self._log_deferral(waitables)
+
+    def prepare_waits(self, waitables: Sequence[Waitable]) -> None:
+        """Adds the notes and timers that must be stored before the whole run waits."""
+        self.steps.keep_interruptions()
+        self.mailbox.before_suspension()
+        for waitable in waitables:
+            waitable.arm(self)
 
     def fail_if_deadlocked(self, awaited: Sequence[Awaited]) -> bool:
         """Halts a run that would wait for these events, if the cluster has chosen its workflow to

@@ -65,6 +65,12 @@ def test_the_steps_of_another_queue_are_not_there(filled):
     assert code(filled.ask(FindKey(THEIRS, "k"))) == "PERMISSION_DENIED"
 
 
+def test_a_run_yields_only_to_its_own_queues(filled):
+    run = run_of(filled)
+    assert code(filled.ask(LoadSteps(*run, yields_to=[OURS]))) is None
+    assert code(filled.ask(LoadSteps(*run, yields_to=[THEIRS]))) == "PERMISSION_DENIED"
+
+
 def test_a_worker_makes_children_in_its_own_queues(filled):
     worker, run = filled.node.peer("mail worker"), run_of(filled)
 

@@ -506,7 +506,7 @@ def test_a_query_is_due_once_however_many_entries_concern_it() -> None:
     peer.ask(submit(1))
     peer.send(*[commands.QueryStatus(task_id(1), wait_ms=9_000)] * 10)
     for _ in range(5):
-        queries.applied(SimpleNamespace(ended=[task_id(1)], written=()))
+        queries.applied(SimpleNamespace(ended=[task_id(1)], written=(), readied=()))
     assert len(queries._due) == 10
     peer.ask(commands.CancelTask(task_id(1)))
     assert queries.count == 0

@@ -1,0 +1,83 @@
+"""The runs of workflows that wait in their slots for a signal (`taskq/workflows/runs/linger.py`).
+
+The worker ends such a wait if it has claimed a task that needs the slot, or if it drains. A worker
+without a free slot may claim nothing, so it asks the node to watch its queues.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from taskq.client.leases.held import Held
+from taskq.client.leases.link import WorkerLink
+from taskq.errors import TaskqError
+from taskq.messages.steps import YIELD_QUEUE_COUNT_MAX, LoadSteps
+from taskq.workflows.runs.host import Done
+
+
+class LingeringRuns:
+    """Sends the reads of lingering runs. All methods are called on the worker's loop."""
+
+    def __init__(self, link: WorkerLink, held: Held, concurrency: int, queues: list[str]) -> None:
+        self._link = link
+        self._held = held
+        self._concurrency = concurrency
+        self._queues = queues
+        # The reads that are under way, each with the callback of its run.
+        self._reads: dict[asyncio.Future[Any], Done] = {}
+        self._is_draining = False
+
+    def read(self, command: LoadSteps, done: Done) -> None:
+        """Sends a read that waits, and calls `done` with the reply or an exception.
+
+        A failed read is not repeated, because the run can be suspended instead.
+        """
+        if self._is_draining or self._free_slot_count() < 0:
+            _decline(done)
+            return
+        if self._free_slot_count() == 0:
+            if len(self._queues) > YIELD_QUEUE_COUNT_MAX:
+                _decline(done)
+                return
+            command = command._replace(yields_to=self._queues)
+        try:
+            future = self._link.request(command)
+        except Exception as error:  # noqa: BLE001 - the run must not wait for ever
+            done(error)
+            return
+        self._reads[future] = done
+        future.add_done_callback(self._answered)
+
+    def yield_slots(self) -> None:
+        """Ends all waits if a claimed task has no slot."""
+        if self._reads and self._free_slot_count() < 0:
+            self._decline_all()
+
+    def drain(self) -> None:
+        """Ends all waits, and declines further ones."""
+        self._is_draining = True
+        self._decline_all()
+
+    def _free_slot_count(self) -> int:
+        """Negative if claimed tasks wait for a slot."""
+        return self._concurrency - self._held.unfinished_count()
+
+    def _decline_all(self) -> None:
+        while self._reads:
+            _, done = self._reads.popitem()
+            _decline(done)
+
+    def _answered(self, future: asyncio.Future[Any]) -> None:
+        has_failed = future.cancelled() or future.exception() is not None
+        done = self._reads.pop(future, None)
+        if done is None:
+            return
+        if has_failed:
+            _decline(done)
+        else:
+            done(future.result())
+
+
+def _decline(done: Done) -> None:
+    done(TaskqError("the run cannot wait in its slot"))

@@ -1,0 +1,51 @@
+"""Lets a busy workflow *linger*: wait briefly for its next signal instead of being suspended.
+
+That saves the replay of all earlier signals. The run stores what a suspension would have stored,
+and sends a read that waits at the node. If the node or the worker declines, or nothing arrives,
+the run ignores the reply and is suspended. `docs/internals/runs.md` has all the rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from taskq.workflows.runs.waits import Waitable
+
+if TYPE_CHECKING:
+    from taskq.workflows.runs.run import Run
+
+# Long enough for a caller to receive an answer and to send its next signal.
+LINGER_MS = 100
+# A replay of fewer signals is short compared with the round trips of an ask.
+SIGNAL_COUNT_MIN = 10
+
+
+def try_to_linger(run: Run, waitables: Sequence[Waitable]) -> bool:
+    """Requests a read that waits for the next result. Returns False if the caller has to suspend
+    the run instead."""
+    if not _is_busy(run) or not _can_wait_in_worker(run, waitables):
+        return False
+    run.prepare_waits(waitables)
+    if run.is_halted:
+        return False
+    run.send_values()
+    run.exchange.linger(LINGER_MS)
+    return True
+
+
+def _is_busy(run: Run) -> bool:
+    """Whether a replay is costly, and the next signal is likely to arrive in time."""
+    has_many_signals = run.mailbox.received_count >= SIGNAL_COUNT_MIN
+    return has_many_signals and run.exchange.suspended_ms <= LINGER_MS
+
+
+def _can_wait_in_worker(run: Run, waitables: Sequence[Waitable]) -> bool:
+    if not run.exchange.may_linger or run.cancel.number or run.undos.ending is not None:
+        return False
+    # Only a suspension reports failed attempts, and starts a pause.
+    if run.steps.failures:
+        return False
+    if any(waitable.due_wall_ms or waitable.pause_ms for waitable in waitables):
+        return False
+    return any(waitable.is_listening for waitable in waitables)
