@@ -71,8 +71,7 @@ async def _run(target: steady.Target, traffic: Traffic, load: str, amount: str =
     if load == "fill":
         return await steady.fill(target, traffic, int(amount))
     if load == "count":
-        waiting = await target.count_waiting()
-        return {"waiting": waiting, "unaccounted": target.ledger.waiting - waiting}
+        return await target.count()
     working = steady.work(target, traffic, float(amount))
     if traffic.shape.has_probe and isinstance(target, steady.Taskq):
         figures, probed = await asyncio.gather(working, target.probe(float(amount)))

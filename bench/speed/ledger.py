@@ -22,10 +22,15 @@ class Ledger:
     def check(self, stats: Stats) -> None:
         """Raises RuntimeError, with all states and totals, unless every task is accounted for.
 
-        No request may be under way, and no worker may be registered.
+        No request may be under way. Tasks may be leased all the same: after an election, a late
+        copy of a claim can arrive when its worker has deregistered. Those leases expire.
         """
         counted = Ledger(stats.totals["submitted"], stats.totals["completed"])
-        expected = Counter(ready=self.waiting, completed=self.completed - stats.totals["removed"])
+        expected = Counter(
+            ready=self.waiting - stats.states["leased"],
+            leased=stats.states["leased"],
+            completed=self.completed - stats.totals["removed"],
+        )
         if counted != self or Counter(stats.states) != expected:
             raise RuntimeError(
                 "the cluster's counts differ from its acknowledgements\n"

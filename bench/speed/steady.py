@@ -39,8 +39,8 @@ class Target(Protocol):
     async def complete(self, queues: Sequence[str]) -> None:
         """Claims from each queue once, and completes those tasks."""
 
-    async def count_waiting(self) -> int:
-        """Returns how many tasks wait, according to the system."""
+    async def count(self) -> Figures:
+        """Returns the system's own counts, to be recorded with a turn."""
 
 
 async def fill(target: Target, traffic: Traffic, count: int) -> Figures:
@@ -98,12 +98,16 @@ class Taskq:
         check_answers(await self._session.complete_many(outcomes))
         self.ledger.completed += len(outcomes)
 
-    async def count_waiting(self) -> int:
+    async def count(self) -> Figures:
         """Raises RuntimeError unless every acknowledged task is accounted for."""
         async with AsyncClient(self._url, timeout=TIMEOUT_SECS) as client:
             stats = await client.stats()
         self.ledger.check(stats)
-        return stats.states["ready"]
+        return {
+            "ready": stats.states["ready"],
+            "leased": stats.states["leased"],
+            "term": stats.term,
+        }
 
     async def probe(self, secs: float) -> Figures:
         """Submits one task at a time on a connection of its own. Returns the longest wait."""
@@ -170,6 +174,7 @@ class Peer:
         await asyncio.gather(*(self._connections[queue].take(CLAIM_COUNT) for queue in queues))
         self.ledger.completed += CLAIM_COUNT * len(queues)
 
-    async def count_waiting(self) -> int:
+    async def count(self) -> Figures:
         async with self.connected():
-            return sum([await queue.count_waiting() for queue in self._connections.values()])
+            ready = sum([await queue.count_waiting() for queue in self._connections.values()])
+        return {"ready": ready, "unaccounted": self.ledger.waiting - ready}

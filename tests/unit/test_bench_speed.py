@@ -121,7 +121,7 @@ def test_every_system_gets_the_same_mixed_payloads() -> None:
     ("states", "totals"),
     [
         ({"ready": 600}, {}),
-        ({"ready": 600, "leased": 200}, {}),
+        ({"ready": 600, "leased": 190}, {}),
         ({"dead": 1}, {}),
         ({}, {"removed": 49}),
         ({}, {"submitted": 1_200}),
@@ -132,6 +132,7 @@ def test_a_difference_is_reported_with_all_states(
 ) -> None:
     ledger = Ledger(submitted=1_000, completed=200)
     ledger.check(stats({}, {}))
+    ledger.check(stats({"ready": 600, "leased": 200}, {}))
     with pytest.raises(RuntimeError, match="1000 submitted, 200 completed") as raised:
         ledger.check(stats(states, totals))
     assert str(STATES | states) in str(raised.value)
