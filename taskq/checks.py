@@ -26,7 +26,7 @@ from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.steps import PutSteps, Wait
 
 # Says why a task may not notify a URL, or returns None. A node's answer follows its settings. The
-# broker in memory has none, and uses `taskq.webhook_url.why_never_called`.
+# broker in memory has none, and uses `taskq.messages.webhook_url.why_never_called`.
 WhyNotNotify = Callable[[str], str | None]
 
 # The tasks in a batch, and children, are plain lists of fields, as the codec has read them.

@@ -11,8 +11,8 @@ from chaos.attack.stranger import Closed, Stranger
 from chaos.attack.tries import Tries
 from taskq.commands import ClaimTask, Ping
 from taskq.errors import Refusal
+from taskq.messages.roles import may_send
 from taskq.registry import MESSAGE_OF, Role
-from taskq.roles import may_send
 
 # So many connections of one row at once.
 AT_ONCE = 32

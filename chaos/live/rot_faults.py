@@ -17,7 +17,7 @@ from chaos.live.process_faults import kill, restarted_in_turn, wiped
 from chaos.live.rot import CUT, FLIP, IDENTITY, LAST_BLOCK, PLACES, Damage, damage
 from taskq import TaskqError
 from taskq.backup.contents import Contents
-from taskq.client.backup import open_backup
+from taskq.backup.fetching import open_backup
 
 NEEDS = frozenset({FOLDER})
 WHOM = (LEADER, FOLLOWER, MINORITY)

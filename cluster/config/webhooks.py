@@ -11,8 +11,8 @@ from cluster.config.fields import Number, Whole, count, span, text
 from cluster.config.groups import Group, Networks
 from cluster.config.numbers import misspelt
 from cluster.config.places import as_list
+from taskq.messages.webhook_url import Origin
 from taskq.text.spelling import plain
-from taskq.webhook_url import Origin
 
 # Libraries for Standard Webhooks write a key as this prefix and base64.
 KEY_PREFIX = "whsec_"

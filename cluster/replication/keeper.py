@@ -33,7 +33,7 @@ from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore, Opened
 from cluster.storage.state.state_store import StateStore
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 
 log = structlog.get_logger(__name__)
 

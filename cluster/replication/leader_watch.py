@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import structlog
 
-from taskq.condition import Condition
-from taskq.quorum import COUNTED, OUTSIDE, majority, missing, voters
+from taskq.membership.condition import Condition
+from taskq.membership.quorum import COUNTED, OUTSIDE, majority, missing, voters
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 log = structlog.get_logger(__name__)

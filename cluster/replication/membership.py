@@ -26,7 +26,7 @@ from cluster.replication.members.voters import Voters, founders
 from cluster.replication.peer_trust import PeerTrust
 from cluster.replication.snapshots.accounted import AccountedIncoming
 from cluster.replication.snapshots.receiver import SnapshotReceiver
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 from taskq.results import MemberChange
 
 log = structlog.get_logger(__name__)

@@ -23,9 +23,9 @@ from cluster.storage.folder.recovery import Recovery
 from cluster.vitals import Vitals
 from taskq.compiled import BUILD
 from taskq.compiled.choice import COMPILED, PURE
-from taskq.condition import Condition
 from taskq.levels import Build
-from taskq.quorum import SILENT_MS
+from taskq.membership.condition import Condition
+from taskq.membership.quorum import SILENT_MS
 from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 
 if TYPE_CHECKING:

@@ -19,8 +19,8 @@ from typing import Any
 import taskq
 from taskq import errors, outbox
 from taskq.app.options import BatchOptions, CallOptions
-from taskq.client.keywords import LIST_HEADING, options_of
-from taskq.client.options import OPTIONS, flag_of
+from taskq.client.submitting.keywords import LIST_HEADING, options_of
+from taskq.client.submitting.options import OPTIONS, flag_of
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import meaning_of
 

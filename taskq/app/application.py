@@ -43,15 +43,15 @@ from taskq.client import Client
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
-from taskq.client.current_run import refuse_in_workflow
 from taskq.client.features.flow import Blocks, Lanes, Limits
 from taskq.client.features.schedules import Schedules
 from taskq.client.handle import BaseHandle, source_of
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import documents, takes, unexpected
 from taskq.client.network.address import APP_URL_VARIABLE
 from taskq.client.pipeline import Pipeline
+from taskq.client.runtime.current_run import refuse_in_workflow
 from taskq.client.submission import TaskSpec
+from taskq.client.submitting.keywords import documents, takes, unexpected
 from taskq.errors import TaskqError
 from taskq.functions.django_setup import prepare_django
 from taskq.functions.encryption import Encrypted

@@ -9,7 +9,7 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any, NoReturn
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.functions.encryption import Encrypted
 from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, Codec

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from taskq.app.apps import app_of
 from taskq.app.handle import AsyncHandle, Handle
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.functions.hooks.around import around, around_async
 from taskq.functions.hooks.hooks import client_loop

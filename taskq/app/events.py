@@ -27,13 +27,12 @@ from http import HTTPStatus
 from typing import Any
 from uuid import UUID
 
-from taskq import sealed
 from taskq.app.sending import Addressee
 from taskq.app.server_stop import server_stop
 from taskq.app.values import Value, opened_value
+from taskq.client.display.notation import STATE_WORDS
 from taskq.client.features.talking import TimeLimit
 from taskq.client.handle import BaseHandle
-from taskq.client.notation import STATE_WORDS
 from taskq.client.output import (
     WAIT_SECONDS,
     Again,
@@ -55,6 +54,7 @@ from taskq.errors import (
     Unavailable,
 )
 from taskq.functions.encryption import opened_output
+from taskq.messages import sealed
 from taskq.messages.output import ReadValues, ValuePage
 from taskq.results import FINAL_STATES, TaskDetails
 from taskq.text.visible import visible_json

@@ -18,12 +18,12 @@ from taskq.app.keys import (
     is_name,
 )
 from taskq.app.options import AppOptions, CallOptions, part_ms
-from taskq.client.keywords import options_of, unexpected
-from taskq.client.options import DELAYS, OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.client.submission import TaskSpec
+from taskq.client.submitting.keywords import options_of, unexpected
+from taskq.client.submitting.options import DELAYS, OPTION_OF_TERM, OPTIONS, without_aliases
 from taskq.functions.interruption import SOFT_TIMEOUT_HEADER
 from taskq.limits import HIDE_ARGS_HEADER, MAX_RETRIES_DEFAULT
-from taskq.terms import RULES
+from taskq.messages.terms import RULES
 from taskq.typed.codec import CONTENT_TYPE_HEADER, json_data
 from taskq.typed.order import sets_as_lists
 

@@ -15,7 +15,6 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
-from taskq import sealed
 from taskq.app.apps import APPS, app_for, encryption_for, task_of
 from taskq.app.arguments import Arguments, OpenSpec
 from taskq.app.given_options import UNCHANGED, GivenOptions
@@ -23,12 +22,13 @@ from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.options import CallOptions
 from taskq.app.oversize import oversize_as_value_error
 from taskq.app.task import Submission
-from taskq.client.habits import SUBMIT_HABITS, advises
 from taskq.client.identifier import task_id_bytes
-from taskq.client.keywords import takes
 from taskq.client.submission import Result, TaskSpec, maker_of, options_set_in
+from taskq.client.submitting.habits import SUBMIT_HABITS, advises
+from taskq.client.submitting.keywords import takes
 from taskq.functions.encryption import Encrypted, find_key, opened_spec
 from taskq.limits import CONTENT_SIZE_MAX, HIDE_ARGS_HEADER
+from taskq.messages import sealed
 from taskq.messages.steps import GRAPH_NAME
 from taskq.typed.codec import CONTENT_TYPE_HEADER, JSON, MSGPACK, Codec, codec_of, json_data
 from taskq.typed.placeholder import Placeholder

@@ -11,7 +11,6 @@ from enum import Enum
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from taskq import sealed
 from taskq.app.apps import app_of, find_task
 from taskq.app.given_options import KEY_OPTIONS, GivenOptions
 from taskq.app.workflow import Workflow
@@ -22,6 +21,7 @@ from taskq.functions.function import PayloadError, is_raw, raw
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.functions.rules import Rules
 from taskq.limits import FRAME_SIZE_MAX, MIB
+from taskq.messages import sealed
 from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
 from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of

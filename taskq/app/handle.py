@@ -6,18 +6,18 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeGuard, cast
 
-from taskq import sealed
 from taskq.app.arguments import read_result
 from taskq.client import Client
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration
 from taskq.client.core import Core, finish, thread_core, through_call
-from taskq.client.habits import HANDLE_HABITS, advises
 from taskq.client.handle import BaseHandle, Source
 from taskq.client.output import After, Follower, OutputStream, TaskLog, plain_text, read_log
 from taskq.client.submission import Result
+from taskq.client.submitting.habits import HANDLE_HABITS, advises
 from taskq.client.views import CancelStatus, TaskStatus
 from taskq.functions.encryption import Encrypted, opened, opened_output
+from taskq.messages import sealed
 from taskq.typed.codec import codec_of
 from taskq.typed.signature import Types
 

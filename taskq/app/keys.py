@@ -31,10 +31,10 @@ from typing import Any, NamedTuple, Protocol
 from uuid import UUID
 
 from taskq.app.arguments import Arguments
-from taskq.client.terms import as_label
+from taskq.client.submitting.terms import as_label
 from taskq.limits import TAGS_PER_TASK_MAX, TERM_SIZE_MAX, UNIQUE_SIZE_MAX
+from taskq.messages.terms import write_tags
 from taskq.primitives.exact import exact
-from taskq.terms import write_tags
 from taskq.text.tag import short_tag
 from taskq.typed.codec import json_data
 from taskq.typed.order import in_order, sets_as_lists, text_of

@@ -1,4 +1,4 @@
-"""The options that an app adds to those in `taskq/client/options.py`."""
+"""The options that an app adds to those in `taskq/client/submitting/options.py`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Any
 
 from taskq.app.keys import Lane, Tags, Unique
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.keywords import keywords, option, options_of, unexpected
-from taskq.client.options import SubmitOptions, TaskOptions, without_aliases
+from taskq.client.submitting.keywords import keywords, option, options_of, unexpected
+from taskq.client.submitting.options import SubmitOptions, TaskOptions, without_aliases
 from taskq.functions.output import kept_level
 from taskq.functions.rules import Rules, exceptions
 from taskq.limits import BATCH_COUNT_MAX

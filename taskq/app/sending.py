@@ -7,21 +7,21 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 from weakref import WeakSet
 
-from taskq import sealed
 from taskq.app.apps import app_for, encryption_for, task_of
 from taskq.app.handle import app_of_handle
 from taskq.app.oversize import oversize_as_value_error
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.blocking import Client, awaited
 from taskq.client.core import Caller, finish, for_caller
-from taskq.client.current_run import current_workflow
 from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.client.handle import BaseHandle, client_of, source_of
 from taskq.client.identifier import new_signal_key
 from taskq.client.network.channel import Channel
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
-from taskq.client.terms import past_caps
+from taskq.client.submitting.terms import past_caps
 from taskq.errors import ErrorCode, NotFound, OutcomeUnknown, RequestRefused, StaleToken, TaskqError
+from taskq.messages import sealed
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.steps import FindReceiver, SendSignal, Signalled, Timer

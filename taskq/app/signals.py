@@ -8,18 +8,18 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 from zlib import crc32
 
-from taskq import sealed
 from taskq.app.apps import find_task
 from taskq.app.sending import Addressee, SignalSpec, Target
 from taskq.client.asynchronous import AsyncClient
 from taskq.client.calls.moment import Duration, duration_ms
 from taskq.client.core import finish
-from taskq.client.current_run import current_workflow
 from taskq.client.features.talking import TimeLimit, not_answered
 from taskq.client.handle import source_of
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.functions.rules import NoRetry
 from taskq.limits import CONTENT_SIZE_MAX, DURATION_MS_MAX
+from taskq.messages import sealed
 from taskq.messages.steps import (
     CLOSE_COUNT_MAX,
     NAME_SIZE_MAX,

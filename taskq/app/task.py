@@ -23,13 +23,13 @@ from taskq.app.handle import AsyncHandle, Decode, Handle
 from taskq.app.keys import CallKeys, tags_of_call
 from taskq.app.options import CallOptions
 from taskq.app.registration import Registration
-from taskq.client.current_run import current_workflow
-from taskq.client.habits import TASK_HABITS, advises
-from taskq.client.keywords import takes
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import Result, TaskSpec, maker_of, set_call, set_maker
+from taskq.client.submitting.habits import TASK_HABITS, advises
+from taskq.client.submitting.keywords import takes
 from taskq.functions.encryption import FIXED_NONCE, seal_spec
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import around, around_async

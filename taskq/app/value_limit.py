@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 
-from taskq import sealed
 from taskq.errors import NotFound, StaleToken
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.output import TEXT_SIZE_MAX
+from taskq.messages import sealed
 from taskq.messages.output import LARGE_VALUES, NAMED_VALUE_SIZE_MAX
 from taskq.workflows.runs.host import Host
 from taskq.workflows.runs.size_limits import read_limits

@@ -6,7 +6,6 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, Self, overload
 from uuid import UUID
 
-from taskq import sealed
 from taskq.app.sending import Addressee, Target
 from taskq.app.signals import DeclaredType, Sent, check_text
 from taskq.app.value_limit import value_size_max
@@ -19,6 +18,7 @@ from taskq.errors import ErrorCode, PermissionDenied
 from taskq.functions.context import current_task, outputs_of
 from taskq.functions.encryption import opened
 from taskq.functions.output import TEXT_SIZE_MAX
+from taskq.messages import sealed
 from taskq.messages.output import ReadValues, ValuePage
 from taskq.results import FINAL_STATES
 from taskq.workflows.runs.run import running_step, running_workflow

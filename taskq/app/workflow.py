@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from taskq import sealed
 from taskq.app.apps import find_task
 from taskq.app.arguments import Arguments
 from taskq.app.task import Submission, Task
@@ -15,6 +14,7 @@ from taskq.client.submission import TaskSpec, maker_of
 from taskq.functions.encryption import find_key
 from taskq.functions.function import is_raw
 from taskq.functions.hooks.around import is_coroutine
+from taskq.messages import sealed
 from taskq.typed.codec import Codec, codec_of
 from taskq.workflows.runs.called_workflows import call_in_workflow
 from taskq.workflows.runs.run import running_workflow

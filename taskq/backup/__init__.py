@@ -7,6 +7,6 @@
     location      the store and the name that an argument means
     series        the backups of a store: their names, the newest one, and those to delete
 
-None of it needs the broker. `taskq/client/backup.py` fetches a backup from a node, and
+None of it needs the broker. `taskq/backup/fetching.py` fetches a backup from a node, and
 `cluster/replication/offline/restoring.py` makes a data folder of one.
 """

@@ -15,12 +15,6 @@ from uuid import UUID
 from taskq.client.calls.batch import batch_answers, submit_all
 from taskq.client.calls.moment import Duration, duration_ms, field_ms, seconds_of, wall_ms
 from taskq.client.core import Core, blocks, deadline_of, on_loop
-from taskq.client.current_run import (
-    current_run,
-    pause_for_room,
-    refuse_in_workflow,
-    room_seconds,
-)
 from taskq.client.features import actions as verbs
 from taskq.client.features.actions import AsyncActions
 from taskq.client.features.flow import AsyncBlocks, AsyncLanes, AsyncLimits
@@ -30,10 +24,15 @@ from taskq.client.features.search import count, search, task_names
 from taskq.client.features.steps import AsyncSteps
 from taskq.client.handle import AsyncTaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import takes
 from taskq.client.network.channel import Channel
 from taskq.client.network.tls import FilePath, given_tls
 from taskq.client.result import wait_for_result
+from taskq.client.runtime.current_run import (
+    current_run,
+    pause_for_room,
+    refuse_in_workflow,
+    room_seconds,
+)
 from taskq.client.submission import (
     SubmitArguments,
     TaskSpec,
@@ -43,8 +42,14 @@ from taskq.client.submission import (
     make_command,
     task_in,
 )
-from taskq.client.submitter import exceed_caps, send_submits, send_until_room, send_within_caps
-from taskq.client.terms import with_upgrade_hint
+from taskq.client.submitting.keywords import takes
+from taskq.client.submitting.submitter import (
+    exceed_caps,
+    send_submits,
+    send_until_room,
+    send_within_caps,
+)
+from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.client.views import (
     Failures,
     QueueStatus,

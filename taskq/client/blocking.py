@@ -28,7 +28,6 @@ from taskq.client.core import (
     thread_core,
     through_call,
 )
-from taskq.client.current_run import refuse_in_workflow
 from taskq.client.features.actions import Actions
 from taskq.client.features.flow import Blocks, Lanes, Limits
 from taskq.client.features.maps import Maps
@@ -36,10 +35,10 @@ from taskq.client.features.schedules import Schedules
 from taskq.client.features.steps import Steps
 from taskq.client.handle import AsyncTaskHandle, TaskHandle
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import takes
 from taskq.client.network.tls import FilePath
 from taskq.client.pipeline import Pipeline, current_pipeline
 from taskq.client.read_ahead import InPipeline, ReadAhead
+from taskq.client.runtime.current_run import refuse_in_workflow
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.submission import (
@@ -48,6 +47,7 @@ from taskq.client.submission import (
     as_spec,
     make_command,
 )
+from taskq.client.submitting.keywords import takes
 from taskq.client.worker_session import HEARTBEAT_SECONDS, AsyncWorkerSession, CancelNotice
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError
 from taskq.messages.flow import Submit

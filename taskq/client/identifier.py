@@ -15,7 +15,7 @@ from struct import Struct
 from typing import Final
 from uuid import UUID
 
-from taskq.signal_keys import key_from
+from taskq.messages.signal_keys import key_from
 
 # The counter starts in the lower half of its 42 bits: 2^41 ids fit a millisecond before it ends.
 _START_BITS: Final = 41

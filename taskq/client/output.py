@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol, Self
 from uuid import UUID
 
-from taskq import sealed
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, finish, for_caller, next_page, request
-from taskq.client.current_run import WaitTargetKind, awaited_task, waiting_for
+from taskq.client.runtime.current_run import WaitTargetKind, awaited_task, waiting_for
 from taskq.client.timeouts import timed_out
 from taskq.errors import TaskqError
+from taskq.messages import sealed
 from taskq.messages.output import EntryKind, LogPage, OutputPage, ReadLog, ReadOutput
 from taskq.results import FINAL_STATES, U63, TaskState
 

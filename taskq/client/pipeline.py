@@ -21,12 +21,12 @@ from typing import Annotated, Any, NamedTuple, NoReturn, Self
 from uuid import UUID
 
 from taskq.client.calls.batch import RETRY_SECONDS, in_frames, submit_all
-from taskq.client.current_run import pause_for_room, room_seconds
 from taskq.client.network.channel import Channel
+from taskq.client.runtime.current_run import pause_for_room, room_seconds
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submitter import Sending, exceed_caps, send_submits, send_within_caps
-from taskq.client.terms import with_upgrade_hint
+from taskq.client.submitting.submitter import Sending, exceed_caps, send_submits, send_within_caps
+from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.errors import (
     ConnectionFailed,
     InvalidRequest,

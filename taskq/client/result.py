@@ -15,8 +15,14 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, after_pipeline, blocks, for_caller, switch
-from taskq.client.current_run import WaitingRun, WaitTargetKind, awaited_task, current_run, runs_of
 from taskq.client.network.direct import ANSWER_SECONDS
+from taskq.client.runtime.current_run import (
+    WaitingRun,
+    WaitTargetKind,
+    awaited_task,
+    current_run,
+    runs_of,
+)
 from taskq.client.runtime.watch import StallTimeout
 from taskq.client.timeouts import explaining
 from taskq.client.views import outcome_of, wait_reason

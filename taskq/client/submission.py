@@ -8,11 +8,11 @@ from types import GenericAlias
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from taskq.client.calls.moment import Duration, duration_ms, outside_range
-from taskq.client.habits import SPEC_ADVICE, SPEC_HABITS, advises, refuse_call
 from taskq.client.identifier import new_task_id
-from taskq.client.keywords import keywords, unexpected
-from taskq.client.options import OPTIONS, SubmitOptions, without_aliases
-from taskq.client.terms import with_terms
+from taskq.client.submitting.habits import SPEC_ADVICE, SPEC_HABITS, advises, refuse_call
+from taskq.client.submitting.keywords import keywords, unexpected
+from taskq.client.submitting.options import OPTIONS, SubmitOptions, without_aliases
+from taskq.client.submitting.terms import with_terms
 from taskq.commands import SubmitTask
 from taskq.errors import ErrorCode, InvalidRequest
 from taskq.messages.flow import Enqueue, NewTask, Submit

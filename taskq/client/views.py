@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 from uuid import UUID
 
 from taskq.client.calls.moment import datetime_of
-from taskq.client.notation import FILTER_WORDS, PYTHON, converted
+from taskq.client.display.notation import FILTER_WORDS, PYTHON, converted
+from taskq.client.display.shown_arguments import shown_arguments
 from taskq.client.output import Progress
-from taskq.client.shown_arguments import shown_arguments
 from taskq.errors import TaskCancelled, TaskExpired, TaskFailed
-from taskq.failure_groups import FailureGroups
+from taskq.messages.terms import read_tags
 from taskq.results import (
     FINAL_STATES,
     Cause,
@@ -25,7 +25,7 @@ from taskq.results import (
     TaskView,
     WorkerView,
 )
-from taskq.terms import read_tags
+from taskq.text.failure_groups import FailureGroups
 from taskq.text.waiting_text import waiting_text, waiting_words
 
 Status = TypeVar("Status")

@@ -5,10 +5,11 @@ the type `Any`: the extension depends on no other source.
 """
 
 _PACKAGES = {
-    "taskq": "checks limits terms",
-    "taskq.client": "identifier terms",
+    "taskq": "checks limits",
+    "taskq.client": "identifier",
     "taskq.client.calls": "batch call deadlines joining",
     "taskq.client.network": "connection",
+    "taskq.client.submitting": "terms",
     "taskq.machine": "machine settings",
     "taskq.machine.flow": "enqueue feature repeats unique",
     "taskq.machine.flow.lines": (
@@ -24,6 +25,7 @@ _PACKAGES = {
         "bundles counters finished forgotten_ids late_writes leases tag_index task task_index"
         " tasks timeline young"
     ),
+    "taskq.messages": "terms",
     "taskq.primitives": "packing shaped",
     "taskq.protocol": "codec connection frame revive",
     "cluster.replication": "driver peer_trust",

@@ -26,7 +26,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol, cast
 
 from taskq.client.calls.moment import Duration, field_ms
-from taskq.client.current_run import (
+from taskq.client.runtime.current_run import (
     WaitTarget,
     WaitTargetKind,
     WorkflowRun,
@@ -41,7 +41,7 @@ from taskq.functions.output import Outlet, RunOutput
 from taskq.functions.rules import NoRetry
 from taskq.limits import LANE_HEADER, LIMITS_HEADER
 from taskq.messages.steps import KEY_HEADER
-from taskq.terms import limit_names
+from taskq.messages.terms import limit_names
 from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.worker")
@@ -388,7 +388,7 @@ class TaskContext:
             raise RuntimeError(_ONLY_IN_STEPS)
         return names[0]
 
-    # --- waiting for other tasks; see `taskq/client/current_run.py` ---------------------------
+    # --- waiting for other tasks; see `taskq/client/runtime/current_run.py` -----------------------
 
     def wait_begins(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
         """The run begins to wait: for `awaited`, or else for room or for some task."""

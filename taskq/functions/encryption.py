@@ -1,4 +1,6 @@
-"""The keys of an app, and how they encrypt and decrypt values. `taskq/sealed.py` has the format.
+"""The keys of an app, and how they encrypt and decrypt values.
+
+`taskq/messages/sealed.py` has the format.
 
 The cipher is AES-SIV (RFC 5297). A nonce may repeat there, so a schedule or a child can have the
 same bytes each time it is made: the cluster compares their payloads.
@@ -27,9 +29,9 @@ from typing import Any
 
 import msgpack
 
-from taskq import sealed
 from taskq.client.submission import TaskSpec, maker_of, set_maker
 from taskq.errors import TaskqError
+from taskq.messages import sealed
 from taskq.primitives.tracebacks import hides_variables
 from taskq.typed.codec import CONTENT_TYPE_HEADER, CONTENT_TYPE_JSON, codec_named
 

@@ -27,8 +27,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from types import CoroutineType
 from typing import Any, NamedTuple, TypeVar, cast
 
-from taskq import sealed
-from taskq.client.current_run import current_run
+from taskq.client.runtime.current_run import current_run
 from taskq.functions.context import TaskContext, begin_again
 from taskq.functions.encryption import (
     DecryptionError,
@@ -53,6 +52,7 @@ from taskq.functions.interruption import (
 from taskq.functions.output import keep_log
 from taskq.functions.rules import Pause, Retry, Rules
 from taskq.limits import FRAME_MARGIN, FRAME_SIZE_MAX
+from taskq.messages import sealed
 from taskq.telemetry.points import running
 from taskq.typed.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
 from taskq.typed.shape import Mismatch, is_secret, log

@@ -18,11 +18,11 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from taskq import sealed
-from taskq.client.current_run import current_run, current_workflow
+from taskq.client.runtime.current_run import current_run, current_workflow
 from taskq.client.runtime.real_sleep import real_sleep, real_sleep_async
 from taskq.functions.encryption import FIXED_NONCE
 from taskq.limits import KIB, MIB
+from taskq.messages import sealed
 from taskq.messages.output import LOST, PIECE_SIZE_MAX, PIECE_WEIGHT, VALUE_COUNT_MAX
 from taskq.primitives.exact import exact
 from taskq.results import U63

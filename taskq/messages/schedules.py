@@ -30,6 +30,7 @@ from taskq.fields import (
     Time,
 )
 from taskq.levels import LEVEL_MAX, RUNNING_CODE
+from taskq.messages.terms import read_terms
 from taskq.registry import By, Role, Sort, count_of, message, route
 from taskq.results import (
     HEADERS,
@@ -55,7 +56,6 @@ from taskq.results import (
     Words,
     WorkerId,
 )
-from taskq.terms import read_terms
 
 # Every node has all schedules in memory, without their tasks: about 1 KiB each.
 SCHEDULE_COUNT_MAX = 100_000

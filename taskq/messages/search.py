@@ -7,6 +7,7 @@ from typing import Annotated, Any, NamedTuple
 from taskq import limits
 from taskq.commands import ListLimit, MaybeName, MaybeQueue, Stale
 from taskq.fields import Int, JsonName, ListOf, Maybe, Record, Text
+from taskq.messages.terms import TAG, TAGS
 from taskq.registry import By, Role, Sort, message, route
 from taskq.results import (
     Count,
@@ -26,7 +27,6 @@ from taskq.results import (
     WallMs,
     Words,
 )
-from taskq.terms import TAG, TAGS
 
 # Characters of the text that is searched for, and of the two parts of a failure group.
 TEXT_SIZE_MAX = 500

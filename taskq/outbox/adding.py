@@ -14,9 +14,10 @@ from taskq.app.handle import AsyncHandle, Handle
 from taskq.app.sending import SignalSpec
 from taskq.app.task import origin_of
 from taskq.client import Client
-from taskq.client.current_run import current_run, refuse_in_workflow, runs_of
+from taskq.client.runtime.current_run import current_run, refuse_in_workflow, runs_of
 from taskq.client.submission import TaskSpec
 from taskq.messages.flow import NewTask
+from taskq.messages.terms import SUBMITTER, write_tokens
 from taskq.outbox.awaiting import must_be_awaited
 from taskq.outbox.connections import (
     DRIVERS,
@@ -32,7 +33,6 @@ from taskq.outbox.handle import InOutbox
 from taskq.outbox.rounds import flush_table
 from taskq.outbox.table import Table, insertion, schema
 from taskq.telemetry.points import sending
-from taskq.terms import SUBMITTER, write_tokens
 
 R = TypeVar("R")
 

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from taskq.client.calls.batch import batch_answers, batch_of, in_frames
 from taskq.client.network.channel import Channel
-from taskq.client.terms import with_upgrade_hint
+from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.commands import GetStats, QueryStatus
 from taskq.errors import (
     ErrorCode,
@@ -29,10 +29,10 @@ from taskq.errors import (
 from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.messages.mailbox import Deliver, ReadAnswer
 from taskq.messages.steps import FindKey, Signal
+from taskq.messages.terms import SUBMITTER
 from taskq.outbox.entries import AnySignal, NewerFormat, StartEntry, decode
 from taskq.outbox.table import Row
 from taskq.results import Stats, TaskState
-from taskq.terms import SUBMITTER
 
 # The deadline of each request. After as long, the rest of a batch is left for the next one.
 REQUEST_SECS = 5.0

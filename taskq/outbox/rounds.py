@@ -12,7 +12,7 @@ from taskq.client import Client
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.terms import names_a_cap
+from taskq.client.submitting.terms import names_a_cap
 from taskq.errors import TaskqError
 from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, RowOutcome
 from taskq.outbox.entries import describe

@@ -34,6 +34,7 @@ from taskq.machine.steps.memory import Workflows
 from taskq.machine.store.task import BY_ELAPSED, DID_WAIT, NO_DUE
 from taskq.messages.actions import ActOnIds, ActOnTasks, StopWorker
 from taskq.messages.steps import StepPage
+from taskq.messages.webhook_url import why_never_called
 from taskq.registry import MESSAGE_OF, Sort
 from taskq.results import (
     Claimed,
@@ -47,7 +48,6 @@ from taskq.results import (
     TaskDetails,
     Upgraded,
 )
-from taskq.webhook_url import why_never_called
 
 NODE_ID = "memory"
 CLUSTER_ID = "in-memory-broker"

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from taskq.client.current_run import WaitTarget
+from taskq.client.runtime.current_run import WaitTarget
 from taskq.functions.context import TaskContext
 
 # The pause between two searches for a task, while a run waits and none is found.

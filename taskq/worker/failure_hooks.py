@@ -8,7 +8,7 @@ import logging
 import threading
 import time
 
-from taskq.client.current_run import current_run
+from taskq.client.runtime.current_run import current_run
 from taskq.functions.failure import describe, first_line
 from taskq.functions.function import FunctionCall
 from taskq.functions.hooks.django import close_connections

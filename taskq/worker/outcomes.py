@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from taskq import sealed
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Report
 from taskq.client.leases.link import SessionClient, Unstarted
@@ -22,12 +21,13 @@ from taskq.functions.encryption import Encrypted, lacked_key, lacks
 from taskq.functions.failure import first_line
 from taskq.functions.function import Ended
 from taskq.limits import LIMITS_HEADER, UNKNOWN_DELAY_MS_DEFAULT, UNKNOWN_RELEASES_MAX
+from taskq.messages import sealed
 from taskq.messages.flow import PauseRun, RetryAfter
 from taskq.messages.steps import LoadSteps, PutSteps, Restart, Wait
+from taskq.messages.terms import limit_names
 from taskq.registry import MESSAGES
 from taskq.results import ClaimedTask, OutcomeReply, TaskState
 from taskq.telemetry import points as telemetry
-from taskq.terms import limit_names
 
 _log = logging.getLogger("taskq.worker")
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from types import CoroutineType
 from typing import Any
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.workflows.coroutines.conductor import Conductor
 from taskq.workflows.runs.errors import Suspended
 from taskq.workflows.runs.host import ask

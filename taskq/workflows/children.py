@@ -16,11 +16,11 @@ from zlib import crc32
 
 from taskq.client.calls.moment import Duration
 from taskq.client.core import Core, blocks
-from taskq.client.current_run import current_workflow
 from taskq.client.handle import BaseHandle, Source, source_of
 from taskq.client.identifier import new_task_id
-from taskq.client.options import DELAYS
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec, call_of
+from taskq.client.submitting.options import DELAYS
 from taskq.client.views import CancelStatus
 from taskq.errors import InvalidRequest, TaskCancelled, TaskError, TaskExpired, TaskFailed
 from taskq.limits import HEADER_COUNT_MAX, UNKNOWN_TASK

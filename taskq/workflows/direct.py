@@ -17,8 +17,8 @@ from inspect import iscoroutine
 from typing import Any
 
 from taskq.client.calls.moment import wall_ms
-from taskq.client.current_run import current_workflow
 from taskq.client.identifier import new_task_id
+from taskq.client.runtime.current_run import current_workflow
 from taskq.functions.context import TaskContext, current_step, direct_child
 from taskq.functions.function import Ended, FunctionCall, failed
 from taskq.functions.hooks.around import is_coroutine

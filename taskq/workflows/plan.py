@@ -16,8 +16,8 @@ from collections.abc import Callable, Generator, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from taskq.client.options import OPTIONS
 from taskq.client.submission import TaskSpec
+from taskq.client.submitting.options import OPTIONS
 from taskq.errors import InvalidRequest
 from taskq.limits import CONTENT_SIZE_MAX
 from taskq.messages.steps import GRAPH_NAME, NAME_SIZE_MAX, STEP_COUNT_MAX, is_name

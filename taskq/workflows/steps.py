@@ -15,8 +15,8 @@ from typing import Any, NoReturn, ParamSpec, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
 from taskq.client.calls.moment import Duration
-from taskq.client.keywords import documents, takes
 from taskq.client.runtime.real_sleep import real_sleep_async
+from taskq.client.submitting.keywords import documents, takes
 from taskq.functions.context import state_of
 from taskq.functions.hooks.django import connections_of_step
 from taskq.functions.interruption import ThreadInterruption, call_within

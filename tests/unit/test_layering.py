@@ -27,7 +27,8 @@ ROOT = Path(__file__).parents[2]
 # Every module that lies directly in taskq/, but for the facade, its command and its warnings.
 SHELL_FILES = {"taskq/__init__.py", "taskq/__main__.py", "taskq/loading.py", "taskq/warning.py"}
 CORE_FOLDERS = tuple(
-    f"taskq/{name}/" for name in ("cron", "machine", "messages", "primitives", "protocol", "text")
+    f"taskq/{name}/"
+    for name in ("cron", "machine", "membership", "messages", "primitives", "protocol", "text")
 )
 # What would let the outside in: clocks, chance, the system, other loops.
 IMPURE = {

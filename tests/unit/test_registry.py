@@ -22,10 +22,10 @@ from taskq.fields import (
     record_in,
 )
 from taskq.levels import LEVEL_MAX
+from taskq.messages.terms import RULES
 from taskq.protocol import unpack
 from taskq.registry import LATER, MESSAGE_OF, MESSAGES, Message, Role, Sort, message
 from taskq.results import BatchReply
-from taskq.terms import RULES
 from tests.unit.protocol.wire_values import extremes, illegal, legal_fields, sample
 
 ROWS = list(MESSAGES.values())
@@ -87,7 +87,9 @@ def test_a_name_with_a_unit_has_the_kind_for_it() -> None:
                 )
     for name, rule in RULES.items():
         has_unit = isinstance(rule.kind, Time | Duration)
-        assert has_unit or not name.endswith("_ms"), f"taskq/terms.py: `{name}` must be a Duration"
+        assert has_unit or not name.endswith("_ms"), (
+            f"taskq/messages/terms.py: `{name}` must be a Duration"
+        )
 
 
 # A code is never reused and never changes: entries in logs and clients elsewhere depend on it.

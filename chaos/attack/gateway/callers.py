@@ -22,7 +22,7 @@ from cluster.gateway.grpc.messages import class_of, message_of
 from cluster.gateway.grpc.schema import PACKAGE, SERVICE, reply_name
 from cluster.gateway.grpc.statuses import CODE_KEY
 from cluster.gateway.rest.fields import shown_terms
-from taskq.client.notation import REST, converter, name_in
+from taskq.client.display.notation import REST, converter, name_in
 from taskq.fields import Content, ListOf, TermTexts, core_of, kinds_of, record_in
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 

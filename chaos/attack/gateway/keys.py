@@ -31,8 +31,8 @@ from cluster.gateway.page.actions import ACTIONS
 from cluster.gateway.page.views import VIEWS
 from cluster.gateway.rest.functions import CALL_PATH, DOCUMENT_PATH
 from taskq.commands import ClaimTask, GetStats, QueryStatus, SubmitTask
+from taskq.messages.roles import may_send
 from taskq.registry import MESSAGE_OF, ROUTES
-from taskq.roles import may_send
 
 NO_KEY = "UNAUTHENTICATED"
 DENIED = "PERMISSION_DENIED"

@@ -22,7 +22,7 @@ from taskq.machine.maps import changes
 from taskq.machine.schedules import firing, planner
 from taskq.messages.flow import PutLimit
 from taskq.messages.maps import AddToKey, SetKey
-from taskq.terms import read_terms
+from taskq.messages.terms import read_terms
 
 
 def _failovers(seed: int) -> list[Fault]:

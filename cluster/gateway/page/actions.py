@@ -46,11 +46,11 @@ from taskq.limits import WALL_MS_MAX
 from taskq.messages.actions import Acted, ActOnTasks, SkipReason, StopWorker
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import BlockTasks, CloseLimit, Enqueue, PutLimit, UnblockTasks, WeighLane
+from taskq.messages.roles import may_send
 from taskq.messages.schedules import PauseSchedule, ResumeSchedule, TriggerSchedule
 from taskq.messages.steps import RedriveFrom, Signal
 from taskq.registry import MESSAGE_OF, Role
 from taskq.results import TaskState
-from taskq.roles import may_send
 
 audit = structlog.get_logger("audit")
 

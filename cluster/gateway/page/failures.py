@@ -20,10 +20,10 @@ from cluster.gateway.page.rows import wall_ms_of
 from cluster.gateway.page.survey import Survey
 from taskq.client.views import Failure, added_up
 from taskq.commands import GetStats, ListDead, ListFailures, ListTasks
-from taskq.failure_groups import group_of_one
 from taskq.limits import FAILURE_SCAN_MAX
 from taskq.results import FailureGroup, TaskState, TaskView
 from taskq.text.error_text import ErrorCause, any_message, cause_of
+from taskq.text.failure_groups import group_of_one
 
 # Failed tasks that the view groups, and groups that it shows.
 SEEN_MAX = 5_000

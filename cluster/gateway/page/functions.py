@@ -16,10 +16,10 @@ from taskq.catalogue.function import ALL_NAMES, MustBeGiven, PublishedFunction, 
 from taskq.functions.function import PayloadError, arguments
 from taskq.functions.hooks.carry import HEADER_PREFIX
 from taskq.messages.flow import NewTask
+from taskq.messages.terms import read_tags
 from taskq.primitives.slices import Steps, Value
 from taskq.results import FINAL_STATES, TaskDetails
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE
-from taskq.terms import read_tags
 from taskq.typed.codec import CONTENT_TYPE_HEADER
 
 # Of arguments that can be edited. Characters.

@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from taskq.client.notation import PAGE, converted
-from taskq.client.shown_arguments import shown_arguments
+from taskq.client.display.notation import PAGE, converted
+from taskq.client.display.shown_arguments import shown_arguments
 from taskq.messages.search import TaskRow
+from taskq.messages.terms import read_tags
 from taskq.results import Attempt, Cause, TaskDetails, TaskView
-from taskq.terms import read_tags
 from taskq.text.error_text import stack_summary
 from taskq.text.waiting_text import waiting_text, waiting_words
 

@@ -14,7 +14,7 @@ from cluster.gateway.page.asking import MINUTE_MS, Asker
 from taskq.cli.members.status import hiding_a_leader, verdict
 from taskq.commands import ExplainQueues, GetStats, ListQueues
 from taskq.limits import EXPLAIN_COUNT_MAX, LIST_LIMIT_MAX
-from taskq.quorum import relied_on, voters
+from taskq.membership.quorum import relied_on, voters
 from taskq.results import Cause, ClusterStatus, History, QueueView, Stats, WaitCode
 
 # Stuck queues that the headline names; the rest are only counted.

@@ -15,17 +15,17 @@ from cluster.gateway.page.functions import again_form, shown_function
 from cluster.gateway.page.rows import brief, error_line, wall_ms_of, why_text
 from cluster.gateway.page.survey import Survey, level_of
 from cluster.gateway.rest.fields import shown_terms
-from taskq import sealed
 from taskq.catalogue.function import find_function
 from taskq.client.calls.moment import datetime_of
+from taskq.client.display.notation import PAGE, converted
+from taskq.client.display.shown_arguments import shown_arguments
 from taskq.client.features.steps import TaskSteps, read_pages
-from taskq.client.notation import PAGE, converted
 from taskq.client.output import read_log
-from taskq.client.shown_arguments import shown_arguments
 from taskq.client.views import task_status
 from taskq.commands import DESCRIBED_SIZE_MAX, DescribeTask, ExplainTasks, QueryStatus
 from taskq.functions.failure import failed_step
 from taskq.limits import EXPLAIN_COUNT_MAX, KIB
+from taskq.messages import sealed
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode

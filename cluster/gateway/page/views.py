@@ -39,7 +39,7 @@ from cluster.gateway.page.survey import (
     ready,
 )
 from cluster.gateway.page.task import task
-from taskq.client.notation import FILTER_WORDS, PAGE, converted
+from taskq.client.display.notation import FILTER_WORDS, PAGE, converted
 from taskq.commands import ExplainTasks, ListTasks, ListWorkers
 from taskq.errors import ErrorCode
 from taskq.levels import CATALOGUE, WAIT_INDEX

@@ -20,9 +20,8 @@ from cluster.gateway.rest.fields import (
     shown_terms,
     take_terms,
 )
-from taskq import sealed
 from taskq.app.arguments import CONTENT_TYPE_BYTES
-from taskq.client.notation import REST, converted, name_in
+from taskq.client.display.notation import REST, converted, name_in
 from taskq.errors import Refusal, as_exception
 from taskq.fields import (
     Content,
@@ -37,6 +36,7 @@ from taskq.fields import (
     record_in,
 )
 from taskq.limits import HIDE_ARGS_HEADER
+from taskq.messages import sealed
 from taskq.messages.flow import PutLimit
 from taskq.messages.output import Entry, LogLine
 from taskq.messages.steps import GRAPH_NAME, Step

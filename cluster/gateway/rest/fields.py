@@ -1,6 +1,6 @@
 """Reads the fields of a request from JSON, and describes them as schemas.
 
-The kind of a field decides its `JsonType`. `taskq/client/notation.py` writes the values, and
+The kind of a field decides its `JsonType`. `client/display/notation.py` writes the values, and
 `contents.py` has payloads and results.
 """
 
@@ -16,11 +16,11 @@ from typing import Annotated, Any, NamedTuple
 from uuid import UUID
 
 from taskq import fields as kinds
-from taskq.client.notation import FILTER_WORDS, REST, converter, name_in
-from taskq.client.options import OPTION_OF_TERM, OPTIONS, PRIORITIES
+from taskq.client.display.notation import FILTER_WORDS, REST, converter, name_in
+from taskq.client.submitting.options import OPTION_OF_TERM, OPTIONS, PRIORITIES
 from taskq.commands import SubmitTask
 from taskq.fields import JsonName, Kind, ListOf, Maybe, Text, compile_kind, kinds_of
-from taskq.terms import RULES, Terms, read_tags, read_terms, write_tags, write_terms
+from taskq.messages.terms import RULES, Terms, read_tags, read_terms, write_tags, write_terms
 
 Schema = dict[str, Any]
 _STATES = {word: number for number, word in FILTER_WORDS.items()}

@@ -26,7 +26,6 @@ from cluster.gateway.rest.requests import bytes_wanted, names_in_path, read_body
 from cluster.gateway.rest.streams import unless_gone
 from cluster.gateway.rest.submits import Submits, location_of
 from cluster.gateway.upstream.broker import Broker, Caller
-from taskq import sealed
 from taskq.app.given_options import MADE_OF_ARGUMENTS
 from taskq.catalogue.function import (
     ALL_NAMES,
@@ -39,9 +38,10 @@ from taskq.catalogue.function import (
 from taskq.client.calls.moment import datetime_of
 from taskq.commands import QueryStatus
 from taskq.errors import ErrorCode, NotFound, TaskqError
-from taskq.keyed_ids import FINGERPRINT
+from taskq.messages import sealed
 from taskq.messages.catalogue import GetFunction
 from taskq.messages.flow import NewTask
+from taskq.messages.keyed_ids import FINGERPRINT
 from taskq.messages.mailbox import Deliver
 from taskq.messages.steps import Signal
 from taskq.primitives.slices import Steps

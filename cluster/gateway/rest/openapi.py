@@ -31,7 +31,7 @@ from cluster.gateway.rest.streams import EVENT_STREAM
 from cluster.gateway.rest.talking import NOT_ANSWERED, NewSignal
 from cluster.gateway.upstream.ids import is_repeatable
 from taskq.app.events import END_SUFFIX
-from taskq.client.notation import REST, name_in
+from taskq.client.display.notation import REST, name_in
 from taskq.commands import SubmitTask
 from taskq.errors import MEANINGS, ErrorCode
 from taskq.fields import ListOf, Maybe, TermTexts, Time, file_of, kinds_of, meaning_of, record_in

@@ -21,13 +21,13 @@ from cluster.gateway.rest.documents import fields_by_name
 from cluster.gateway.rest.requests import check_accept
 from cluster.gateway.rest.streams import EVENT_STREAM, HEADERS, RETRY, Streams
 from cluster.gateway.upstream.broker import Broker, Caller
-from taskq import sealed
 from taskq.app.events import END_SUFFIX, end_event, event, item_event, piece_event
 from taskq.client.output import Follower, Item, Piece, place_of, step_fields
 from taskq.commands import Number
 from taskq.errors import TaskqError
 from taskq.fields import Content, ListOf, Record, Text
 from taskq.limits import FRAME_SIZE_MAX
+from taskq.messages import sealed
 from taskq.messages.output import (
     PIECE_SIZE_MAX,
     PIECE_WEIGHT,

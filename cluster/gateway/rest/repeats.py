@@ -1,6 +1,7 @@
 """The header Idempotency-Key: the id that it stands for, and the fingerprint of a submit.
 
-From feature level 3 on the cluster compares fingerprints (`taskq/keyed_ids.py`). Before that, the
+From feature level 3 on the cluster compares fingerprints (`taskq/messages/keyed_ids.py`).
+Before that, the
 gateway compares a submit with what it can read of the earlier task.
 
 A fingerprint leaves out what a client may compute anew for each attempt: dates, durations, and
@@ -23,14 +24,14 @@ from cluster.gateway.http.problem import Problem
 from cluster.gateway.rest.json_text import is_short
 from cluster.gateway.upstream.broker import GATEWAY, Broker, Caller
 from cluster.gateway.upstream.ids import SIGNALS, id_field_of, is_repeatable, with_ids
-from taskq.client.notation import REST, name_in
+from taskq.client.display.notation import REST, name_in
 from taskq.commands import DescribeTask, GetCluster
 from taskq.errors import ErrorCode, NotFound, Refusal, RequestRefused
 from taskq.functions.hooks.carry import HEADER_PREFIX
-from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
 from taskq.levels import KEYED_IDS
 from taskq.limits import KIB
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE
 from taskq.primitives.slices import Steps
 from taskq.results import BatchReply, MemberView
 from taskq.telemetry.trace_context import TRACEPARENT, TRACESTATE

@@ -57,7 +57,7 @@ from cluster.gateway.rest.talking import NewSignal, location_of, status_of
 from cluster.gateway.upstream.broker import Caller
 from cluster.gateway.upstream.context import Context
 from cluster.gateway.upstream.memory import WEIGHT
-from taskq.client.notation import REST, converted
+from taskq.client.display.notation import REST, converted
 from taskq.commands import ClaimTask, Ping, SubmitTask
 from taskq.cron.schedules import put_warnings
 from taskq.errors import ConnectionFailed, ErrorCode, OutcomeUnknown, TaskqError
@@ -65,10 +65,10 @@ from taskq.messages.flow import PutLimit
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.maps import Pair, SetKey
 from taskq.messages.schedules import PutSchedule
+from taskq.messages.signal_keys import is_generated
 from taskq.messages.steps import Signal
 from taskq.registry import MESSAGE_OF, ROUTES, Route, Way
 from taskq.results import BatchReply, Claimed, Done
-from taskq.signal_keys import is_generated
 from taskq.telemetry.trace_context import carrying, context_of
 from taskq.text.duration import duration_warning
 

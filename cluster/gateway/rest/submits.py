@@ -22,9 +22,9 @@ from cluster.gateway.upstream.broker import Broker, Caller
 from cluster.gateway.upstream.ids import with_ids
 from taskq.commands import QueryStatus, SubmitTask, SubmitTasks
 from taskq.errors import NotFound
-from taskq.keyed_ids import FINGERPRINT, keyed_id
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.messages.keyed_ids import FINGERPRINT, keyed_id
 from taskq.primitives.slices import Steps
 from taskq.results import Submitted
 from taskq.telemetry.trace_context import carrying, context_of

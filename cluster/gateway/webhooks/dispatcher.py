@@ -33,18 +33,18 @@ from cluster.gateway.webhooks.sender import (
     Sender,
     new_transport,
 )
+from taskq.client.display.notation import time_text
 from taskq.client.leases.held import Holding
 from taskq.client.leases.holder import Answer, Holder, Report
 from taskq.client.leases.keeper import Keeper
 from taskq.client.leases.link import SessionLink
-from taskq.client.notation import time_text
 from taskq.client.worker_session import completed, failed
 from taskq.commands import Nack, QueryStatus
 from taskq.errors import NotFound, TaskqError
 from taskq.limits import GATEWAY_WORKER_MARK, KIB, RECEIVER_CONCURRENCY, WEBHOOK_QUEUE
 from taskq.messages.flow import RetryAfter
+from taskq.messages.webhook_url import NotAllowed
 from taskq.results import ClaimedTask, TaskView
-from taskq.webhook_url import NotAllowed
 
 log = structlog.get_logger(__name__)
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from cluster.config.webhooks import Webhooks
-from taskq.webhook_url import Address, NotAllowed, Origin, receiver_at, split_url
+from taskq.messages.webhook_url import Address, NotAllowed, Origin, receiver_at, split_url
 
 # What may stand in path and query as it is (RFC 3986), and escapes that are there already.
 _UNESCAPED = "/?:@!$&'()*+,;=[]%"

@@ -14,7 +14,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
-from taskq.webhook_url import Origin
+from taskq.messages.webhook_url import Origin
 
 # How long a delivery waits here for its turn, and after that in the queue. Seconds.
 TURN_SECS = 1.0

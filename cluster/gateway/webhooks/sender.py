@@ -21,7 +21,7 @@ from cluster.config.webhooks import Webhooks
 from cluster.gateway.webhooks.guard import Destination, Guard
 from taskq.client.network.names import Place, look_up
 from taskq.client.runtime.shield import shielded
-from taskq.webhook_url import Origin
+from taskq.messages.webhook_url import Origin
 
 Resolve = Callable[[Origin], Awaitable[Sequence[str]]]
 

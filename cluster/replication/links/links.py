@@ -20,8 +20,8 @@ from cluster.replication.links.note import Note, decode_note, encode_note
 from cluster.replication.peers.dialler import Obstacle
 from cluster.replication.peers.introduction import Introduction
 from cluster.replication.peers.network import NOWHERE
-from taskq.condition import Condition
 from taskq.levels import Build
+from taskq.membership.condition import Condition
 
 log = structlog.get_logger(__name__)
 

@@ -12,8 +12,8 @@ from typing import NamedTuple, get_args, get_type_hints
 
 import msgpack
 
-from taskq.condition import Condition
 from taskq.levels import Build
+from taskq.membership.condition import Condition
 
 
 class Outside(StrEnum):

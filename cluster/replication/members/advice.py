@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from taskq.condition import WAITING
+from taskq.membership.condition import WAITING
 
 # A node reports these if it listens on all addresses and was given none to advertise.
 _EVERYWHERE = ("", "0.0.0.0", "[::]")

@@ -15,8 +15,8 @@ from cluster.server.access.cursors import Cursors
 from cluster.server.access.scope import LIMITED_CODES, Scope
 from cluster.server.access.tenants import Tenants
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.messages.roles import ROLES, VIEWER, may_send
 from taskq.registry import MESSAGES
-from taskq.roles import ROLES, VIEWER, may_send
 
 EVERY_QUEUE = "*"
 

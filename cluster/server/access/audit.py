@@ -16,7 +16,7 @@ import structlog
 
 from cluster.config.groups import ApiKey
 from cluster.server.access.access import Grant
-from taskq.client.notation import FILTER_WORDS
+from taskq.client.display.notation import FILTER_WORDS
 from taskq.errors import Refusal
 from taskq.messages.actions import Acted, ActOnTasks
 from taskq.messages.search import Filter, filter_of

@@ -20,15 +20,15 @@ from typing import Any
 
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import is_keyed
 from taskq.limits import BATCH_COUNT_MAX, HEADER_COUNT_MAX, LIMITS_PER_TASK_MAX
 from taskq.machine.machine import Machine
 from taskq.machine.schedules.admission import WITH_TIMINGS, puts_in
 from taskq.messages.flow import Enqueue, terms_in
+from taskq.messages.keyed_ids import is_keyed
 from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, PutSteps, Wait
-from taskq.terms import limit_names
+from taskq.messages.terms import limit_names
 
 _STARTING = Deliver, DeliverFromRun
 MAKE_TASKS = frozenset(

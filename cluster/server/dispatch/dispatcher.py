@@ -44,10 +44,10 @@ from taskq.messages.mailbox import Deliver, DeliverFromRun
 from taskq.messages.maps import GetKeys
 from taskq.messages.output import ReadOutput, ReadValues, WriteOutput, WriteValues
 from taskq.messages.steps import LoadSteps, PutSteps, Wait
+from taskq.messages.terms import PAST_CAPS
 from taskq.protocol.codec import Request
 from taskq.registry import MESSAGE_OF, MESSAGES, Sort
 from taskq.results import PingReply
-from taskq.terms import PAST_CAPS
 
 log = structlog.get_logger(__name__)
 

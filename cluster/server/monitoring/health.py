@@ -14,7 +14,7 @@ from typing import Protocol
 from cluster.server.monitoring.http_port import PageMaker, probe
 from cluster.vitals import Vitals
 from taskq.errors import Refusal
-from taskq.quorum import headcount, majority, relied_on, voters
+from taskq.membership.quorum import headcount, majority, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole
 
 LOOK_SECS = 0.5

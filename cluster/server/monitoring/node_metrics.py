@@ -26,7 +26,7 @@ from cluster.server.monitoring.http_port import Page
 from cluster.server.monitoring.state_metrics import TaskMetrics, WebhookBacklog, cumulative
 from cluster.server.requests.counters import LATENCY_BOUNDS
 from cluster.server.requests.replica import ReplicaPort
-from taskq.quorum import headcount, is_member, relied_on, voters
+from taskq.membership.quorum import headcount, is_member, relied_on, voters
 from taskq.registry import MESSAGES
 from taskq.results import ClusterStatus
 

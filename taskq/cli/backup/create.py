@@ -15,6 +15,7 @@ import click
 
 from taskq.backup import series
 from taskq.backup.contents import Contents
+from taskq.backup.fetching import BackupSource, open_backup
 from taskq.backup.file_format import BackupHead, BackupReader, BackupWriter, NotWhole
 from taskq.backup.location import Location
 from taskq.backup.store import StandardOutput, Store, StoreError
@@ -24,7 +25,6 @@ from taskq.cli.stopping import Interrupted, StopSignals
 from taskq.cli.terminal.output import note, print_json, print_text, show
 from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, size_text
-from taskq.client.backup import BackupSource, open_backup
 from taskq.limits import MIB
 
 # So much is read ahead at full speed.

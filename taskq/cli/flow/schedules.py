@@ -44,8 +44,8 @@ from taskq.cron.dialects import translate
 from taskq.cron.due_times import zone_of
 from taskq.errors import NotFound, TaskqError
 from taskq.messages.schedules import CATCH_UPS, OVERLAPS, TIME_COUNT_MAX, ListSchedules
+from taskq.messages.terms import REPLACE
 from taskq.results import TaskState
-from taskq.terms import REPLACE
 from taskq.text.duration import duration_warning, parse_duration_ms
 from taskq.text.spelling import plain
 from taskq.worker.declaration import sentences

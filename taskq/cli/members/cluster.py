@@ -28,7 +28,7 @@ from taskq.client import Client
 from taskq.commands import GetCluster, TransferLeadership, UpgradeCluster
 from taskq.errors import TaskqError
 from taskq.levels import LEVEL_LIMIT
-from taskq.quorum import (
+from taskq.membership.quorum import (
     OUTSIDE,
 )
 from taskq.results import ClusterStatus, MemberRole

@@ -33,7 +33,7 @@ from taskq.client import Client
 from taskq.client.network.tls import NO_TLS
 from taskq.commands import AddMember, GetCluster, RemoveMember, TransferLeadership
 from taskq.errors import ConnectionFailed, OutcomeUnknown, PermissionDenied, Unavailable
-from taskq.quorum import majority, missing, relied_on, voters
+from taskq.membership.quorum import majority, missing, relied_on, voters
 from taskq.results import ClusterStatus, MemberChange, MemberRole, MemberView
 from taskq.text.duration import duration_text
 

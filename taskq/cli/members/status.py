@@ -12,8 +12,17 @@ from typing import Any
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client.calls.moment import datetime_of
 from taskq.compiled.choice import COMMAND, PURE
-from taskq.condition import WAITING, Condition
-from taskq.quorum import COUNTED, MENDABLE, OUTSIDE, REMEDY, majority, missing, relied_on, voters
+from taskq.membership.condition import WAITING, Condition
+from taskq.membership.quorum import (
+    COUNTED,
+    MENDABLE,
+    OUTSIDE,
+    REMEDY,
+    majority,
+    missing,
+    relied_on,
+    voters,
+)
 from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 from taskq.text.duration import duration_text
 

@@ -19,9 +19,9 @@ from taskq.client.network.channel import Channel
 from taskq.client.network.names import may_move
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.commands import GetCluster
-from taskq.condition import Condition
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
-from taskq.quorum import COUNTED, OUTSIDE, relied_on, voters
+from taskq.membership.condition import Condition
+from taskq.membership.quorum import COUNTED, OUTSIDE, relied_on, voters
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Time-out for all nodes, which are asked at the same time. A running node answers in milliseconds.

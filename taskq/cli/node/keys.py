@@ -15,7 +15,7 @@ from taskq.cli.private_file import write_private
 from taskq.cli.terminal.output import note, print_answer, print_json, print_text
 from taskq.client.network.credential import FILE_SIZE_MAX, hash_of
 from taskq.limits import NAME_PATTERN
-from taskq.roles import ROLES
+from taskq.messages.roles import ROLES
 from taskq.text.encoding import NotText, decode
 from taskq.text.spelling import trimmed
 

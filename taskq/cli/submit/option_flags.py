@@ -1,4 +1,4 @@
-"""The options of a task as flags, made from the table in `taskq/client/options.py`."""
+"""The options of a task as flags, made from the table in `taskq/client/submitting/options.py`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from typing import Any
 import click
 
 from taskq.cli.command import DURATION, Function
-from taskq.client.keywords import Option
-from taskq.client.options import OPTIONS, PRIORITIES, flag_of
+from taskq.client.submitting.keywords import Option
+from taskq.client.submitting.options import OPTIONS, PRIORITIES, flag_of
 from taskq.limits import PRIORITY_MAX
-from taskq.terms import RULES
+from taskq.messages.terms import RULES
 from taskq.text.spelling import plain
 
 

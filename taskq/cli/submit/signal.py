@@ -12,7 +12,6 @@ from uuid import UUID, uuid4
 
 import click
 
-from taskq import sealed
 from taskq.catalogue.function import find_function
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
@@ -36,6 +35,7 @@ from taskq.client.features.talking import TimeLimit, wait_for_answer
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, OutcomeUnknown
 from taskq.functions.encryption import Encrypted, opened
 from taskq.limits import CONTENT_SIZE_MAX
+from taskq.messages import sealed
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import Answer, Deliver, ReadAnswer
 from taskq.messages.steps import NAME_SIZE_MAX, SEPARATOR, VALUE_SIZE_MAX, is_name

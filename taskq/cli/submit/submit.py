@@ -30,8 +30,8 @@ from taskq.cli.tasks.watch import TaskWatch
 from taskq.cli.terminal.output import note, print_answer, print_json
 from taskq.client import Client
 from taskq.client.handle import TaskHandle
-from taskq.client.options import OPTION_OF_TERM
 from taskq.client.submission import TaskSpec, make_command
+from taskq.client.submitting.options import OPTION_OF_TERM
 from taskq.errors import NotFound
 from taskq.messages.catalogue import GetFunction
 from taskq.primitives.slices import finish

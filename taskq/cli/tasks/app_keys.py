@@ -9,13 +9,12 @@ from uuid import UUID
 
 import click
 
-from taskq import sealed
 from taskq.cli.command import Function
 from taskq.client import Client
 from taskq.client.core import finish
+from taskq.client.display.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.client.features.steps import WHOLE_VALUES, StepStatus, TaskSteps
 from taskq.client.output import plain_text
-from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 from taskq.client.views import TaskStatus
 from taskq.commands import DESCRIBED_SIZE_MAX, DescribeTask
 from taskq.functions.encryption import (
@@ -26,6 +25,7 @@ from taskq.functions.encryption import (
     opened,
     place_of_payload,
 )
+from taskq.messages import sealed
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import SEPARATOR, StepKind
 from taskq.messages.undos import serial_of

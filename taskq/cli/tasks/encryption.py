@@ -11,7 +11,6 @@ from itertools import islice
 
 import click
 
-from taskq import sealed
 from taskq.cli.command import CommandGroup, json_option, pass_client
 from taskq.cli.completion import queue_names
 from taskq.cli.tasks.counting import Examined
@@ -26,6 +25,7 @@ from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.functions.encryption import Encrypted
 from taskq.limits import WEBHOOK_QUEUE
+from taskq.messages import sealed
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import StepKind
 from taskq.results import FINAL_STATES, TaskState

@@ -11,8 +11,8 @@ from typing import Any
 import click
 
 from taskq.cli.completion import queue_names
+from taskq.client.display.notation import FILTER_WORDS
 from taskq.client.features.search import TaskFilter
-from taskq.client.notation import FILTER_WORDS
 from taskq.text.duration import parse_duration
 from taskq.text.spelling import plain
 

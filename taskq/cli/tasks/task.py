@@ -12,7 +12,6 @@ from uuid import UUID
 
 import click
 
-from taskq import sealed
 from taskq.cli import exits
 from taskq.cli.command import (
     DURATION,
@@ -41,14 +40,15 @@ from taskq.cli.terminal.progress import status_line
 from taskq.cli.terminal.quantity import count_text, counted, date_text, moment_text, size_text
 from taskq.client import Client
 from taskq.client.core import finish, through_call
+from taskq.client.display.shown_arguments import ARGS_LENGTH_MAX
 from taskq.client.output import TaskLog, read_log
-from taskq.client.shown_arguments import ARGS_LENGTH_MAX
 from taskq.client.timeouts import ASK_SECONDS
 from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
 from taskq.commands import DescribeTask, QueryStatus
 from taskq.errors import ConnectionFailed, TaskError, TaskqError, Unavailable
 from taskq.functions.failure import failed_step, first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
+from taskq.messages import sealed
 from taskq.results import FINAL_STATES, TaskState, WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line

@@ -10,7 +10,6 @@ from datetime import datetime
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from taskq import sealed
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.terminal.output import console, state_text, to_json
 from taskq.cli.terminal.quantity import counted, moment_text, size_text
@@ -19,6 +18,7 @@ from taskq.client.features.steps import WHOLE_VALUES, StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.errors import NotFound
 from taskq.limits import KIB
+from taskq.messages import sealed
 from taskq.messages.steps import STEP_COUNT_MAX, StepKind
 from taskq.results import WaitCode
 from taskq.text.duration import duration_text

@@ -10,13 +10,13 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from uuid import UUID
 
-from taskq import sealed
 from taskq.cli.tasks.app_keys import AppKeys
 from taskq.cli.terminal.live_output import PAUSE_SECS, live_output
 from taskq.cli.terminal.output import print_json_line
 from taskq.client import Client
 from taskq.client.output import WAIT_SECONDS, Again, Follower, Item, Piece, Progress, step_fields
 from taskq.errors import ErrorCode, InvalidRequest, NotFound
+from taskq.messages import sealed
 
 
 class TaskWatch:

@@ -13,10 +13,10 @@ from collections.abc import Iterable
 from itertools import chain
 from typing import Any
 
-from taskq import sealed
 from taskq.cli.terminal.output import console, note
 from taskq.cli.terminal.progress import LINE_INTERVAL_SECS
 from taskq.client.output import Again, Gap, Item, Piece, Progress
+from taskq.messages import sealed
 from taskq.text.visible import visible, visible_line
 
 _BAR_WIDTH = 40

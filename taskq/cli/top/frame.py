@@ -23,7 +23,7 @@ from taskq.cli.queues.stats import by_state
 from taskq.cli.terminal.quantity import count_text, size_text
 from taskq.cli.top.sample import RATES, Rates, Sample, depth, urgency
 from taskq.client.views import WorkerStatus
-from taskq.quorum import voters
+from taskq.membership.quorum import voters
 from taskq.results import ClusterStatus, MemberRole, Stats, WaitCode
 from taskq.text.duration import duration_text
 from taskq.text.visible import visible_line

@@ -17,7 +17,6 @@ from uuid import UUID
 
 import click
 
-from taskq import sealed
 from taskq.app.application import App
 from taskq.cli import exits
 from taskq.cli.apps import load_app, url_of
@@ -37,6 +36,7 @@ from taskq.errors import NotFound
 from taskq.functions.encryption import lacked_key, lacks
 from taskq.functions.target import WorkerError
 from taskq.limits import FRAME_SIZE_MAX
+from taskq.messages import sealed
 from taskq.messages.steps import GRAPH_NAME, ReadSteps, StepKind, StepPage
 from taskq.results import Cause, TaskState, WaitCode
 from taskq.worker.executors.workload import Workload

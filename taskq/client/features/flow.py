@@ -11,7 +11,7 @@ from taskq.client.core import (
     ClientPart,
     blocking,
 )
-from taskq.client.terms import as_count
+from taskq.client.submitting.terms import as_count
 from taskq.client.views import status_of
 from taskq.messages.flow import (
     BlockTasks,

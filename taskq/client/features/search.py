@@ -11,8 +11,8 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration, datetime_of, wall_ms
 from taskq.client.core import PAGE_COUNT, Core, next_page
-from taskq.client.notation import PYTHON, converted
-from taskq.client.terms import as_label, as_text
+from taskq.client.display.notation import PYTHON, converted
+from taskq.client.submitting.terms import as_label, as_text
 from taskq.client.views import arguments_of, state_filter, status_of
 from taskq.limits import KIB
 from taskq.messages.actions import ListTaskNames, TaskNameView

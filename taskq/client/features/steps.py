@@ -13,8 +13,8 @@ from taskq.client.core import (
     ClientPart,
     blocking,
 )
+from taskq.client.display.notation import PYTHON, converted
 from taskq.client.identifier import TaskIdLike, new_signal_key, new_task_id, task_id_bytes
-from taskq.client.notation import PYTHON, converted
 from taskq.client.submission import as_bytes
 from taskq.limits import FRAME_SIZE_MAX, KIB
 from taskq.messages.steps import (

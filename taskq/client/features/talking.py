@@ -10,9 +10,9 @@ from uuid import UUID
 
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.core import Caller, Core, for_caller, switch
-from taskq.client.current_run import WaitTargetKind, awaited_task, current_run, waiting_for
 from taskq.client.output import WAIT_SECONDS
 from taskq.client.result import STUCK_LOOK_SECONDS, RunWait, stall_of_wait
+from taskq.client.runtime.current_run import WaitTargetKind, awaited_task, current_run, waiting_for
 from taskq.client.timeouts import timed_out
 from taskq.commands import QueryStatus
 from taskq.errors import ConnectionFailed, NotAnswered, OutcomeUnknown, TaskqError, Unavailable

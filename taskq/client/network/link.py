@@ -22,7 +22,6 @@ from typing import Any, Protocol
 from taskq.client.calls.call import Call, Unsent, doubled
 from taskq.client.calls.deadlines import Deadlines
 from taskq.client.calls.refusals import Earlier
-from taskq.client.current_run import current_workflow
 from taskq.client.network.address import Address, ClusterUrl
 from taskq.client.network.bypass import URGENT_COMMANDS, Bypass
 from taskq.client.network.connection import Connection
@@ -33,6 +32,7 @@ from taskq.client.network.known_cluster import KnownCluster
 from taskq.client.network.leader_search import LeaderSearch
 from taskq.client.network.overflow import Overflow
 from taskq.client.network.tls import ClientTls, TlsRefused
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.runtime.jitter import jitter
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.commands import SPARE_PREFIX

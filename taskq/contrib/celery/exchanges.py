@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.submission import as_request
-from taskq.client.terms import names_a_cap, past_caps
+from taskq.client.submitting.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask
 from taskq.contrib.celery import streams
 from taskq.contrib.celery.bindings import Binding, Bindings

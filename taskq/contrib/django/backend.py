@@ -13,12 +13,11 @@ from django.core import checks
 from django.db import connections
 from django.utils import timezone
 
-from taskq import sealed
 from taskq.app.application import App
 from taskq.client import Client
 from taskq.client.calls.moment import Duration
-from taskq.client.current_run import refuse_in_workflow
 from taskq.client.identifier import new_task_id
+from taskq.client.runtime.current_run import refuse_in_workflow
 from taskq.client.submission import TaskSpec
 from taskq.client.views import TaskStatus
 from taskq.commands import DescribeTask, SubmitTask
@@ -37,6 +36,7 @@ from taskq.contrib.django.options import TaskWithOptions, read_options
 from taskq.errors import ErrorCode, InvalidRequest, NotFound, Refusal, TaskqError, as_exception
 from taskq.functions.encryption import Encrypted, opened, place_of_payload
 from taskq.limits import FRAME_SIZE_MAX, KIB, MIB
+from taskq.messages import sealed
 from taskq.messages.flow import NewTask
 from taskq.outbox.adding import add
 from taskq.outbox.entries import decode

@@ -15,8 +15,8 @@ from taskq.app.keys import Tags, check_names, fixed_tags, tags_of_call
 from taskq.app.options import part_ms
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.options import TaskOptions
 from taskq.client.submission import TaskSpec
+from taskq.client.submitting.options import TaskOptions
 from taskq.contrib.django import results
 from taskq.contrib.django.framework import Task, TaskResult, errors_of_both
 from taskq.errors import InvalidRequest

@@ -31,14 +31,13 @@ from pydantic_ai import (
 from pydantic_ai.capabilities import AbstractCapability, CapabilityOrdering
 from pydantic_ai.tools import AgentDepsT
 
-from taskq import sealed
 from taskq.app.handle import AsyncHandle, Handle, app_of_handle
 from taskq.app.signals import Signal
 from taskq.client.blocking import awaited
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.current_run import current_workflow
 from taskq.client.features.steps import WHOLE_VALUES, TaskSteps
 from taskq.client.handle import client_of
+from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
 from taskq.contrib.pydantic_ai.loop import is_shared, on_shared_loop
@@ -47,6 +46,7 @@ from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
 from taskq.contrib.pydantic_ai.steps import Data, step, unpacked, wait
 from taskq.errors import TaskqError
 from taskq.functions.hooks.around import is_coroutine
+from taskq.messages import sealed
 from taskq.messages.steps import SEPARATOR, StepResult
 from taskq.results import FINAL_STATES
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of

@@ -39,7 +39,7 @@ from pydantic_ai.durable_exec import (
     record_durable_unit,
 )
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.calls import refusals_in, stored_call
 from taskq.contrib.pydantic_ai.deps import watching_deps
 from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt

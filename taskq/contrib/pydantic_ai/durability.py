@@ -38,7 +38,7 @@ from pydantic_ai.models import Model
 from pydantic_ai.tools import AgentDepsT
 
 from taskq.app.signals import Signal
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
 from taskq.contrib.pydantic_ai.failures import would_repeat
 from taskq.contrib.pydantic_ai.loop import closing_there

@@ -17,7 +17,7 @@ from pydantic_ai.capabilities import (
 )
 from pydantic_ai.output import OutputContext
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored
 from taskq.contrib.pydantic_ai.calls import RESPONSE, refusals
 from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of

@@ -39,7 +39,7 @@ from pydantic_ai.exceptions import (
 )
 from pydantic_core import SchemaValidator, core_schema
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored_arguments
 from taskq.contrib.pydantic_ai.backend import replay_step
 from taskq.contrib.pydantic_ai.calls import StoredCall, calls_of_turn, deferring, stored_call

@@ -12,7 +12,7 @@ import logging
 import sys
 from typing import Any
 
-from taskq import sealed
+from taskq.messages import sealed
 
 _log = logging.getLogger("taskq.worker")
 _NO_SCOPE = contextlib.nullcontext()

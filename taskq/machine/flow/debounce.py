@@ -37,7 +37,7 @@ from taskq.machine.store.task import (
     Task,
     shown,
 )
-from taskq.terms import NO_TERMS, Terms, add_tags, limit_names, terms_size
+from taskq.messages.terms import NO_TERMS, Terms, add_tags, limit_names, terms_size
 from taskq.text.rate import parse_rate, rate_order
 
 # A clock, and a time of it.

@@ -10,7 +10,6 @@ from typing import Any, Final, cast
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import FINGERPRINT
 from taskq.limits import LINE_COUNT_MAX, LINES_PER_LANE_MAX, QUEUE_COUNT_MAX, WEBHOOK_QUEUE
 from taskq.machine.flow import debounce, legacy, repeats
 from taskq.machine.flow.lines.line import LineName
@@ -55,9 +54,9 @@ from taskq.machine.store.task import (
     shown,
 )
 from taskq.messages.flow import Enqueue, Enqueued, NewTask
+from taskq.messages.keyed_ids import FINGERPRINT
 from taskq.messages.schedules import DUE_HEADER
-from taskq.results import BatchReply
-from taskq.terms import (
+from taskq.messages.terms import (
     NO_TERMS,
     PAST_CAPS,
     REFUSE,
@@ -69,6 +68,7 @@ from taskq.terms import (
     read_tokens,
     terms_size,
 )
+from taskq.results import BatchReply
 
 _TERMS_AT: Final[int] = NewTask._fields.index("terms")
 _REPLACED_BY: Final = "replaced by "

@@ -18,7 +18,7 @@ from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import retry_after
 from taskq.machine.store.task import Task, no_task
 from taskq.messages import flow
-from taskq.terms import limit_names
+from taskq.messages.terms import limit_names
 
 
 def _watches_all(state: State) -> bool:

@@ -15,7 +15,7 @@ from taskq.machine.rules.schedule import set_due
 from taskq.machine.rules.submit import why_full
 from taskq.machine.store.task import BY_ELAPSED, SCHEDULED, Draft, Task
 from taskq.messages.flow import Enqueued
-from taskq.terms import NO_TERMS, REFUSE, REPLACE, terms_size
+from taskq.messages.terms import NO_TERMS, REFUSE, REPLACE, terms_size
 
 
 def meet(state: State, draft: Draft, key: bytes, hold: Hold) -> Enqueued | Refusal | None:

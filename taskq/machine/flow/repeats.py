@@ -5,7 +5,8 @@ feature level 3 on, it is known for as long as the id of that task: after the fi
 also has the time at which that ended, and the id is looked at again in growing steps.
 
 A submit with an idempotency key has a fingerprint, and its task gets a keyed id
-(`taskq/keyed_ids.py`). It leaves a receipt: such an id, with the fingerprint after the task's id.
+(`taskq/messages/keyed_ids.py`).
+It leaves a receipt: such an id, with the fingerprint after the task's id.
 So another request with that key is refused. A task from before feature level 3 has the id that was
 sent, and no receipt.
 """
@@ -16,12 +17,12 @@ from typing import Final
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, keyed_id
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import COMPLETED, ENDED_STATES, RECORD_SIZE, Draft, Task
+from taskq.messages.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, keyed_id
 
 # No queue has this name.
 _RECEIPTS: Final = "/receipts"

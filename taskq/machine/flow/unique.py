@@ -47,7 +47,7 @@ from taskq.machine.store.task import (
     Task,
     shown,
 )
-from taskq.terms import SUBMITTER, Terms, read_tokens
+from taskq.messages.terms import SUBMITTER, Terms, read_tokens
 
 # Fields of a `Hold` at feature level 2.
 _LEVEL_2_COUNT = 6

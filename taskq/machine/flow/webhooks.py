@@ -28,8 +28,8 @@ from taskq.machine.records.id_records import made_id
 from taskq.machine.rules.ending import finish, leave_waiting
 from taskq.machine.rules.submit import add_task
 from taskq.machine.store.task import DEAD, Draft, Task, shown
+from taskq.messages.terms import Terms, terms_size
 from taskq.results import TaskState
-from taskq.terms import Terms, terms_size
 
 # Tried for about three hours.
 _DELIVERY = SubmitTask(None, WEBHOOK_QUEUE, "taskq.webhook", max_retries=12, backoff_ms=5_000)

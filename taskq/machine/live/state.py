@@ -31,8 +31,8 @@ from taskq.machine.store.finished import Finished
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import Task
 from taskq.machine.store.tasks import TaskStore
+from taskq.messages.terms import controls_flow
 from taskq.results import Done
-from taskq.terms import controls_flow
 
 # The due indices whose `low` is stored, in the order of the record; append only.
 _INDEXED = (keys.DUE_ELAPSED, keys.DUE_WALL, keys.TTL, keys.DEAD, keys.FORGET_DUE)

@@ -17,12 +17,12 @@ from typing import Any
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import ANOTHER_BODY
 from taskq.limits import ADVANCE_LIMIT, CONTENT_SIZE_MAX, ENTRY_SIZE_MAX, SMALL_SIZE_MAX
 from taskq.machine.live.state import State
 from taskq.machine.maps import legacy
 from taskq.machine.maps.memory import OVERHEAD_SIZE, Budget, Maps, StoredPair, place_of, size_of
 from taskq.machine.records.record import pack, unpack
+from taskq.messages.keyed_ids import ANOTHER_BODY
 from taskq.messages.maps import (
     Added,
     AddToKey,

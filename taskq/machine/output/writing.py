@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from taskq import levels, sealed
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.limits import KIB
 from taskq.machine.live.state import State
@@ -15,7 +15,7 @@ from taskq.machine.output.ring import Overhead
 from taskq.machine.output.values import set_value
 from taskq.machine.rules.outcome import stale
 from taskq.machine.store.task import OPEN
-from taskq.messages import output
+from taskq.messages import output, sealed
 from taskq.messages.output import (
     LOST,
     NewValue,

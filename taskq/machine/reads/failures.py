@@ -3,7 +3,7 @@
     RETRYING tasks, by id, then dead ones, those that died last first
     --at most FAILURE_SCAN_MAX of them--> groups of this page, and where to go on
 
-The asker adds up the groups of several pages (`taskq/failure_groups.py`).
+The asker adds up the groups of several pages (`taskq/text/failure_groups.py`).
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ from functools import cache
 from itertools import islice
 
 from taskq.commands import ListFailures
-from taskq.failure_groups import FailureGroups, group_of_one
 from taskq.limits import ATTEMPT_HISTORY_MAX, FAILURE_SCAN_MAX, KIB, MIB
 from taskq.machine.live.scope import KeyScope, asked_queue, covers
 from taskq.machine.live.state import State
@@ -26,6 +25,7 @@ from taskq.machine.store.task import DEAD, HEADS_AT_ONCE, RETRYING, Task
 from taskq.machine.store.task_index import Wanted
 from taskq.results import FailurePage
 from taskq.text.error_text import ErrorCause, cause_of, tells_cause
+from taskq.text.failure_groups import FailureGroups, group_of_one
 
 # A page ends once it has looked at so many bytes of heads and errors.
 _SIZE_MAX = 8 * MIB

@@ -59,6 +59,7 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.task_index import TaskKind, Wanted
 from taskq.messages.search import ListWaits, WaitCount, WaitPage
+from taskq.messages.terms import NO_TERMS, write_terms
 from taskq.results import (
     ONLY_SUSPENDED,
     Attempt,
@@ -74,7 +75,6 @@ from taskq.results import (
     WorkerTask,
     WorkerView,
 )
-from taskq.terms import NO_TERMS, write_terms
 
 # A page ends with the task that exceeds this: error texts and headers can make one task 1.6 MiB.
 _PAGE_SIZE = FRAME_SIZE_MAX - 4 * MIB

@@ -28,10 +28,10 @@ from taskq.machine.rules.ending import expire
 from taskq.machine.store.leases import Claim, Lease
 from taskq.machine.store.task import BEGUN, LEASED, NEEDS_NEW_WORKER, READY, Task
 from taskq.machine.store.tasks import Upcoming
+from taskq.messages.sealed import NAME_SUFFIX, is_encrypted
 from taskq.messages.steps import NEW_STEPS_SUFFIX, STEPS_SUFFIX
+from taskq.messages.terms import Terms
 from taskq.results import Claimed, ClaimedTask, Done
-from taskq.sealed import NAME_SUFFIX, is_encrypted
-from taskq.terms import Terms
 
 # Tasks whose TTL ran out that one claim may meet and expire: bounds the work of one entry.
 _EXPIRED_MAX: Final = 100

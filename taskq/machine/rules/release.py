@@ -31,8 +31,8 @@ from taskq.machine.rules.outcome import end_lease, repeated, reply_for
 from taskq.machine.rules.schedule import wait_until
 from taskq.machine.store.leases import Lease
 from taskq.machine.store.task import BY_ELAPSED, DEAD, DID_RELEASE, SCHEDULED, Task
+from taskq.messages.sealed import task_key_id
 from taskq.results import OutcomeReply
-from taskq.sealed import task_key_id
 
 
 def nack(state: State, command: Nack) -> OutcomeReply | Refusal:

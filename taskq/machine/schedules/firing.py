@@ -8,7 +8,6 @@ from functools import lru_cache
 from taskq import levels
 from taskq.commands import CancelTask, SubmitTask
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import keyed_id
 from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.flow.repeats import task_behind
 from taskq.machine.live.state import State
@@ -21,6 +20,7 @@ from taskq.machine.rules.submit import submit
 from taskq.machine.schedules.changes import TEMPLATE_FIELDS, not_found
 from taskq.machine.schedules.memory import RUN_SIZE, Schedule, Schedules
 from taskq.machine.store.task import COMPLETED, Draft, shown
+from taskq.messages.keyed_ids import keyed_id
 from taskq.messages.schedules import (
     DUE_HEADER,
     RECENT_COUNT,

@@ -14,7 +14,6 @@ import re
 from typing import Any, Final
 
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import keyed_id
 from taskq.machine.live.scope import KeyScope, covers
 from taskq.machine.live.state import State
 from taskq.machine.records.id_records import ID_SIZE
@@ -25,6 +24,7 @@ from taskq.machine.steps.signals import awaits_redrive, is_unread, was_dropped
 from taskq.machine.steps.waking import wake_if_reached
 from taskq.machine.store.task import COMPLETED, DEAD, Task, no_task, shown
 from taskq.messages import steps
+from taskq.messages.keyed_ids import keyed_id
 from taskq.messages.mailbox import RECEIVER_DEAD, Answer, ReadAnswer
 from taskq.messages.steps import SEPARATOR, StepOutcome, answer_name
 from taskq.results import TaskState

@@ -7,7 +7,6 @@ from typing import Final
 
 from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
-from taskq.keyed_ids import is_keyed
 from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
 from taskq.machine.flow.enqueue import enqueue_one
 from taskq.machine.flow.lines.slots import within_kept_slots
@@ -37,6 +36,7 @@ from taskq.machine.store.task import (
 )
 from taskq.messages import steps
 from taskq.messages.flow import NewTask
+from taskq.messages.keyed_ids import is_keyed
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, Child, StepOutcome
 from taskq.messages.undos import FINISHED_STATES, UNDO_HEADER
 from taskq.text.error_text import REASON_SIZE_MAX

@@ -48,7 +48,7 @@ from taskq.machine.store.task import BEGUN, COMPLETED, DEAD, Draft, Task, no_tas
 from taskq.messages.flow import NewTask
 from taskq.messages.mailbox import ASKER_COUNT_MAX, Deliver, DeliverFromRun
 from taskq.messages.steps import SEPARATOR, FindKey, PutSteps, Signal, Signalled, Timer
-from taskq.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
+from taskq.messages.terms import PAST_CAPS, REPLACE, SUBMITTER, read_terms
 
 # In place of a signal's name, the receipt of the tasks that hand a unique key's signals on.
 _HANDING: Final = ""

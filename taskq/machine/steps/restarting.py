@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from taskq import levels, sealed
+from taskq import levels
 from taskq.errors import ErrorCode, Refusal, refuse
 from taskq.machine.live.state import State
 from taskq.machine.rules.outcome import repeated
@@ -12,6 +12,7 @@ from taskq.machine.steps.runs import begin, end_run, why_no_workflow
 from taskq.machine.store.task import (
     DID_WAIT,
 )
+from taskq.messages import sealed
 from taskq.messages.steps import GRAPH_NAME, Restart
 from taskq.results import OutcomeReply
 

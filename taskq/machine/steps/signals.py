@@ -9,7 +9,7 @@ A restart drops the signals that were read. Their keys are kept, so that a repea
     dropped --> kept with the task, up to a number --> known for the repeat window --> forgotten
 
 Below feature level 4, a task keeps none. From level 5 on, a generated key skips that stage, unless
-its signal was sent twice (`taskq/signal_keys.py`). Only hashes are stored, in the form of ids.
+its signal was sent twice (`messages/signal_keys.py`). Only hashes are stored, in the form of ids.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ import re
 from typing import Final
 
 from taskq import levels
-from taskq.keyed_ids import keyed_id
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.steps import backlog
@@ -38,6 +37,8 @@ from taskq.machine.steps.records import (
 )
 from taskq.machine.store.task import COMPLETED, DEAD, Task
 from taskq.messages import steps
+from taskq.messages.keyed_ids import keyed_id
+from taskq.messages.signal_keys import is_generated
 from taskq.messages.steps import (
     CLOSE_COUNT_MAX,
     NAME_SIZE_MAX,
@@ -46,7 +47,6 @@ from taskq.messages.steps import (
     close_name,
     read_name,
 )
-from taskq.signal_keys import is_generated
 
 CLOSE: Final[str] = StepKind.CLOSE.value
 # The value of such a result: the last number that the run has read, and the names of signals.

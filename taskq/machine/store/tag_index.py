@@ -14,7 +14,7 @@ from taskq.machine.records import keys
 from taskq.machine.records.position import POSITION_SIZE, position_of
 from taskq.machine.records.view import View
 from taskq.machine.store.task import Task
-from taskq.terms import read_tags
+from taskq.messages.terms import read_tags
 from taskq.text.tag import short_value, split_tag
 
 # Keys read at once: few at first, because most tags have few tasks.

@@ -25,10 +25,10 @@ from taskq.limits import (
 )
 from taskq.machine.records import keys
 from taskq.machine.records.view import View
+from taskq.messages.terms import Terms, stored_terms
 from taskq.primitives.hints import mypyc_attr
 from taskq.primitives.packing import pack_array, unpack_array
 from taskq.results import TaskState
-from taskq.terms import Terms, stored_terms
 
 SCHEDULED: Final = 1
 READY: Final = 2

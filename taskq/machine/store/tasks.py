@@ -27,7 +27,7 @@ from taskq.machine.store.leases import Leases, Worker
 from taskq.machine.store.task import COMPLETED, DEAD, HEADS_AT_ONCE, LEASED, READY, Task, read_heads
 from taskq.machine.store.task_index import TaskIndex, TaskKind, Wanted
 from taskq.machine.store.young import YoungTasks
-from taskq.terms import NO_TERMS, Terms
+from taskq.messages.terms import NO_TERMS, Terms
 
 # A payload or result up to here stands in the head, so that most tasks have one record.
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB

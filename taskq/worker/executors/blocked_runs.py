@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from taskq.client.current_run import WaitTarget, WaitTargetKind
+from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.client.runtime.loop_thread import blocks_a_loop
 from taskq.functions.context import Waits
 

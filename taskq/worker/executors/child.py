@@ -29,7 +29,7 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any
 
-from taskq.client.current_run import WaitTarget
+from taskq.client.runtime.current_run import WaitTarget
 from taskq.client.runtime.green import raise_in_main
 from taskq.client.runtime.parent import KILL, end_with_parent
 from taskq.client.runtime.real_sleep import real_sleep

@@ -8,7 +8,7 @@ import signal
 from collections import deque
 from typing import Any, Protocol, cast
 
-from taskq.client.current_run import WaitTarget, WaitTargetKind
+from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.client.runtime.parent import KILL, send_signal
 from taskq.functions.function import Ended
 from taskq.functions.target import WorkerError

@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, NamedTuple
 
-from taskq.client.current_run import WaitTarget
+from taskq.client.runtime.current_run import WaitTarget
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.errors import TaskqError
 from taskq.functions.function import Ended

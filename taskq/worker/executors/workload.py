@@ -12,7 +12,6 @@ from contextvars import Context, copy_context
 from functools import cached_property, partial
 from typing import Any, NamedTuple, Protocol, TypeVar, runtime_checkable
 
-from taskq import sealed
 from taskq.functions.encryption import Encrypted, lacked_key
 from taskq.functions.function import Ended, FunctionCall, run, run_coroutine
 from taskq.functions.hooks.around import FindLoop, is_coroutine
@@ -29,6 +28,7 @@ from taskq.functions.target import (
     target_of,
     target_of_object,
 )
+from taskq.messages import sealed
 from taskq.messages.catalogue import PublishFunctions
 from taskq.messages.schedules import DeclareRelease
 from taskq.messages.steps import GRAPH_NAME

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.functions.context import outputs_of
 from taskq.workflows.runs.run import Run, RunPhase, running_workflow
 

@@ -11,9 +11,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from taskq import sealed
 from taskq.functions.output import LINE, PROGRESS, VALUE
 from taskq.limits import MIB
+from taskq.messages import sealed
 from taskq.messages.output import (
     LOG_SIZE_MAX,
     LOST,

@@ -69,7 +69,7 @@ from functools import partial
 from types import CoroutineType
 from typing import Any, cast
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.runtime.real_sleep import real_sleep_async
 from taskq.functions.hooks.around import CallOutcome
 from taskq.warning import warn_once

@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 from zlib import crc32
 
 from taskq.client.calls.moment import Duration, duration_ms
-from taskq.client.current_run import current_workflow
-from taskq.client.keywords import keywords, option, unexpected
-from taskq.client.options import OPTIONS
+from taskq.client.runtime.current_run import current_workflow
+from taskq.client.submitting.keywords import keywords, option, unexpected
+from taskq.client.submitting.options import OPTIONS
 from taskq.functions.context import begin_again, current_step
 from taskq.functions.failure import describe, first_line
 from taskq.functions.rules import Exceptions, Retry, exceptions

@@ -17,7 +17,7 @@ from enum import Enum, auto
 from typing import Any, Protocol, TypeVar
 from uuid import UUID, uuid5
 
-from taskq.client.current_run import current_workflow
+from taskq.client.runtime.current_run import current_workflow
 from taskq.client.submission import TaskSpec
 from taskq.commands import Nack
 from taskq.errors import ErrorCode

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from taskq import sealed
 from taskq.functions.context import TaskContext, state_of
 from taskq.functions.rules import NoRetry
 from taskq.limits import KIB
+from taskq.messages import sealed
 from taskq.messages.steps import STEPS_SIZE_MAX, LoadSteps, StepPage
 from taskq.results import U63
 from taskq.workflows.runs.host import Host, ask

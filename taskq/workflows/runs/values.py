@@ -18,7 +18,6 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from taskq import sealed
 from taskq.client.submission import TaskSpec
 from taskq.functions.context import TaskContext
 from taskq.functions.encryption import (
@@ -33,6 +32,7 @@ from taskq.functions.encryption import (
     place_of_payload,
     resealed,
 )
+from taskq.messages import sealed
 from taskq.messages.steps import SEPARATOR, Step, StepPage, StepResult
 from taskq.typed.annotations import Shapes
 from taskq.typed.codec import Codec

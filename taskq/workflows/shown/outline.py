@@ -15,11 +15,11 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from taskq import sealed
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
 from taskq.functions.failure import failed_step, first_line
 from taskq.limits import DURATION_MS_MAX
+from taskq.messages import sealed
 from taskq.messages.steps import SEPARATOR
 from taskq.messages.undos import serial_of
 from taskq.results import FINAL_STATES, TaskState

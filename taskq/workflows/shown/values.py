@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from taskq import sealed
 from taskq.errors import ErrorCode, RequestRefused
+from taskq.messages import sealed
 from taskq.messages.output import NamedValue, ReadValues, ValuePage
 
 

@@ -2,8 +2,8 @@
 
 from taskq import commands
 from taskq.messages import steps
+from taskq.messages.signal_keys import key_from
 from taskq.messages.undos import UndoEntry, UndoState, entry_name, serial_of
-from taskq.signal_keys import key_from
 from tests.formats.random_commands.scene import STEP_NAMES
 from tests.formats.random_commands.workflows import SIGNAL_NAMES, load_steps
 

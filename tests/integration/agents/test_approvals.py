@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 import taskq
-from taskq import sealed
+from taskq.messages import sealed
 from tests.integration.agents.workflows import BOTH_KINDS, asking, text_of
 from tests.integration.workflows.conftest import error_of, state_of
 

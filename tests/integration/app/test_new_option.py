@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 
 from taskq.levels import LEVEL_MAX
-from taskq.terms import Terms
+from taskq.messages.terms import Terms
 
 ROOT = Path(__file__).parents[3]
-TERMS, OPTIONS = "taskq/terms.py", "taskq/client/options.py"
+TERMS, OPTIONS = "taskq/messages/terms.py", "taskq/client/submitting/options.py"
 FIELD = '    labels: str = ""\n'
 RULE = f'    "labels": TermRule(ListOf(NAME, 10), since={LEVEL_MAX}),\n'
 OPTION = """\
@@ -38,7 +38,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.schedules import PutSchedule
-from taskq.terms import Terms, stored_terms
+from taskq.messages.terms import Terms, stored_terms
 from taskq.testing import Broker
 
 with Broker() as broker:

@@ -6,9 +6,9 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+from taskq.backup.fetching import open_backup
 from taskq.backup.file_format import BackupReader, BackupWriter
 from taskq.backup.folder import NewFile
-from taskq.client.backup import open_backup
 from taskq.commands import ClaimTask, SubmitTask, TaskResult
 from tests.integration.config.live_node import running
 

@@ -13,12 +13,12 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.storage.folder.unfinished import put_mark
+from taskq.backup.fetching import BackupInterrupted
 from taskq.backup.folder import Folder, NewFile
 from taskq.backup.store import StoreError
 from taskq.cli.backup import create
 from taskq.cli.backup import create as feed
 from taskq.cli.main import cli
-from taskq.client.backup import BackupInterrupted
 from taskq.primitives.pairs import pack_pair
 from tests.unit.backup.made import head_of
 from tests.unit.cli.documented import check

@@ -10,9 +10,9 @@ import pytest
 
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient
+from taskq.backup import backup
 from taskq.backup.contents import Contents
-from taskq.client import backup
-from taskq.client.backup import BackupInterrupted, open_backup
+from taskq.backup.fetching import BackupInterrupted, open_backup
 from taskq.commands import TransferLeadership
 from tests.integration.backup.backed_up import fetch, reader_of
 from tests.nodes import whole_cluster

@@ -10,10 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 import taskq
-from taskq import sealed
 from taskq.cli.main import cli
 from taskq.client.output import LOST_TEXT
 from taskq.limits import FRAME_SIZE_MAX, MIB
+from taskq.messages import sealed
 from taskq.testing import Broker
 from tests.integration.encryption.conftest import NEW, NEW_ID, OLD, OLD_ID, SECRET, MakeApp
 from tests.integration.workflows.conftest import error_of

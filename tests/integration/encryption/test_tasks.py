@@ -16,11 +16,11 @@ import pytest
 from click.testing import CliRunner
 
 import taskq
-from taskq import sealed
 from taskq.cli.main import cli
 from taskq.commands import TaskResult
 from taskq.functions.context import enter
 from taskq.functions.encryption import opened
+from taskq.messages import sealed
 from taskq.testing import Broker
 from taskq.worker.executors.batch_call import as_one, outcomes_of
 from taskq.worker.executors.workload import Workload

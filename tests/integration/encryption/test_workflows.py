@@ -15,9 +15,9 @@ import sentry_sdk
 from click.testing import CliRunner
 
 import taskq
-from taskq import sealed
 from taskq.cli.main import cli
 from taskq.limits import CONTENT_SIZE_DEFAULT, UNKNOWN_RELEASES_MAX
+from taskq.messages import sealed
 from taskq.messages.steps import PutSteps, StepResult, Wait
 from taskq.testing import Broker
 from tests.integration.encryption.conftest import NEW, NEW_ID, OLD, OLD_ID, SECRET, MakeApp

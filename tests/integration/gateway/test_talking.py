@@ -17,8 +17,8 @@ import taskq
 from chaos.attack.stranger import Stranger
 from chaos.live.cluster import LiveCluster
 from taskq.errors import Refusal, as_exception
-from taskq.keyed_ids import keyed_id
 from taskq.messages.flow import NewTask
+from taskq.messages.keyed_ids import keyed_id
 from taskq.messages.mailbox import Deliver, DeliverFromRun, ReadAnswer
 from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
 from taskq.messages.steps import GRAPH_NAME, SCOPE_HEADER, ReadSteps

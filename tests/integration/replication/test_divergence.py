@@ -11,7 +11,7 @@ from cluster.replication.raft.digests import WINDOW
 from cluster.replication.raft.leading import StateDiverged
 from cluster.replication.replica import Replica
 from cluster.storage.errors import StorageFailed
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 from tests.integration.replication.group import Members, members
 from tests.waiting import until_async
 

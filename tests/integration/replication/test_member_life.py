@@ -22,9 +22,9 @@ from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.state.state_store import StateStore
 from taskq.commands import AddMember, RemoveMember
-from taskq.condition import Condition
 from taskq.errors import ErrorCode, Refusal
 from taskq.levels import LEVEL_MAX, Build
+from taskq.membership.condition import Condition
 from taskq.results import ChangeStage, MemberChange, MemberRole
 from tests.integration.replication.group import Members, members
 from tests.integration.replication.node import Client

@@ -8,7 +8,7 @@ from itertools import islice
 import pytest
 
 import taskq
-from taskq.signal_keys import is_generated
+from taskq.messages.signal_keys import is_generated
 
 added = taskq.Signal("added", int, answer=int)
 

@@ -6,9 +6,9 @@ from datetime import date
 import pytest
 
 import taskq
-from taskq import sealed
 from taskq.client.core import finish
 from taskq.limits import CONTENT_SIZE_DEFAULT
+from taskq.messages import sealed
 from taskq.messages.output import NewValue, ReadValues, ValueWrite, WriteValues
 from taskq.messages.steps import VALUE_SIZE_MAX
 from taskq.testing import Broker

@@ -27,7 +27,7 @@ from taskq.catalogue import checking
 from taskq.catalogue.function import read_function
 from taskq.errors import RequestRefused
 from taskq.functions.function import arguments
-from taskq.keyed_ids import FINGERPRINT
+from taskq.messages.keyed_ids import FINGERPRINT
 from taskq.messages.steps import Signal
 from taskq.primitives.slices import finish
 from taskq.typed.annotations import Shapes

@@ -13,7 +13,7 @@ import pytest
 import yaml
 
 from taskq.cli.main import cli
-from taskq.quorum import REMEDY
+from taskq.membership.quorum import REMEDY
 
 ROOT = Path(__file__).parents[3]
 RULES = ROOT / "deploy/k8s/components/monitoring/rules.yaml"

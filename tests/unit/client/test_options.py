@@ -15,7 +15,7 @@ import pytest
 import taskq
 from taskq import App, AsyncClient, Client, Submission, TaskSpec
 from taskq.client.calls.moment import field_ms
-from taskq.client.options import OPTIONS
+from taskq.client.submitting.options import OPTIONS
 from taskq.commands import ClaimTask
 from taskq.errors import InvalidRequest
 

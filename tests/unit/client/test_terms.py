@@ -1,12 +1,12 @@
 import pytest
 
 from taskq import TaskSpec
-from taskq.client.terms import with_upgrade_hint
+from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest
 from taskq.fields import kinds_of
 from taskq.messages.flow import NewTask
-from taskq.terms import read_terms
+from taskq.messages.terms import read_terms
 
 
 def test_a_term_that_the_cluster_lacks_names_the_upgrade():

@@ -7,10 +7,10 @@ from collections.abc import Callable
 import pytest
 
 import taskq
-from taskq.failure_groups import FailureGroups, group_of_one
 from taskq.functions.failure import describe, first_line
 from taskq.limits import ERROR_SIZE_MAX
 from taskq.text.error_text import ErrorCause, cause_of, last_line, split_error
+from taskq.text.failure_groups import FailureGroups, group_of_one
 
 SQL = """(psycopg2.errors.UniqueViolation) duplicate key value violates unique constraint "users"
 DETAIL:  Key (name)=(ann) already exists.

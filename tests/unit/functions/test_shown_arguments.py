@@ -7,7 +7,7 @@ import json
 import msgpack
 import pytest
 
-from taskq.client.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
+from taskq.client.display.shown_arguments import ARGS_LENGTH_MAX, shown_arguments
 
 CALL = {"args": ["Ann", 2, None], "kwargs": {"times": 2}}
 MSGPACK = {"content-type": "application/msgpack"}

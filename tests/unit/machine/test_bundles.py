@@ -14,8 +14,8 @@ from taskq.machine.records.view import MemoryView
 from taskq.machine.store import bundles
 from taskq.machine.store.bundles import Bundle
 from taskq.machine.store.task import COMPLETED, RECORD_SIZE, Task
+from taskq.messages.terms import NO_TERMS
 from taskq.results import Claimed
-from taskq.terms import NO_TERMS
 from tests.unit.machine.held_back import HeldBack
 from tests.unit.machine.whole import check_whole
 

@@ -15,7 +15,7 @@ from taskq.machine.maps.memory import DUE_LARGE, DUE_LARGE_EVICTABLE
 from taskq.machine.records import keys
 from taskq.machine.settings import Settings
 from taskq.messages import flow, schedules
-from taskq.terms import Terms
+from taskq.messages.terms import Terms
 from tests.formats.random_log import make_log
 
 pytestmark = [pytest.mark.lengthy, pytest.mark.timeout(600)]

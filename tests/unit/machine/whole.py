@@ -32,7 +32,7 @@ from taskq.machine.store.task import (
 )
 from taskq.machine.store.task_index import sets_of
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
-from taskq.terms import read_tags
+from taskq.messages.terms import read_tags
 from taskq.text.tag import short_value, split_tag
 
 WAITS_FOR_TIME = (SCHEDULED, RETRYING)

@@ -13,7 +13,7 @@ from cluster.replication.leader_watch import (
     WARN_AFTER_SECS,
     LeaderWatch,
 )
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 LOST = "lost its log; does not vote until it is whole"

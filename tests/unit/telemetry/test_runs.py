@@ -7,7 +7,7 @@ import pytest
 from opentelemetry import trace
 from opentelemetry.trace import SpanKind, StatusCode
 
-from taskq.client.current_run import current_run
+from taskq.client.runtime.current_run import current_run
 from taskq.functions.function import Ended, run, run_coroutine
 from taskq.telemetry.points import run_ended, sending
 from tests.recorded import PROVIDER, Recorded, leads_to

@@ -29,7 +29,7 @@ from taskq.machine.records.record import unpack
 from taskq.machine.records.view import View
 from taskq.machine.store.counters import name_size
 from taskq.machine.store.task import Task
-from taskq.terms import limit_names
+from taskq.messages.terms import limit_names
 
 # Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
 FRONT_TOTAL = 131_072

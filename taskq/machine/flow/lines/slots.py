@@ -24,7 +24,7 @@ from taskq.machine.flow.lines.records import SLOT, key_of
 from taskq.machine.live.state import State
 from taskq.machine.store.task import Task, shown
 from taskq.messages.steps import DEPTH_MAX
-from taskq.terms import NO_TERMS, Terms, limit_names
+from taskq.messages.terms import NO_TERMS, Terms, limit_names
 
 
 def keeps_slot(state: State, task: Task) -> bool:

@@ -29,7 +29,7 @@ from taskq.machine.live.queue import Queue
 from taskq.machine.live.state import State
 from taskq.machine.records import keys
 from taskq.machine.store.task import BEGUN, DID_COMPLETE, READY, Task
-from taskq.terms import NO_TERMS
+from taskq.messages.terms import NO_TERMS
 
 # Kinds of a ranking that `startable_count` looks at.
 _KINDS_SEEN = 16

@@ -31,7 +31,7 @@ from taskq.messages.search import (
     TaskRow,
     filter_of,
 )
-from taskq.terms import read_tags
+from taskq.messages.terms import read_tags
 from taskq.text.call import CELERY_ID_HEADER
 from taskq.text.error_text import summary, tells_cause
 from taskq.text.tag import has_tag

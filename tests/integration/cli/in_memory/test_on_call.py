@@ -16,7 +16,7 @@ from taskq.cli.terminal import progress
 from taskq.client import Client
 from taskq.client.calls.refusals import NOT_KNOWN, doubted
 from taskq.client.core import Core
-from taskq.client.terms import with_upgrade_hint
+from taskq.client.submitting.terms import with_upgrade_hint
 from taskq.commands import PurgeQueue
 from taskq.errors import ConnectionFailed, InvalidRequest, as_exception
 from taskq.messages.actions import ACT_COUNT_MAX, ActOnTasks

@@ -13,10 +13,11 @@ from typing import Any
 
 import pytest
 
-from taskq import Again, App, Client, Gap, Piece, Progress, current_task, sealed
+from taskq import Again, App, Client, Gap, Piece, Progress, current_task
 from taskq.cli.terminal.live_output import live_output, progress_text
 from taskq.commands import TaskResult
 from taskq.functions.encryption import Encrypted
+from taskq.messages import sealed
 from taskq.messages.flow import RetryAfter
 from taskq.messages.output import Part, Write, WriteOutput
 from taskq.testing import Broker

@@ -10,7 +10,7 @@ import pytest
 from taskq.cli.members import survey
 from taskq.cli.members.status import document_of, leader_text, verdict
 from taskq.client.network.address import Address, parse_address
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 LEADER, FOLLOWER, GONE = MemberRole.LEADER, MemberRole.FOLLOWER, MemberRole.UNREACHABLE

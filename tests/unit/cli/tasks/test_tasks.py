@@ -11,7 +11,7 @@ import pytest
 
 from taskq.cli.terminal.quantity import size_text
 from taskq.client import Client
-from taskq.client.options import PRIORITIES
+from taskq.client.submitting.options import PRIORITIES
 from taskq.client.views import (
     TaskStatus,
 )

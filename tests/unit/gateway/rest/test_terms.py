@@ -2,7 +2,7 @@
 
 from cluster.gateway.rest.documents import read_command
 from cluster.gateway.rest.openapi import schema_of_request
-from taskq.client.options import OPTIONS
+from taskq.client.submitting.options import OPTIONS
 from taskq.messages.flow import NewTask
 from taskq.messages.schedules import PutSchedule
 

@@ -14,7 +14,7 @@ from cluster.config import ConfigError, load_config
 from cluster.config.webhooks import Webhooks
 from cluster.gateway.webhooks.guard import Guard
 from cluster.gateway.webhooks.sender import Gone, NotDelivered, Sender
-from taskq.webhook_url import NotAllowed, Origin
+from taskq.messages.webhook_url import NotAllowed, Origin
 
 SETTINGS = Webhooks(allowed_hosts="hooks.example, *.shop.example:8443, http://Old.Example/")
 ANYWHERE = Guard(Webhooks(allowed_hosts="*"))

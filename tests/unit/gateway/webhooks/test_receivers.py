@@ -8,7 +8,7 @@ from cluster.gateway.webhooks import receivers as module
 from cluster.gateway.webhooks import sender
 from cluster.gateway.webhooks.receivers import Later, Receivers
 from cluster.gateway.webhooks.sender import RETRY_SECS_MAX, retry_secs_of
-from taskq.webhook_url import Origin
+from taskq.messages.webhook_url import Origin
 
 ONE, OTHER_PORT = Origin("https", "a.example", 443), Origin("https", "a.example", 8443)
 NOON = 1_798_804_800  # Fri, 01 Jan 2027 12:00:00 GMT

@@ -11,7 +11,7 @@ from taskq.machine.store.task import LEASED, READY
 from taskq.messages import flow
 from taskq.messages.actions import Action, ActOnIds
 from taskq.messages.needed import FindNeededTask
-from taskq.terms import NO_TERMS, limit_names
+from taskq.messages.terms import NO_TERMS, limit_names
 from tests.unit.machine.flow.twins import WORKER, Twins
 from tests.unit.machine.test_never_raises import check_legal
 from tests.unit.machine.whole import tasks_of

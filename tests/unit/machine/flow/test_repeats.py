@@ -3,9 +3,9 @@
 import pytest
 
 from taskq import commands
-from taskq.keyed_ids import FINGERPRINT, is_keyed, keyed_id
 from taskq.limits import DEDUP_WINDOW_MS_DEFAULT
 from taskq.messages.flow import Enqueue, NewTask
+from taskq.messages.keyed_ids import FINGERPRINT, is_keyed, keyed_id
 from taskq.messages.maps import AddToKey
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from tests.unit.machine.flow.twins import Twins

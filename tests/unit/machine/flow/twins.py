@@ -9,7 +9,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.machine.records.view import MemoryView
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.needed import ClaimById
-from taskq.terms import Terms
+from taskq.messages.terms import Terms
 from taskq.text.waiting_text import waiting_text
 from tests.unit.machine.whole import check_whole
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from taskq import Again, Gap, Progress, commands, sealed
+from taskq import Again, Gap, Progress, commands
 from taskq.client.output import Follower
 from taskq.limits import HEADER_COUNT_MAX, HIDE_ARGS_HEADER, KIB, MIB, SKIPPED_TOKEN_COUNT
 from taskq.machine.account import Account
@@ -11,6 +11,7 @@ from taskq.machine.output.memory import PART
 from taskq.machine.output.writing import RING_SIZE_MIN
 from taskq.machine.records import keys
 from taskq.machine.store.task import OPEN
+from taskq.messages import sealed
 from taskq.messages.output import Part, ReadLog, ReadOutput, Write, WriteOutput
 from taskq.messages.steps import STEP_NAME_SIZE_MAX, RedriveFrom, Restart, StepResult
 from tests.unit.machine.output.writers import Writers, make_rings_small

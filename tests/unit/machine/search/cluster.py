@@ -11,7 +11,7 @@ from taskq.machine.records.entry import encode_entry
 from taskq.messages.actions import ActOnIds
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.search import CountTasks, SearchTasks
-from taskq.terms import write_tags
+from taskq.messages.terms import write_tags
 from tests.unit.machine.test_bounds import CountingView
 
 WALL = 1_800_000_000_000

@@ -10,7 +10,7 @@ from taskq.machine.account import Account
 from taskq.machine.records import keys
 from taskq.messages.flow import Enqueue
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
-from taskq.terms import read_tags, read_terms, write_tags
+from taskq.messages.terms import read_tags, read_terms, write_tags
 from taskq.text.tag import short_tag
 from tests.unit.machine.search.cluster import Cluster
 from tests.unit.machine.whole import check_whole

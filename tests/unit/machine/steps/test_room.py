@@ -5,7 +5,7 @@ import random
 import pytest
 
 from taskq import commands
-from taskq.client.terms import past_caps
+from taskq.client.submitting.terms import past_caps
 from taskq.commands import PutQueue
 from taskq.machine.flow.lines.memory import Flow
 from taskq.machine.steps.records import LOOK, ROOM

@@ -8,7 +8,7 @@ import msgpack
 import pytest
 
 from cluster.replication.links.note import Note, Outside, decode_note, encode_note, holds_data
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 
 # What version 0.1.0 compares, as it is written there (`status.py`, `membership.py`).
 LOST_LOG = "lost its log; does not vote until it is whole"

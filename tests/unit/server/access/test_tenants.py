@@ -10,8 +10,8 @@ from cluster.server.access.access import Access
 from cluster.server.access.cursors import Cursors
 from cluster.server.access.tenants import Tenants
 from taskq import commands
-from taskq.keyed_ids import keyed_id
 from taskq.messages.flow import Enqueue, ListLimits, NewTask, PauseRun, PutLimit
+from taskq.messages.keyed_ids import keyed_id
 from taskq.messages.schedules import PutSchedule, TriggerSchedule
 from taskq.messages.steps import GRAPH_NAME, PutSteps
 from tests.unit.server.access.test_scope import Alone, Behind, key_of

@@ -1,6 +1,6 @@
 """When a worker tells its runs that they are stuck, and which waits get an extra slot."""
 
-from taskq.client.current_run import WaitTarget, WaitTargetKind
+from taskq.client.runtime.current_run import WaitTarget, WaitTargetKind
 from taskq.worker.executors.blocked_runs import (
     EXTRA_SLOTS_FOR_ORDINARY_RUNS,
     EXTRA_SLOTS_MAX,

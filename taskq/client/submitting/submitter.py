@@ -18,15 +18,21 @@ from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from taskq.client.calls.batch import RETRY_SECONDS, submit_all
-from taskq.client.current_run import WaitingRun, current_run, pause_for_room, room_seconds, runs_of
 from taskq.client.network.channel import Channel
+from taskq.client.runtime.current_run import (
+    WaitingRun,
+    current_run,
+    pause_for_room,
+    room_seconds,
+    runs_of,
+)
 from taskq.client.runtime.loop_thread import blocks_a_loop
-from taskq.client.terms import names_a_cap, past_caps
+from taskq.client.submitting.terms import names_a_cap, past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
 from taskq.messages.flow import Enqueue, NewTask, Submit
+from taskq.messages.terms import SUBMITTER, write_tokens
 from taskq.results import BatchReply
-from taskq.terms import SUBMITTER, write_tokens
 
 _log = logging.getLogger("taskq.client")
 

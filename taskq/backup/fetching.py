@@ -25,7 +25,7 @@ from taskq.client.network.address import (
 from taskq.client.network.channel import Channel
 from taskq.commands import BeginBackup, EndBackup, GetCluster, Ping, ReadBackup
 from taskq.errors import ConnectionFailed, PermissionDenied, ProtocolError, TaskqError
-from taskq.quorum import OUTSIDE
+from taskq.membership.quorum import OUTSIDE
 from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole
 
 # Time-out in seconds for the beginning and for each chunk. The node answers when its disk has all
@@ -104,7 +104,7 @@ async def open_backup(
     *,
     node: str = "",
     stale: bool = False,
-    timeout: float = TIMEOUT_SECS,
+    timeout: float = TIMEOUT_SECS,  # noqa: ASYNC109
 ) -> BackupSource:
     """Opens the state of a node for a backup.
 

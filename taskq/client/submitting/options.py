@@ -13,8 +13,8 @@ from typing import Any
 
 from taskq.client.calls.moment import Duration, duration_ms, wall_ms
 from taskq.client.identifier import TaskIdLike, task_id_bytes
-from taskq.client.keywords import Option, keywords, option, options_of, unconverted
-from taskq.client.terms import (
+from taskq.client.submitting.keywords import Option, keywords, option, options_of, unconverted
+from taskq.client.submitting.terms import (
     as_count,
     as_flag,
     as_label,
@@ -30,8 +30,8 @@ from taskq.limits import (
     MAX_RETRIES_DEFAULT,
     PRIORITY_DEFAULT,
 )
+from taskq.messages.terms import RULES
 from taskq.primitives.exact import exact
-from taskq.terms import RULES
 
 PRIORITIES = {"high": 255, "normal": PRIORITY_DEFAULT, "low": 50}
 
@@ -151,12 +151,18 @@ OPTION_OF_TERM = {
     if not one.alias_of and one.wire not in SubmitTask._fields
 }
 for _term in RULES.keys() - OPTION_OF_TERM:
-    raise TypeError(f"taskq/client/options.py: add an option with wire={_term!r} to TaskOptions")
+    raise TypeError(
+        f"taskq/client/submitting/options.py: add an option with wire={_term!r} to TaskOptions"
+    )
 for _term, _name in OPTION_OF_TERM.items():
     if _term not in RULES:
-        raise TypeError(f"taskq/terms.py: add the term that the option {_name} names in `wire`")
+        raise TypeError(
+            f"taskq/messages/terms.py: add the term that the option {_name} names in `wire`"
+        )
     if OPTIONS[_name].convert is unconverted:
-        raise TypeError(f"taskq/client/options.py: {_name} needs `convert`, like other terms")
+        raise TypeError(
+            f"taskq/client/submitting/options.py: {_name} needs `convert`, like other terms"
+        )
 
 
 def flag_of(name: str) -> str:

@@ -9,8 +9,8 @@ from taskq.client.calls.refusals import UPGRADE_ADVICE
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.messages.flow import NewTask, Submit
+from taskq.messages.terms import PAST_CAPS, read_terms, write_tags
 from taskq.primitives.exact import exact
-from taskq.terms import PAST_CAPS, read_terms, write_tags
 from taskq.text.duration import duration_warning
 from taskq.text.rate import plain_rate
 from taskq.warning import warn_caller

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from taskq.condition import Condition
+from taskq.membership.condition import Condition
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Members that can vote and accept entries now, as far as the answering node knows.

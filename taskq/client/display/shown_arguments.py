@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from taskq import sealed
+from taskq.messages import sealed
 from taskq.text.call import CELERY_ID_HEADER, celery_call, written_call
 from taskq.typed.codec import CONTENT_TYPE_HEADER, codec_of
 

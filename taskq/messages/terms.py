@@ -3,7 +3,7 @@
 On the wire they are a map of strings, so that a later feature level can add some without a new
 command. Numbers are decimal digits; a flag is 1; lists have commas between their items. In a
 tag, a comma or a backslash has a backslash before it. A rate is stored in its shortest spelling.
-`taskq/client/options.py` says what each one means to a caller.
+`taskq/client/submitting/options.py` says what each one means to a caller.
 """
 
 from __future__ import annotations
@@ -86,15 +86,18 @@ RULES = {
     "lane_rate": TermRule(_RATE, since=3, needs="lane"),
     "until_end": TermRule(Bool(), since=4),
 }
-assert tuple(RULES) == Terms._fields, "taskq/terms.py: Terms and RULES must list the same terms"
+assert tuple(RULES) == Terms._fields, (
+    "taskq/messages/terms.py: Terms and RULES must list the same terms"
+)
 _LEVELS = [rule.since for rule in RULES.values()]
 _FIRST_COUNT = _LEVELS.count(_FIRST_LEVEL)
 assert sorted(_LEVELS) == _LEVELS and _FIRST_COUNT == 9, (  # noqa: PT018
-    f"taskq/terms.py: add a new term at the end, with a level that is not released: {LEVEL_MAX}"
+    "taskq/messages/terms.py: add a new term at the end,"
+    f" with a level that is not released: {LEVEL_MAX}"
 )
 assert max(_LEVELS) <= LEVEL_MAX, "taskq/levels.py: add the feature level of the new term"
 assert all(isinstance(rule.kind, (Text, Int, Bool, ListOf)) for rule in RULES.values()), (
-    "taskq/terms.py: a term is a Text, an Int, a Bool or a ListOf names"
+    "taskq/messages/terms.py: a term is a Text, an Int, a Bool or a ListOf names"
 )
 
 NO_TERMS = Terms()

@@ -1,0 +1,1 @@
+"""Converts protocol records and task arguments to the form in which users see them."""
