@@ -5,6 +5,7 @@ It is slow, and is called only after a compiled check of `fields.py` has failed.
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from taskq.fields import Kind, ListOf, MapOf, Maybe, Record, compile_kind, counts_of, kinds_of
@@ -22,13 +23,21 @@ def explain(shape: type, values: Any, path: str = "") -> str:
         return f"{path or shape.__name__}: must be an array, got {shown(values)}"
     least, most = counts_of(shape)
     if not least <= len(values) <= most:
-        # Released clients recognise an older node by these words.
+        # Released clients recognise an older node by these words; see `is_field_count_error`.
         return f"{path or shape.__name__}: expected {least}..{most} fields, got {len(values)}"
     for (name, kind), value in zip(kinds_of(shape).items(), values, strict=False):
         wrong = _explain_kind(kind, value, f"{path}.{name}" if path else name)
         if wrong:
             return wrong
     return ""
+
+
+def is_field_count_error(message: str, request_name: str) -> bool:
+    """Returns whether a node rejected a request because of its number of fields.
+
+    The request's name appears twice, because the codec adds it before the text from `explain`.
+    """
+    return bool(re.match(f"{request_name}: {request_name}: expected [0-9.]+ fields", message))
 
 
 def _explain_kind(kind: Kind, value: Any, where: str) -> str:

@@ -19,6 +19,7 @@ from taskq.levels import Build
 from taskq.machine.machine import Machine
 from taskq.messages.output import LARGE_VALUES, VALUE_TOO_LARGE, WriteValues, has_large_value
 from taskq.registry import LATER
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 log = structlog.get_logger(__name__)
 
@@ -77,7 +78,7 @@ def too_early(command: Any, level: int) -> Refusal | None:
         return VALUE_TOO_LARGE
     name = type(command).__name__
     text = f"{name} needs feature level {since}, and the cluster is at level {level}"
-    return refuse(ErrorCode.UNKNOWN_MESSAGE, f"{text}: raise it with `taskq cluster upgrade`")
+    return refuse(ErrorCode.UNKNOWN_MESSAGE, f"{text}: {RAISE_LEVEL_ADVICE}")
 
 
 class FeatureLevel:

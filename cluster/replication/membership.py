@@ -27,6 +27,7 @@ from cluster.replication.peer_trust import PeerTrust
 from cluster.replication.snapshots.accounted import AccountedIncoming
 from cluster.replication.snapshots.receiver import SnapshotReceiver
 from taskq.membership.condition import Condition
+from taskq.membership.texts import joining_text
 from taskq.results import MemberChange
 
 log = structlog.get_logger(__name__)
@@ -191,7 +192,7 @@ class Membership:
         core, own = self._core, self._group.node_id
         if core is None or not core.raft.journal.flag or core.raft.roster.is_member:
             return ""
-        return f"no member yet: {add_command(own, self._group.members[own])} makes it one"
+        return joining_text(add_command(own, self._group.members[own]))
 
     @property
     def waiting(self) -> dict[str, str]:

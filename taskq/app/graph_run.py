@@ -24,6 +24,7 @@ from taskq.limits import FRAME_SIZE_MAX, MIB
 from taskq.messages import sealed
 from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.steps import GRAPH_NAME, VALUE_SIZE_MAX, StepResult
+from taskq.text.wait_notes import graph_note
 from taskq.typed.codec import JSON, MSGPACK, Codec, codec_of
 from taskq.typed.misfits import is_marked, unmarked
 from taskq.typed.scalars import Base64
@@ -108,8 +109,7 @@ class _Stage(Waitable):
         return [Awaited(AwaitedKind.CHILD, name) for name in self._children]
 
     def note(self, run: Run) -> str:
-        count = len(self._children)
-        return f'the part "{self._children[0]}"' if count == 1 else f"{count:,} of its parts"
+        return graph_note(self._children)
 
 
 class _Progress:

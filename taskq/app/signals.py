@@ -28,6 +28,7 @@ from taskq.messages.steps import (
     Timer,
     is_name,
 )
+from taskq.text.step_text import ask_step_prefix
 from taskq.typed.codec import JSON
 from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
@@ -353,7 +354,7 @@ class _Ask:
         if run.is_direct:
             raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
         ms = DURATION_MS_MAX if timeout is None else max(duration_ms(timeout, "timeout"), 1)
-        first = _step_name(f"ask {signal.name} of", to, signal.key)
+        first = _step_name(ask_step_prefix(signal.name), to, signal.key)
         name = _shortened(run.mailbox.numbered(first, " #"))
         signal.key = signal.key or self._stored_key(run, first, name)
         timer = Timer(note_of(name, "answer"), ms)

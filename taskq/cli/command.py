@@ -33,6 +33,7 @@ from taskq.errors import (
     TaskqError,
 )
 from taskq.text.duration import duration_warning, parse_duration
+from taskq.text.refusal_text import parse_non_empty_queue
 from taskq.text.spelling import strange_signs
 
 # A person waits for an answer: shorter than the client library's own deadline.
@@ -46,7 +47,6 @@ OTHER_DASHES = "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 _TASK_ID = "taskq.task_id"
 # Celery's ids are UUIDs of version 4, and those that taskq makes of version 7.
 _RANDOM_TASK_ID = re.compile(r"\btask ([0-9a-f]{8}-[0-9a-f]{4}-4[0-9a-f]{3}-[0-9a-f-]{17})")
-_NOT_EMPTY = re.compile(r"queue (\S+) is not empty: (.*)")
 _NAME_FIRST = re.compile(r"[\w-]*(\d|\.\w)")
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -193,8 +193,8 @@ def sentence(error: BaseException) -> str:
     if isinstance(error, NotFound) and (found := _RANDOM_TASK_ID.search(text)):
         hint = f"If this is the id of a Celery task, find its message with: taskq search {found[1]}"
         return f"{text[:1].upper()}{text[1:]}. {hint}"
-    if isinstance(error, RequestRefused) and (found := _NOT_EMPTY.match(text)):
-        return f"{text[:1].upper()}{text[1:]}. {_how_to_empty(found[1], found[2])}"
+    if isinstance(error, RequestRefused) and (queue := parse_non_empty_queue(text)):
+        return f"{text[:1].upper()}{text[1:]}. {_how_to_empty(queue.name, queue.states)}"
     if isinstance(error, TaskqError | TimeoutError | ValueError):
         # A name at the beginning, such as taskq-1 or raft.peers, keeps its spelling.
         first = text[:1] if _NAME_FIRST.match(text) else text[:1].upper()
@@ -204,16 +204,23 @@ def sentence(error: BaseException) -> str:
     return f"Unexpected {type(error).__name__}: {text}. {DEBUG_VARIABLE}=1 shows the traceback."
 
 
-def _how_to_empty(queue: str, left: str) -> str:
-    """Advice for the states that `left` names, such as "2 ready, 1 dead"."""
-    advice = {
-        "ready|scheduled|retrying": f"Cancel the waiting tasks with `taskq queues purge {queue}`.",
-        "scheduled": "Suspended workflows count as scheduled; to let them undo their steps, use"
-        f" `taskq cancel --queue {queue}` instead.",
-        "leased": f"Wait for the running tasks, or stop them with `taskq cancel --queue {queue}`.",
-        "dead": f"Delete the dead tasks with `taskq dead delete --queue {queue}`.",
-    }
-    return " ".join(text for states, text in advice.items() if re.search(states, left))
+def _how_to_empty(queue: str, states: frozenset[str]) -> str:
+    """Returns advice on how to empty a queue that has tasks in these states."""
+    advice = []
+    if states & {"ready", "scheduled", "retrying"}:
+        advice.append(f"Cancel the waiting tasks with `taskq queues purge {queue}`.")
+    if "scheduled" in states:
+        advice.append(
+            "Suspended workflows count as scheduled; to let them undo their steps, use"
+            f" `taskq cancel --queue {queue}` instead."
+        )
+    if "leased" in states:
+        advice.append(
+            f"Wait for the running tasks, or stop them with `taskq cancel --queue {queue}`."
+        )
+    if "dead" in states:
+        advice.append(f"Delete the dead tasks with `taskq dead delete --queue {queue}`.")
+    return " ".join(advice)
 
 
 def confirm(question: str, verb: str, done: str) -> None:

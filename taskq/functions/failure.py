@@ -17,16 +17,15 @@ The last line says it all once more: the cluster keeps it as the reason of a dea
 
 from __future__ import annotations
 
-import ast
 import re
 import traceback
-from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
 
 from taskq.errors import TaskFailed
 from taskq.limits import ERROR_SIZE_MAX
 from taskq.text.error_text import stack_summary
+from taskq.text.step_text import is_origin
 
 # Frames of these folders say nothing about the user's function.
 _OURS = tuple(
@@ -51,8 +50,6 @@ _LINE_LENGTH_MAX = 1_000
 _RELATED_MAX = 10
 # A message of one line, for the log. Characters.
 _HEADLINE_LENGTH_MAX = 250
-# The note that a workflow adds to the exception of a step.
-_IN_STEP = re.compile(r"""step ('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")\)""")
 
 
 def describe(error: BaseException) -> str:
@@ -81,7 +78,7 @@ def describe_import(error: BaseException) -> str:
 def _summary(headline: str, error: BaseException) -> str:
     """The first line, and the notes that name a step or child: a long message would hide them."""
     line = _one_line(headline.strip())
-    places = [note for note in _notes(error) if note.startswith("(in the ") and note not in line]
+    places = [note for note in _notes(error) if is_origin(note) and note not in line]
     return " ".join([line, *map(first_line, places)])
 
 
@@ -107,14 +104,6 @@ def _one_line(text: str) -> str:
     message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
     line = " ".join(message.split())
     return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."
-
-
-def failed_step(error: str) -> str:
-    """The name of the step in which an error was raised; empty if it names none."""
-    if found := _IN_STEP.match(error.rpartition("\n")[2].rpartition("(in the ")[2]):
-        with suppress(SyntaxError, ValueError):
-            return str(ast.literal_eval(found[1])).encode(errors="replace").decode()
-    return ""
 
 
 def _headline(error: BaseException) -> str:

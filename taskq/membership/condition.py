@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-# So begins the state of a healthy leader while nodes wait to be added. Commands follow.
-WAITING = "nodes are waiting to be added: "
-
 
 class Condition(StrEnum):
     """What is wrong with a member, as a code for programs. Codes are on the wire and are never

@@ -18,6 +18,7 @@ from taskq.fields import Bool, Duration, Int, ListOf, Text
 from taskq.levels import LEVEL_MAX
 from taskq.results import NAME
 from taskq.text.rate import plain_rate
+from taskq.text.refusal_text import unknown_term_text
 
 JOIN, REFUSE, REPLACE = "join", "refuse", "replace"
 # From feature level 3 on, beside the terms of a task: the tokens of the run that submits it.
@@ -224,11 +225,9 @@ def _checked_tags(text: str) -> str:
 def _read(name: str, text: str, level: int) -> Any:
     rule = RULES.get(name)
     if rule is None or rule.since > level:
-        known = ", ".join([other for other, one in RULES.items() if one.since <= level])
-        text = f"{name}: unknown term; this feature level has {known}"
-        if rule is not None:
-            text += f". It needs level {rule.since}: run `taskq cluster upgrade`"
-        raise ValueError(text)
+        supported = [term for term in RULES if RULES[term].since <= level]
+        required_level = None if rule is None else rule.since
+        raise ValueError(unknown_term_text(name, supported, required_level))
     kind = rule.kind
     if kind is TAGS:
         return _checked_tags(text)

@@ -33,6 +33,7 @@ from taskq.messages.terms import SUBMITTER
 from taskq.outbox.entries import AnySignal, NewerFormat, StartEntry, decode
 from taskq.outbox.table import Row
 from taskq.results import Stats, TaskState
+from taskq.text.refusal_text import is_missing_role, mentions_term
 
 # The deadline of each request. After as long, the rest of a batch is left for the next one.
 REQUEST_SECS = 5.0
@@ -89,7 +90,7 @@ async def find_submit(
 def _concerns_the_row(error: TaskqError) -> bool:
     """Whether an error says something about what was sent, and not about the cluster or the key."""
     if isinstance(error, PermissionDenied):
-        return error.code == ErrorCode.PERMISSION_DENIED and "needs the role" not in error.message
+        return error.code == ErrorCode.PERMISSION_DENIED and not is_missing_role(error.message)
     return isinstance(error, RequestRefused) and not isinstance(error, Unavailable)
 
 
@@ -233,7 +234,11 @@ class Delivery:
         again: list[tuple[Row, Submit]] = []
         for (row, task), answer in zip(some, answers, strict=True):
             outcome = _outcome_of(answer)
-            if isinstance(task, NewTask) and SUBMITTER in task.terms and SUBMITTER in outcome.text:
+            if (
+                isinstance(task, NewTask)
+                and SUBMITTER in task.terms
+                and mentions_term(outcome.text, SUBMITTER)
+            ):
                 # The cluster is below feature level 3.
                 terms = {name: text for name, text in task.terms.items() if name != SUBMITTER}
                 again.append((row, task._replace(terms=terms)))

@@ -12,11 +12,11 @@ from taskq.client import Client
 from taskq.client.network.channel import Channel
 from taskq.client.runtime.loop_thread import loop_thread
 from taskq.client.runtime.watch import StallTimeout
-from taskq.client.submitting.terms import names_a_cap
 from taskq.errors import TaskqError
 from taskq.outbox.delivery import REQUEST_SECS, Delivery, Fate, RowOutcome
 from taskq.outbox.entries import describe
 from taskq.outbox.table import Row, RowState, Table
+from taskq.text.refusal_text import is_cap_refusal
 
 _log = logging.getLogger("taskq.outbox")
 
@@ -66,7 +66,7 @@ def run_round(
         pinned = [row.id for row, outcome in settled if outcome.fate is Fate.PINNED]
         table.reset_age(pinned)
     last = settled[-1][0] if settled else rows[0]
-    caps = frozenset(filter(names_a_cap, {one.text for _, one in settled}))
+    caps = frozenset(filter(is_cap_refusal, {one.text for _, one in settled}))
     return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure, caps)
 
 
@@ -97,7 +97,7 @@ def _write(
         fates[fate] += 1
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
-        has_other_cap = names_a_cap(text) and not row.stays_for(text)
+        has_other_cap = is_cap_refusal(text) and not row.stays_for(text)
         is_as_before = fate is Fate.WAITS and state is RowState.WAITING and not has_other_cap
         if fate is not Fate.SENT and not is_as_before:
             changes.setdefault(RowOutcome(fate, text), []).append(row.id)

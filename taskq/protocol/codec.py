@@ -41,6 +41,7 @@ from taskq.protocol.unpack import (
 )
 from taskq.registry import GROWN, MESSAGE_OF, MESSAGES, Message, Sort
 from taskq.results import BatchReply
+from taskq.text.refusal_text import unknown_type_text
 
 FORMAT = 1
 REPLY_BIT = 0x80
@@ -174,7 +175,7 @@ def decode_request(kind: int, payload: bytes) -> Request | Rejected:
         return Rejected(request_id, refuse(ErrorCode.UNSUPPORTED_VERSION, text))
     row = _REQUESTS.get(kind)
     if row is None:
-        return Rejected(request_id, refuse(ErrorCode.UNKNOWN_MESSAGE, f"message type {kind:#04x}"))
+        return Rejected(request_id, refuse(ErrorCode.UNKNOWN_MESSAGE, unknown_type_text(kind)))
     if len(head) != 4 or type(head[2]) is not int or not 0 <= head[2] <= DURATION_MS_MAX:
         text = "expected [format, request id, deadline_ms, fields]"
         return Rejected(request_id, refuse(ErrorCode.INVALID_REQUEST, text))

@@ -6,45 +6,16 @@ waiting_words    a few words about the tasks of a queue, for tables
 
 from __future__ import annotations
 
-import re
-
 from taskq.limits import UNKNOWN_RELEASES_MAX
 from taskq.results import CYCLE_COUNT_MAX, Cause, WaitCode
 from taskq.text.duration import duration_text
+from taskq.text.wait_notes import awaits_several_tasks
 
 _DISK_FULL = (
     " The disk is nearly full: results over 4 KiB are refused, and their workers stay busy."
 )
 _DEADLOCK = " This is a deadlock: the runs that block it are waiting for each other's tasks."
 _UNHEARD = " Some workers have not yet reported which queues they serve."
-
-# In the note of a suspended workflow. One loop may read several signals.
-_SIGNALS = re.compile(r'the signal "([^/]+?)"(?= or (?!")| and |$)')
-_OTHER_WAITS = {
-    "child": re.compile('the (?:child|children of|part) "|[0-9] (?:children|of its parts)'),
-    "sleep": re.compile('the end of the sleep "'),
-    "answer": re.compile('the answer to "'),
-}
-# Each costs the cluster two records at every suspension.
-_SIGNAL_COUNT_MAX = 16
-
-
-def signal_waits(note: str) -> list[list[str]]:
-    """For each wait for signals in the note of a suspended workflow, their names."""
-    return [names.split('" or "') for names in _SIGNALS.findall(note)]
-
-
-def awaited_signals(note: str) -> list[str]:
-    """The same names in one list."""
-    return [name for names in signal_waits(note) for name in names]
-
-
-def waits_in(note: str) -> list[str]:
-    """The values of the filter `waits_for` that a note meets. The machine stores them, so a change
-    needs a feature level."""
-    found = [f"signal:{name}" for name in dict.fromkeys(awaited_signals(note))][:_SIGNAL_COUNT_MAX]
-    found += [kind for kind, words in _OTHER_WAITS.items() if words.search(note)]
-    return found or ["other"]
 
 
 def waiting_text(cause: Cause, now_wall_ms: int) -> str:
@@ -96,7 +67,7 @@ def _sentence(cause: Cause, now_wall_ms: int) -> str:
         case WaitCode.SUSPENDED:
             end = f"; it goes on {until} at the latest" if cause.until_wall_ms else ""
             # The note is as old as the wait, and some of several children may have ended since.
-            is_of_many = cause.used and ("children" in cause.note or "parts" in cause.note)
+            is_of_many = cause.used and awaits_several_tasks(cause.note)
             left = f" ({cause.used:,} not ended yet)" if is_of_many else ""
             return f"It is waiting for {cause.note or 'the result of a step'}{left}{end}."
         case WaitCode.NO_LEADER:

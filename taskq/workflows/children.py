@@ -39,6 +39,7 @@ from taskq.messages.steps import (
 from taskq.messages.undos import BEFORE_UNDOS_HEADER
 from taskq.results import TaskState
 from taskq.telemetry.points import sending
+from taskq.text.step_text import child_origin
 from taskq.warning import warn_once
 from taskq.workflows.blocking import blocking_run, exchange, wait
 from taskq.workflows.coroutines.conductor import conductor_for, conductor_of
@@ -186,7 +187,7 @@ def error_of(stored: Step) -> TaskError | None:
             )
     error = TaskFailed(task_id, stored.error or f"{child} is dead")
     if stored.error:
-        error.add_note(f"(in {child})")
+        error.add_note(child_origin(stored.name))
     return error
 
 

@@ -9,6 +9,7 @@ from taskq import levels
 from taskq.functions.rules import NoRetry
 from taskq.messages.awaited import TIME, Awaited, AwaitedKind
 from taskq.messages.steps import SEPARATOR, Step, StepResult, Timer, close_name
+from taskq.text.wait_notes import answer_note
 from taskq.workflows.blocking import blocking_run, wait
 from taskq.workflows.coroutines.conductor import conductor_of
 from taskq.workflows.inferred.shields import Shield
@@ -221,4 +222,4 @@ class AnswerWait(Waitable):
         return [answer, TIME] if self.timer else [answer]
 
     def note(self, run: Run) -> str:
-        return f'the answer to "{self._signal}"'
+        return answer_note(self._signal)

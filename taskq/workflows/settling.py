@@ -19,6 +19,7 @@ from taskq.messages.awaited import Awaited, AwaitedKind
 from taskq.messages.flow import NewTask
 from taskq.messages.steps import Child, Step, StepOutcome
 from taskq.messages.undos import entry_name
+from taskq.text.wait_notes import child_note
 from taskq.workflows.children import submit_children, with_key
 from taskq.workflows.runs.endings import stored_ending
 from taskq.workflows.runs.errors import CancelRequested, RolledBack, Suspended
@@ -41,7 +42,7 @@ def settle(run: Run) -> Any:
         for undo in due_undos(run, steps):
             if undo.step_name not in steps:
                 submit_children(run, [child_for(run, undo)])
-            _wait(run, [undo.step_name], f'the child "{undo.step_name}"')
+            _wait(run, [undo.step_name], child_note(undo.step_name))
         failed = failed_undos(run, steps)
         if failed:
             for step in failed:
@@ -97,7 +98,7 @@ def _await_children(run: Run) -> None:
     steps = run.history.steps.values()
     running = {step.name for step in steps if step.kind == CHILD and not step.number} - undos
     if running:
-        _wait(run, sorted(running), f'the child "{min(running)}" to stop, before its undos run')
+        _wait(run, sorted(running), f"{child_note(min(running))} to stop, before its undos run")
 
 
 def _warn_of_cancelled_children(run: Run) -> None:

@@ -24,7 +24,7 @@ from taskq.limits import KIB, TASK_NAME_SIZE_MAX
 from taskq.messages.actions import LEVEL
 from taskq.messages.search import CountPage, CountTasks, Filter, SearchPage, SearchTasks
 from taskq.text.tag import ANY_LABEL, has_value, short_tag
-from taskq.text.waiting_text import awaited_signals
+from taskq.text.wait_notes import awaited_signals
 
 QUEUE_COUNT = 10
 # Tasks that are shown for each tag.

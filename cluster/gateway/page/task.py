@@ -23,13 +23,13 @@ from taskq.client.features.steps import TaskSteps, read_pages
 from taskq.client.output import read_log
 from taskq.client.views import task_status
 from taskq.commands import DESCRIBED_SIZE_MAX, DescribeTask, ExplainTasks, QueryStatus
-from taskq.functions.failure import failed_step
 from taskq.limits import EXPLAIN_COUNT_MAX, KIB
 from taskq.messages import sealed
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import ReadSteps, StepPage
 from taskq.results import FINAL_STATES, Attempt, TaskDetails, TaskView, WaitCode
-from taskq.text.waiting_text import awaited_signals
+from taskq.text.step_text import failed_step
+from taskq.text.wait_notes import awaited_signals
 from taskq.workflows.shown import picture
 from taskq.workflows.shown.outline import (
     ASK,

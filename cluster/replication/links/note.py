@@ -14,6 +14,7 @@ import msgpack
 
 from taskq.levels import Build
 from taskq.membership.condition import Condition
+from taskq.membership.texts import is_joining
 
 
 class Outside(StrEnum):
@@ -68,7 +69,6 @@ _SENTENCES = {
 _CODES: dict[str, str] = {sentence: code for code, sentence in _SENTENCES.items()}
 # How its other sentences begin, or what they contain.
 _DIFFERS = "its state is not that of "
-_JOINING = "no member yet"
 _REMOVED = " is no member of the cluster any more"
 
 # With these a node still holds its data and votes.
@@ -101,7 +101,7 @@ def _code_of(sentence: str) -> str:
         return _CODES.get(sentence, "")
     if sentence.startswith(_DIFFERS):
         return Condition.DIFFERS
-    if sentence.startswith(_JOINING):
+    if is_joining(sentence):
         return Outside.JOINING
     # All that is left says what the founding of a cluster waits for.
     return Outside.REMOVED if _REMOVED in sentence else Outside.FOUNDING

@@ -5,12 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from taskq.membership.condition import WAITING
+from taskq.membership.texts import is_other_cluster, other_address_hint, waiting_nodes_text
 
 # A node reports these if it listens on all addresses and was given none to advertise.
 _EVERYWHERE = ("", "0.0.0.0", "[::]")
-# How either end of a handshake says so (`peers/handshake.py`).
-_OTHER_CLUSTER = (" belongs to cluster ", "other_cluster")
 # People paste the command into a shell, and the address comes from a node that is not a member.
 _ADDRESS = re.compile(r"[\w.:\[\]-]{1,255}:\d{1,5}", re.ASCII)
 # Keeps the text short: it is part of every status.
@@ -34,15 +32,15 @@ def add_command(node_id: str, address: str) -> str:
 def waiting_text(waiting: Mapping[str, str]) -> str:
     """For the leader's status. `waiting`: id -> address of nodes that run and are no members."""
     commands = [add_command(*one) for one in sorted(waiting.items())]
-    return WAITING + ", ".join(commands[:_COMMAND_COUNT_MAX]) if commands else ""
+    return waiting_nodes_text(commands[:_COMMAND_COUNT_MAX]) if commands else ""
 
 
 def unreached_text(address: str, announced: str, failure: str) -> str:
     """What to check if a node was not found at `address`. `announced`: the address that it reports,
     if it has connected. `failure`: why the last connection to it failed, if that is known."""
     if first_usable(announced) not in ("", address):
-        return f"It is running, and reports that its Raft port is at {announced}"
-    if any(words in failure for words in _OTHER_CLUSTER):
+        return other_address_hint(announced)
+    if is_other_cluster(failure):
         return (
             "The node there belongs to another cluster. If that is the cluster from before a"
             " restore or recovery, stop all of its nodes, empty their data folders, and start them"

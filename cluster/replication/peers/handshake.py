@@ -30,6 +30,7 @@ from cluster.replication.peers.introduction import (
     decode_introduction,
     encode_introduction,
 )
+from taskq.membership.texts import other_cluster_text
 
 _DIALLER = b"taskq raft dialler\0"
 _ACCEPTOR = b"taskq raft acceptor\0"
@@ -203,7 +204,7 @@ def judge(own: Introduction, peer: Introduction, *, wanted: str, reached: str) -
     if wanted != reached:
         raise Refused(Verdict.WRONG_NODE, f"expected {wanted} at this address, but found {reached}")
     if own.cluster_id and peer.cluster_id and own.cluster_id != peer.cluster_id:
-        text = f"{peer.node_id} belongs to cluster {peer.cluster_id}, this node to {own.cluster_id}"
+        text = other_cluster_text(peer.node_id, peer.cluster_id, own.cluster_id)
         raise Refused(Verdict.OTHER_CLUSTER, text)
 
 

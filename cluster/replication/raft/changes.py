@@ -28,6 +28,7 @@ from cluster.replication.raft.raft import Raft
 from cluster.replication.raft.transfer import Transfer
 from taskq.commands import AddMember, RemoveMember
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.membership.texts import unreachable_text
 from taskq.results import ChangeStage, MemberChange
 
 log = structlog.get_logger(__name__)
@@ -193,10 +194,10 @@ class Changes:
         return self._told(learner.node_id, ChangeStage.CATCHING_UP, lag)
 
     def _unreached(self, learner: Learner) -> Refusal:
-        """The command line knows this refusal by its words (`taskq/cli/members/members.py`)."""
+        """Returns the refusal for a new node that the leader cannot reach."""
         node_id, address = learner.node_id, learner.address
         hint = unreached_text(address, self._announced(node_id), self._failure(node_id))
-        text = f"{node_id} cannot be reached at {address}: nothing was changed. {hint}"
+        text = unreachable_text(node_id, address, hint)
         return refuse(ErrorCode.WRONG_STATE, text)
 
     def _out_of_reach(self, learner: Learner, now: float) -> bool:

@@ -32,6 +32,7 @@ from taskq.messages.flow import PauseRun
 from taskq.messages.mailbox import ReadAnswer
 from taskq.messages.steps import LoadSteps
 from taskq.registry import MESSAGE_OF, By, Message
+from taskq.text.refusal_text import missing_role_text
 
 # The first bytes of a worker's id, of 16, that tell its scope.
 _MARK_SIZE = 8
@@ -126,7 +127,7 @@ def with_scope(handle: Callable[[Any, Any], None], scope: Scope) -> Callable[[An
 
 def lacking(message: Message) -> Refusal:
     """The refusal of a message that the role or the limit of the key does not allow."""
-    text = f"{message.name} needs the role {message.role.value}"
+    text = missing_role_text(message.name, message.role.value)
     if message.code not in LIMITED_CODES:
         text += ", with a key for all queues"
     return refuse(ErrorCode.PERMISSION_DENIED, text)

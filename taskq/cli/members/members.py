@@ -6,7 +6,6 @@ its request until the answer says that the change is done, and prints the progre
 
 from __future__ import annotations
 
-import re
 import time
 from typing import Any
 
@@ -27,6 +26,7 @@ from taskq.errors import (
     RequestRefused,
     Unavailable,
 )
+from taskq.membership.texts import parse_unreachable
 from taskq.results import ChangeStage, MemberChange
 from taskq.text.duration import duration_text
 
@@ -53,9 +53,6 @@ NO_LEADER = (
     "The node that was asked knows no leader, so it cannot change the members. `taskq cluster"
     " status` shows whether it is cut off, or which members are missing."
 )
-# How a leader refuses a node that it has not reached for some seconds, since version 0.2.0.
-_UNREACHED = re.compile(r"cannot be reached at \S+: nothing was changed\. (?P<hint>.*)")
-_ELSEWHERE = re.compile(r"reports that its Raft port is at \S+:(?P<port>\d+)")
 
 
 @click.command("add", cls=Command)
@@ -202,15 +199,15 @@ def _asked_until_done(
 
 def _still_coming(change: AddMember | RemoveMember, refusal: RequestRefused) -> str:
     """If the leader has not found a node that may yet come: what is waited for. Else empty."""
-    unreached = _UNREACHED.search(refusal.message)
+    unreached = parse_unreachable(refusal.message)
     if unreached is None or not isinstance(change, AddMember):
         return ""
     host, _, port = change.address.rpartition(":")
-    elsewhere = _ELSEWHERE.search(refusal.message)
+    reported_port = unreached.reported_port
     # A node may have several names, and name servers may not know the given one yet.
-    if elsewhere and (elsewhere["port"] != port or is_number(host.strip("[]"))):
+    if reported_port and (reported_port != port or is_number(host.strip("[]"))):
         return ""
-    return f"waiting for it at {change.address}. {unreached['hint']}"
+    return f"waiting for it at {change.address}. {unreached.hint}"
 
 
 class ChangeProgress:

@@ -12,7 +12,7 @@ from typing import Any
 from taskq.cli.terminal.quantity import count_text, list_text, size_text
 from taskq.client.calls.moment import datetime_of
 from taskq.compiled.choice import COMMAND, PURE
-from taskq.membership.condition import WAITING, Condition
+from taskq.membership.condition import Condition
 from taskq.membership.quorum import (
     COUNTED,
     MENDABLE,
@@ -23,6 +23,7 @@ from taskq.membership.quorum import (
     relied_on,
     voters,
 )
+from taskq.membership.texts import parse_waiting_nodes
 from taskq.results import ClockState, ClusterStatus, MemberRole, MemberView
 from taskq.text.duration import duration_text
 
@@ -105,9 +106,11 @@ def drawn(
 
 def _waiting(members: list[MemberView]) -> list[str]:
     """The leader's commands for nodes that wait to be added, one a line so that none is wrapped."""
-    state = next((one.state for one in members if one.state.startswith(WAITING)), "")
-    commands = [f"  {one}" for one in state.split("`")[1::2]]
-    return ["Nodes are waiting to be added:", *commands] if commands else []
+    for member in members:
+        commands = parse_waiting_nodes(member.state)
+        if commands:
+            return ["Nodes are waiting to be added:", *(f"  {command}" for command in commands)]
+    return []
 
 
 def _row(member: MemberView) -> tuple[Any, ...]:
@@ -125,7 +128,7 @@ def _row(member: MemberView) -> tuple[Any, ...]:
         known_text(member.heard_ms_ago, lambda ms: f"{duration_text(ms / 1000)} ago"),
         known_text(member.free_bytes, size_text),
         known_text(member.log_bytes, size_text),
-        "" if member.state.startswith(WAITING) else member.state,
+        "" if parse_waiting_nodes(member.state) else member.state,
     )
 
 

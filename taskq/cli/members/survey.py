@@ -22,6 +22,7 @@ from taskq.commands import GetCluster
 from taskq.errors import ConnectionFailed, OutcomeUnknown, TaskqError, Unavailable
 from taskq.membership.condition import Condition
 from taskq.membership.quorum import COUNTED, OUTSIDE, relied_on, voters
+from taskq.membership.texts import is_joining
 from taskq.results import ClusterStatus, MemberRole, MemberView
 
 # Time-out for all nodes, which are asked at the same time. A running node answers in milliseconds.
@@ -38,9 +39,6 @@ _FORGOT = "lost its log, or has not yet received the entry that added it: it has
 
 # How long to wait for the leader, before the answer of the connected node is shown. Seconds.
 LEADER_TIMEOUT_SECS = 2.0
-# In every version, the state of a node that is not added yet begins with these words
-# (`cluster/replication/links/note.py`). The node may have become a member since.
-NO_MEMBER_YET = "no member yet"
 
 
 class Survey(NamedTuple):
@@ -106,9 +104,7 @@ def _up_to_date(status: ClusterStatus) -> ClusterStatus:
     members = status.members
     return status._replace(
         members=[
-            one._replace(state="")
-            if one.role not in OUTSIDE and one.state.startswith(NO_MEMBER_YET)
-            else one
+            one._replace(state="") if one.role not in OUTSIDE and is_joining(one.state) else one
             for one in members
         ]
     )

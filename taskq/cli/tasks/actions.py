@@ -21,6 +21,7 @@ from taskq.client import Client
 from taskq.errors import RequestRefused
 from taskq.messages.actions import SkipReason
 from taskq.results import TaskState
+from taskq.text.refusal_text import advises_upgrade
 
 _EPILOG = (
     "With a filter or --all, it counts the tasks and asks. Tasks that come to match after the count"
@@ -202,7 +203,7 @@ def _naming_dead_command(verb: str) -> Iterator[None]:
     try:
         yield
     except RequestRefused as error:
-        if "taskq cluster upgrade" not in error.message:
+        if not advises_upgrade(error.message):
             raise
         hint = f"for dead tasks, `taskq dead {verb}` works at every level"
         raise type(error)(error.code, f"{error.message}; {hint}") from None

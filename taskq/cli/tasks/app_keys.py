@@ -29,6 +29,7 @@ from taskq.messages import sealed
 from taskq.messages.output import ReadValues
 from taskq.messages.steps import SEPARATOR, StepKind
 from taskq.messages.undos import serial_of
+from taskq.text.step_text import possible_asked_signals
 from taskq.typed.codec import CONTENT_TYPE_HEADER
 from taskq.workflows.shown.values import read_values
 
@@ -116,10 +117,9 @@ class AppKeys:
         return decrypted(self._encryption, data, sealed.STEP, task_id, step.name.encode())
 
     def _clear_answer(self, timer: StepStatus, receiver: bytes) -> bytes:
-        """The timer is named `ask SIGNAL of RECEIVER`, and both parts may contain ` of `."""
-        parts = timer.name.removeprefix("ask ").split(" of ")
-        for count in range(1, len(parts)):
-            step = " of ".join(parts[:count]) + SEPARATOR + timer.child_name
+        """Decrypts the answer to a signal, trying each signal name that fits the timer's name."""
+        for signal in possible_asked_signals(timer.name):
+            step = signal + SEPARATOR + timer.child_name
             with suppress(DecryptionError):
                 place = sealed.STEP, receiver, step.encode()
                 return decrypted(self._encryption, timer.value or b"", *place)

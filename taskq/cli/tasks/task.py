@@ -46,11 +46,12 @@ from taskq.client.timeouts import ASK_SECONDS
 from taskq.client.views import TaskAttempt, TaskStatus, outcome_of
 from taskq.commands import DescribeTask, QueryStatus
 from taskq.errors import ConnectionFailed, TaskError, TaskqError, Unavailable
-from taskq.functions.failure import failed_step, first_line
+from taskq.functions.failure import first_line
 from taskq.limits import ATTEMPT_HISTORY_MAX, TIER_HIGH_MIN, TIER_NORMAL_MIN
 from taskq.messages import sealed
 from taskq.results import FINAL_STATES, TaskState, WaitCode
 from taskq.text.duration import duration_text
+from taskq.text.step_text import failed_step
 from taskq.text.visible import visible_line
 from taskq.text.waiting_text import waiting_text
 from taskq.workflows.shown.values import shown_value

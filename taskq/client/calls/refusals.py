@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from taskq.commands import Ack, TaskResult
 from taskq.errors import ErrorCode, Refusal, refuse
+from taskq.explain import is_field_count_error
 from taskq.messages.flow import Enqueue
 from taskq.registry import GROWN, LATER, MESSAGE_OF, Sort
+from taskq.text.refusal_text import (
+    UNKNOWN_TYPE_PREFIX,
+    UPGRADE_ADVICE,
+    is_unknown_type,
+    refused_retry_text,
+)
 
 # These refusals hold for every attempt of a request, even for one that is still on its way.
 _PROVING = frozenset(
@@ -34,10 +40,7 @@ _PASSING = frozenset(
 )
 _FULL = frozenset({ErrorCode.QUEUE_FULL.value, ErrorCode.DISK_FULL.value})
 
-UPGRADE_ADVICE = "update all nodes, then run `taskq cluster upgrade`"
-# How a node begins its answer to a request of a type that it does not know.
-_NO_SUCH = "message type"
-NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, _NO_SUCH)
+NOT_KNOWN = refuse(ErrorCode.UNKNOWN_MESSAGE, UNKNOWN_TYPE_PREFIX)
 # If such a request has a long list, the node closes the connection with these words instead.
 _LONG_LIST = "exceeds max_array_len(64)"
 
@@ -63,11 +66,11 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
     gone. STALE_TOKEN after a failure or a release proves nothing either: the earlier attempt may
     have been accepted, and the task claimed again since.
     """
-    if refusal.code == ErrorCode.UNKNOWN_MESSAGE.value and refusal.message.startswith(_NO_SUCH):
+    if refusal.code == ErrorCode.UNKNOWN_MESSAGE.value and is_unknown_type(refusal.message):
         refusal = _too_old(refusal, command, "")
     if refusal.code == ErrorCode.INVALID_REQUEST.value and type(command) in GROWN:
         name = type(command).__name__
-        if re.match(f"{name}: {name}: expected [0-9.]+ fields", refusal.message):
+        if is_field_count_error(refusal.message, name):
             refusal = _too_old(refusal, command, " with these options")
     if MESSAGE_OF[type(command)].sort is not Sort.COMMAND:
         return refusal._replace(unknown=False)
@@ -77,10 +80,8 @@ def doubted(refusal: Refusal, *, unknown: bool, command: Any) -> Refusal:
         return refusal
     if refusal.code == ErrorCode.STALE_TOKEN.value and _completes(command):
         return refusal  # if the earlier completion had been accepted, this answer would say so
-    text = (
-        f"an earlier attempt may have been carried out; the last one was refused: {refusal.message}"
-    )
-    return refusal._replace(message=f"{text} [{refusal.code}]", unknown=True)
+    text = refused_retry_text(refusal.message, refusal.code)
+    return refusal._replace(message=text, unknown=True)
 
 
 def not_known(farewell: Refusal, commands: Iterable[Any]) -> set[type]:

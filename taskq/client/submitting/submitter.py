@@ -27,12 +27,13 @@ from taskq.client.runtime.current_run import (
     runs_of,
 )
 from taskq.client.runtime.loop_thread import blocks_a_loop
-from taskq.client.submitting.terms import names_a_cap, past_caps
+from taskq.client.submitting.terms import past_caps
 from taskq.commands import SubmitTask, SubmitTasks
 from taskq.errors import InvalidRequest, OutcomeUnknown, QueueFull, Refusal, TaskqError
 from taskq.messages.flow import Enqueue, NewTask, Submit
 from taskq.messages.terms import SUBMITTER, write_tokens
 from taskq.results import BatchReply
+from taskq.text.refusal_text import is_cap_refusal, is_retry_refused_as_full, mentions_term
 
 _log = logging.getLogger("taskq.client")
 
@@ -78,7 +79,7 @@ async def send_until_room(client: Sending, command: Any, seconds: float, retry_f
     try:
         return await _until_room(partial(_attempt, client, run), command, seconds, room)
     except (QueueFull, OutcomeUnknown) as error:
-        exempt = _exempted(command, partial(_may_exceed, run)) if names_a_cap(error) else None
+        exempt = _exempted(command, partial(_may_exceed, run)) if is_cap_refusal(error) else None
         if exempt is None:
             raise
         try:
@@ -99,7 +100,7 @@ async def exceed_caps(
         position
         for position, answer in enumerate(answers)
         if isinstance(answer, TaskqError)
-        and names_a_cap(answer)
+        and is_cap_refusal(answer)
         and _may_exceed(run, commands[position])
     ]
     exempt: list[Any] = [past_caps(commands[position]) for position in refused]
@@ -129,10 +130,10 @@ async def _attempt(client: Sending, run: WaitingRun, command: Any, secs: float) 
     try:
         reply = await _send_from(client, run, command, secs)
         refusals = [one for ok, one in getattr(reply, "answers", ()) if not ok]
-        if not (any(map(names_a_cap, refusals)) and (again := _unblocked(command, run, secs))):
+        if not (any(map(is_cap_refusal, refusals)) and (again := _unblocked(command, run, secs))):
             return reply
     except QueueFull as error:
-        if not (names_a_cap(error) and (again := _unblocked(command, run, secs))):
+        if not (is_cap_refusal(error) and (again := _unblocked(command, run, secs))):
             raise
     reply = await _send_from(client, run, again, max(0.0, deadline - time.monotonic()))
     if type(command) is SubmitTasks:  # its answers have only the id
@@ -151,7 +152,7 @@ async def _send_from(client: Sending, run: WaitingRun, command: Any, seconds: fl
             if not any(_names_it(one) for ok, one in reply.answers if not ok):
                 return reply
         except InvalidRequest as error:
-            if SUBMITTER not in str(error):
+            if not mentions_term(error.message, SUBMITTER):
                 raise
         _refused_until[client.channel] = began + REFUSED_SECONDS
     left = max(0.0, seconds - (time.monotonic() - began))
@@ -171,7 +172,7 @@ async def _until_room(
         except QueueFull as error:
             refusal, pause = doubt or error, max(error.retry_after, RETRY_SECONDS)
         except OutcomeUnknown as error:
-            if "_FULL]" not in str(error):
+            if not is_retry_refused_as_full(str(error)):
                 raise
             refusal = doubt = error
             pause = RETRY_SECONDS
@@ -204,7 +205,7 @@ def _with_submitter(command: Enqueue, run: WaitingRun) -> Enqueue:
 
 
 def _names_it(refusal: Any) -> bool:
-    return SUBMITTER in Refusal(*refusal).message
+    return mentions_term(Refusal(*refusal).message, SUBMITTER)
 
 
 def _warn_if_joined_itself(run: WaitingRun, reply: BatchReply) -> None:

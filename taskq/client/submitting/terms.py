@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
-from taskq.client.calls.refusals import UPGRADE_ADVICE
 from taskq.commands import SubmitTask
 from taskq.errors import InvalidRequest, TaskqError
 from taskq.messages.flow import NewTask, Submit
@@ -13,6 +11,7 @@ from taskq.messages.terms import PAST_CAPS, read_terms, write_tags
 from taskq.primitives.exact import exact
 from taskq.text.duration import duration_warning
 from taskq.text.rate import plain_rate
+from taskq.text.refusal_text import UPGRADE_ADVICE, advises_upgrade, is_unknown_term
 from taskq.warning import warn_caller
 
 
@@ -31,16 +30,11 @@ def with_upgrade_hint(error: TaskqError) -> TaskqError:
     """The refusal of a submit, with what to do if the cluster does not know one of its terms."""
     if (
         isinstance(error, InvalidRequest)
-        and re.search("(no such|unknown) term", error.message)
-        and "taskq cluster upgrade" not in error.message
+        and is_unknown_term(error.message)
+        and not advises_upgrade(error.message)
     ):
         return InvalidRequest(error.code, f"{error.message}; {UPGRADE_ADVICE}")
     return error
-
-
-def names_a_cap(refusal: object) -> bool:
-    """Whether an error or a refusal is about the cap of a queue or of a lane."""
-    return "max_waiting)" in str(refusal)
 
 
 def past_caps(task: Submit) -> NewTask:

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 
 from taskq.client.asynchronous import TIMEOUT_SECONDS
 from taskq.client.submission import as_request
-from taskq.client.submitting.terms import names_a_cap, past_caps
+from taskq.client.submitting.terms import past_caps
 from taskq.commands import SubmitTask
 from taskq.contrib.celery import streams
 from taskq.contrib.celery.bindings import Binding, Bindings
@@ -26,6 +26,7 @@ from taskq.contrib.celery.location import Location, Options
 from taskq.contrib.celery.properties import Properties
 from taskq.contrib.celery.records import QueueRecord
 from taskq.errors import QueueFull, TaskqError
+from taskq.text.refusal_text import is_cap_refusal
 
 # A transient message must not wait for ever in a queue that may never end: it counts as a waiting
 # task, and its reader is probably gone.
@@ -94,7 +95,7 @@ class Exchanges:
                 await send(task, seconds)
                 return
             except QueueFull as error:
-                if names_a_cap(error):
+                if is_cap_refusal(error):
                     request = as_request(past_caps(task))
         await send(request, seconds, retry_full=True)
 

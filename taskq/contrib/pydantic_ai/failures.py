@@ -13,6 +13,7 @@ from pydantic_ai import exceptions
 from pydantic_ai.durable_exec import is_non_retryable, model_error_retry_after
 
 from taskq.functions.rules import Exceptions, Retry
+from taskq.text.step_text import step_origin
 from taskq.typed.codec import JSON
 from taskq.workflows.runs.attempts import StepOptions
 from taskq.workflows.runs.errors import StepFailed, leaves
@@ -118,6 +119,6 @@ def rebuilt(run: Run, failed: StepFailed) -> Exception:
     body = attributes.get("body")
     error.args = (failed.text.removesuffix(f", body:\n{body}"),)
     vars(error).update(attributes, message=error.args[0])
-    error.add_note(f"(in the step {failed.name!r})")
+    error.add_note(step_origin(failed.name))
     error.__cause__ = failed
     return run.final(error, (failed.name,))

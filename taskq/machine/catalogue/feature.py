@@ -23,12 +23,13 @@ from taskq.messages.catalogue import (
     ListFunctions,
     PublishFunctions,
 )
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 # A page ends when its definitions have so many bytes.
 PAGE_SIZE_MAX = MIB // 2
 _TOO_EARLY = refuse(
     ErrorCode.UNKNOWN_MESSAGE,
-    f"the catalogue needs feature level {levels.CATALOGUE}: raise it with `taskq cluster upgrade`",
+    f"the catalogue needs feature level {levels.CATALOGUE}: {RAISE_LEVEL_ADVICE}",
 )
 
 

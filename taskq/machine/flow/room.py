@@ -18,6 +18,7 @@ from taskq.machine.rules.submit import (
 )
 from taskq.machine.store.task import Draft, Task
 from taskq.messages.flow import NewTask
+from taskq.text.refusal_text import lane_cap_text
 
 
 def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | None:
@@ -105,5 +106,5 @@ def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal
         count -= line.ready if line.name.is_held and flow.name_share else 0
     if count <= cap:
         return None
-    text = f"lane {name} of queue {queue} may have at most {cap} waiting tasks (lane_max_waiting)"
+    text = lane_cap_text(name, queue, cap)
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)

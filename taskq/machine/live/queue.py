@@ -24,6 +24,7 @@ from taskq.machine.records.view import View
 from taskq.machine.store.counters import StateCounts
 from taskq.machine.store.task import READY, Task
 from taskq.results import Done
+from taskq.text.refusal_text import non_empty_queue_text
 
 if TYPE_CHECKING:
     from taskq.machine.live.state import State
@@ -340,9 +341,8 @@ def delete_queue(state: State, command: DeleteQueue) -> Done | Refusal:
     if queue is None:
         return no_queue(command.queue)
     counted = (queue.ready, *queue.counts[3:])
-    left = [f"{count} {what}" for count, what in zip(counted, _COUNTED, strict=True) if count]
-    if left:
-        text = f"queue {command.queue} is not empty: {', '.join(left)}"
+    if any(counted):
+        text = non_empty_queue_text(command.queue, dict(zip(_COUNTED, counted, strict=True)))
         return refuse(ErrorCode.WRONG_STATE, text)
     state.queues.remove(queue)
     return Done()

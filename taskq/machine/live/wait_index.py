@@ -18,7 +18,7 @@ from taskq.machine.records.position import position_of
 from taskq.machine.records.record import pack, unpack
 from taskq.machine.records.view import View, pairs_of
 from taskq.machine.store.task import HEADS_AT_ONCE, SUSPENDED, Task
-from taskq.text.waiting_text import waits_in
+from taskq.text.wait_notes import waits_in
 
 _BY_ID: Final = keys.WAITS + b"i"
 _BY_POSITION: Final = keys.WAITS + b"p"

@@ -23,6 +23,7 @@ from taskq.messages.output import (
     ReadValues,
     ValuePage,
 )
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 
 def set_value(state: State, task_id: bytes, head: OutputHead, new: NewValue) -> None:
@@ -60,7 +61,7 @@ def _delete(view: View, head: OutputHead, name: str) -> None:
 def read_values(state: State, question: ReadValues, scope: KeyScope | None) -> ValuePage | Refusal:
     """Refused: NOT_FOUND, UNKNOWN_MESSAGE."""
     if state.lacks(levels.VALUES):  # an empty page would hide that no value can be stored
-        text = f"values need feature level {levels.VALUES}: raise it with `taskq cluster upgrade`"
+        text = f"values need feature level {levels.VALUES}: {RAISE_LEVEL_ADVICE}"
         return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
     task = state.tasks.load(question.task_id)
     if task is None or not covers(scope, task.queue):

@@ -13,6 +13,7 @@ from taskq.machine.live.scope import KeyScope
 from taskq.machine.live.state import State
 from taskq.messages.actions import ListTaskNames, TaskNamePage, TaskNameView
 from taskq.results import TaskState
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 # A page has no more names than this: each takes some microseconds to work out.
 _NAME_COUNT_MAX = 500
@@ -26,7 +27,7 @@ def list_task_names(
     if names is None:
         text = (
             f"ListTaskNames needs feature level {levels.NAME_COUNTS}, and the cluster is at level"
-            f" {state.level}: raise it with `taskq cluster upgrade`"
+            f" {state.level}: {RAISE_LEVEL_ADVICE}"
         )
         return refuse(ErrorCode.UNKNOWN_MESSAGE, text)
 

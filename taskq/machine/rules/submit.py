@@ -14,6 +14,7 @@ from taskq.machine.live.state import State
 from taskq.machine.rules.schedule import is_far, wait_until
 from taskq.machine.store.task import BY_ELAPSED, BY_WALL, SCHEDULED, Draft, Task
 from taskq.results import BatchReply, Submitted
+from taskq.text.refusal_text import queue_cap_text
 
 RETRY_AFTER_MS = 1_000
 # A cap may be small, and its queue would run empty in a second.
@@ -138,7 +139,7 @@ def why_capped(state: State, name: str, count: int) -> Refusal | None:
         return None
     if queue.waiting - state.flow.held(state, name)[0] + count <= queue.max_waiting:
         return None
-    text = f"queue {name} may have at most {queue.max_waiting} waiting tasks (max_waiting)"
+    text = queue_cap_text(name, queue.max_waiting)
     return refuse(ErrorCode.QUEUE_FULL, text, CAP_RETRY_AFTER_MS)
 
 

@@ -13,11 +13,11 @@ from taskq.machine.schedules.memory import APP, Schedules
 from taskq.machine.schedules.programs import remembers_empty_apps
 from taskq.machine.schedules.roster import Group, Roster
 from taskq.messages.schedules import RIVAL_COUNT_MAX, Review, ReviewWorker, Rival
+from taskq.text.refusal_text import RAISE_LEVEL_ADVICE
 
 _TOO_EARLY = refuse(
     ErrorCode.UNKNOWN_MESSAGE,
-    f"ReviewWorker needs feature level {levels.RUNNING_CODE}: raise it with"
-    " `taskq cluster upgrade`",
+    f"ReviewWorker needs feature level {levels.RUNNING_CODE}: {RAISE_LEVEL_ADVICE}",
 )
 
 

@@ -76,7 +76,7 @@ from taskq.messages.steps import (
 )
 from taskq.messages.undos import RUNNING_STATES, UNDO_STATES
 from taskq.results import OutcomeReply
-from taskq.text.waiting_text import awaited_signals
+from taskq.text.wait_notes import awaited_signals
 
 _MACHINE_KINDS: Final = frozenset({CHILD, TIMER, SIGNAL, CANCEL})
 _ANSWER: Final[str] = StepKind.ANSWER.value

@@ -28,6 +28,7 @@ from taskq.limits import BACKOFF_MAX_MS_DEFAULT, BACKOFF_MS_DEFAULT, backoff_del
 from taskq.messages.steps import STEP_COUNT_MAX, Step, Timer
 from taskq.telemetry.points import stepping
 from taskq.text.duration import duration_text
+from taskq.text.step_text import step_origin
 from taskq.workflows.runs.errors import RunLost
 from taskq.workflows.runs.history import OK, Interrupted, retry_timer
 from taskq.workflows.runs.replay import RunningStep
@@ -242,7 +243,7 @@ class Attempts:
 
     def _retry(self, error: BaseException) -> None:
         run = self._run
-        if (note := f"(in the step {self.name!r})") not in getattr(error, "__notes__", ()):
+        if (note := step_origin(self.name)) not in getattr(error, "__notes__", ()):
             error.add_note(note)
         if not self._has_timers() or (isinstance(error, Retry) and not error.counts):
             # A timer tells `patched` that the step has begun. A result would give it retries back.

@@ -7,16 +7,10 @@ then compared by the signals and children that they name, which a deploy may ext
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from taskq.text.waiting_text import signal_waits
-
-# Notes of several waits are joined by " and ", and each begins with "the".
-_BETWEEN_WAITS = re.compile(r" and (?=the |\d+ more$)")
-_CHILD = re.compile(r'(?:^| or )the child "(.+)"$')
-_SEVERAL_CHILDREN = re.compile(r"(?:^| or )the first of \d+ children$")
+from taskq.text.wait_notes import StoredWait, first_of_note, parse_waits
 
 
 class Subjects(NamedTuple):
@@ -27,48 +21,23 @@ class Subjects(NamedTuple):
 
     @property
     def note(self) -> str:
-        """The wait in words. `_parse` reads them."""
-        parts = []
-        if self.signals:
-            parts.append("the signal " + " or ".join(f'"{name}"' for name in self.signals))
-        if len(self.children) > 1:
-            parts.append(f"the first of {len(self.children)} children")
-        elif self.children:
-            parts.append(f'the child "{self.children[0]}"')
-        return " or ".join(parts)
+        """The description of this wait that is stored when the workflow is suspended."""
+        return first_of_note(self.signals, self.children)
 
-
-class _StoredWait(NamedTuple):
-    note: str
-    signals: frozenset[str]
-    child: str
-    # The note does not name the children of a race.
-    has_several_children: bool
-
-    def matches(self, wait: Subjects) -> bool:
-        if self.signals:
-            return not self.signals.isdisjoint(wait.signals)
-        if self.has_several_children:
-            return len(wait.children) > 1
-        return self.child in wait.children
-
-
-def _parse(note: str) -> _StoredWait | None:
-    """Returns None for a wait that has a step of its own, such as a sleep."""
-    signals = frozenset(name for names in signal_waits(note) for name in names)
-    child = _CHILD.search(note)
-    has_several_children = bool(_SEVERAL_CHILDREN.search(note))
-    if not (signals or child or has_several_children):
-        return None
-    return _StoredWait(note, signals, child[1] if child else "", has_several_children)
+    def matches(self, stored: StoredWait) -> bool:
+        """Returns whether this is the wait that `stored` describes."""
+        if stored.signals:
+            return not stored.signals.isdisjoint(self.signals)
+        if stored.has_several_children:
+            return len(self.children) > 1
+        return stored.child in self.children
 
 
 class Suspension:
     """The waits in a note that the code has not reached yet. It is false once none is left."""
 
     def __init__(self, note: str = "") -> None:
-        notes = _BETWEEN_WAITS.split(note) if note else []
-        self._waits = [wait for wait in map(_parse, notes) if wait is not None]
+        self._waits = parse_waits(note) if note else []
         # The children that they name.
         self.children = {wait.child for wait in self._waits}
 
@@ -80,4 +49,4 @@ class Suspension:
 
     def reach(self, subjects: Subjects) -> None:
         """The code begins a wait."""
-        self._waits = [wait for wait in self._waits if not wait.matches(subjects)]
+        self._waits = [wait for wait in self._waits if not subjects.matches(wait)]

@@ -18,7 +18,7 @@ from taskq.functions.failure import describe
 from taskq.limits import NOTE_SIZE_MAX
 from taskq.messages.awaited import TIME, Awaited, AwaitedKind
 from taskq.messages.steps import ERROR_SIZE_MAX, SEPARATOR, Step, StepResult, Timer, Wait
-from taskq.text.waiting_text import waits_in
+from taskq.text.wait_notes import gather_note, sleep_note, waits_in
 from taskq.workflows.inferred.shields import Shield
 from taskq.workflows.runs.history import BACKOFF, CHILD, OK, SIGNAL, TIMEOUT, TIMER
 from taskq.workflows.runs.mailbox import SignalKind
@@ -149,7 +149,7 @@ class Sleep(_Timed):
         )
 
     def note(self, run: Run) -> str:
-        return f"the end of the sleep {_quoted(self.name)}"
+        return sleep_note(self.name)
 
 
 class Backoff(_Timed):
@@ -204,7 +204,7 @@ class Children(Waitable):
         return Subjects() if is_gather else Subjects(children=self._children)
 
     def note(self, run: Run) -> str:
-        return self.subjects().note or f"the children of {_quoted(self.name)}"
+        return self.subjects().note or gather_note(self.name)
 
 
 class Choice(_Timed):

@@ -17,13 +17,14 @@ from typing import NamedTuple
 
 from taskq.client.features.steps import StepStatus, TaskSteps
 from taskq.client.views import TaskStatus
-from taskq.functions.failure import failed_step, first_line
+from taskq.functions.failure import first_line
 from taskq.limits import DURATION_MS_MAX
 from taskq.messages import sealed
 from taskq.messages.steps import SEPARATOR
 from taskq.messages.undos import serial_of
 from taskq.results import FINAL_STATES, TaskState
-from taskq.text.waiting_text import signal_waits
+from taskq.text.step_text import failed_step, step_origin
+from taskq.text.wait_notes import signal_waits
 from taskq.typed.codec import codec_of
 from taskq.workflows.plan import OUTLINE_KIND
 from taskq.workflows.runs.history import (
@@ -144,7 +145,7 @@ def with_retries(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
     for name in () if status.finished else dict.fromkeys(names):
         runs = [one for step, one in failed if step == name]
         if runs and name not in ended:
-            text = first_line(runs[-1].error).removesuffix(f" (in the step {name!r})")
+            text = first_line(runs[-1].error).removesuffix(f" {step_origin(name)}")
             found.append(Entry(name, STEP, "retrying", made, 0, runs[0].ended_at, None, text))
     pauses = {(one.name, BACKOFF, WAITING) for one in found}
     return [one for one in entries if (one.name, one.kind, one.state) not in pauses] + found

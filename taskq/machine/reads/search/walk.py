@@ -35,7 +35,7 @@ from taskq.messages.terms import read_tags
 from taskq.text.call import CELERY_ID_HEADER
 from taskq.text.error_text import summary, tells_cause
 from taskq.text.tag import has_tag
-from taskq.text.waiting_text import waits_in
+from taskq.text.wait_notes import waits_in
 
 # A page ends with the row that exceeds so many bytes.
 _PAGE_SIZE_MAX = 2 * MIB

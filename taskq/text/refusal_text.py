@@ -1,0 +1,115 @@
+"""Writes and parses the refusal messages on which clients base a decision.
+
+A refusal is a node's error response, with a code and a message. Several causes can share one code,
+so clients also read the message. Released nodes send these messages and released clients parse
+them, so the wording must not change. A new distinction needs a new code or field instead.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+_UPGRADE_COMMAND = "taskq cluster upgrade"
+# The advice for a cluster whose feature level (its set of enabled features) is too low.
+RAISE_LEVEL_ADVICE = f"raise it with `{_UPGRADE_COMMAND}`"
+# The advice for a cluster whose nodes run a version that is too old.
+UPGRADE_ADVICE = f"update all nodes, then run `{_UPGRADE_COMMAND}`"
+
+UNKNOWN_TYPE_PREFIX = "message type"
+
+
+def advises_upgrade(message: str) -> bool:
+    """Returns whether a message tells the user to raise the cluster's feature level."""
+    return _UPGRADE_COMMAND in message
+
+
+def unknown_type_text(type_code: int) -> str:
+    """Returns the message for a request whose type the node does not support."""
+    return f"{UNKNOWN_TYPE_PREFIX} {type_code:#04x}"
+
+
+def is_unknown_type(message: str) -> bool:
+    """Returns whether a message was written by `unknown_type_text`."""
+    return message.startswith(UNKNOWN_TYPE_PREFIX)
+
+
+def unknown_term_text(term: str, supported: Iterable[str], required_level: int | None) -> str:
+    """Returns the message for a term (a task option) that the cluster does not support.
+
+    `required_level` is the feature level that adds the term, or None if no level does.
+    """
+    text = f"{term}: unknown term; this feature level has {', '.join(supported)}"
+    if required_level is not None:
+        text += f". It needs level {required_level}: run `{_UPGRADE_COMMAND}`"
+    return text
+
+
+def is_unknown_term(message: str) -> bool:
+    """Returns whether a message rejects an unsupported term. Version 0.2.0 says "no such term"."""
+    return "unknown term" in message or "no such term" in message
+
+
+def mentions_term(message: str, term: str) -> bool:
+    """Returns whether a message contains a term's name, as every rejection of that term does."""
+    return term in message
+
+
+def queue_cap_text(queue: str, cap: int) -> str:
+    """Returns the message for a queue that has reached its cap on waiting tasks."""
+    return f"queue {queue} may have at most {cap} waiting tasks (max_waiting)"
+
+
+def lane_cap_text(lane: str, queue: str, cap: int) -> str:
+    """Returns the message for a lane (a named part of a queue) that has reached its cap."""
+    return f"lane {lane} of queue {queue} may have at most {cap} waiting tasks (lane_max_waiting)"
+
+
+def is_cap_refusal(refusal: object) -> bool:
+    """Returns whether a refusal, exception or message reports the cap of a queue or lane."""
+    return "max_waiting)" in str(refusal)
+
+
+def missing_role_text(request_name: str, role: str) -> str:
+    """Returns the message for a request that the role of the API key does not allow."""
+    return f"{request_name} needs the role {role}"
+
+
+def is_missing_role(message: str) -> bool:
+    """Returns whether a message was written by `missing_role_text`."""
+    return "needs the role" in message
+
+
+def refused_retry_text(message: str, code: str) -> str:
+    """Returns the message for a refused retry, when an earlier attempt got no response."""
+    doubt = "an earlier attempt may have been carried out"
+    return f"{doubt}; the last one was refused: {message} [{code}]"
+
+
+def is_retry_refused_as_full(message: str) -> bool:
+    """Returns whether a message from `refused_retry_text` has the code QUEUE_FULL or DISK_FULL."""
+    return "_FULL]" in message
+
+
+class NonEmptyQueue(NamedTuple):
+    """A queue that could not be deleted."""
+
+    name: str
+    # The states of its remaining tasks, such as "ready".
+    states: frozenset[str]
+
+
+def non_empty_queue_text(queue: str, counts_by_state: Mapping[str, int]) -> str:
+    """Returns the message for a queue that cannot be deleted because it contains tasks."""
+    counts = [f"{count} {state}" for state, count in counts_by_state.items() if count]
+    return f"queue {queue} is not empty: {', '.join(counts)}"
+
+
+def parse_non_empty_queue(message: str) -> NonEmptyQueue | None:
+    """Parses a message from `non_empty_queue_text`. Returns None for any other message."""
+    match = re.match(r"queue (?P<name>\S+) is not empty: (?P<counts>.*)", message)
+    if match is None:
+        return None
+    states = re.findall("[a-z]+", match["counts"])
+    return NonEmptyQueue(match["name"], frozenset(states))

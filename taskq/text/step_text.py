@@ -1,0 +1,58 @@
+"""Writes and parses the texts that identify a step of a workflow.
+
+These texts are stored in errors and step names, so the wording must not change.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from contextlib import suppress
+
+_ORIGIN_PREFIX = "(in the "
+# The rest of a note from `step_origin`. The group matches a Python string literal.
+_STEP_ORIGIN = re.compile(r"""step ('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")\)""")
+
+
+def step_origin(name: str) -> str:
+    """Returns the note that is added to an exception raised in a step."""
+    return f"{_ORIGIN_PREFIX}step {name!r})"
+
+
+def child_origin(name: str) -> str:
+    """Returns the note that is added to the exception for a failed child task."""
+    return f"{_ORIGIN_PREFIX}child {name!r})"
+
+
+def is_origin(note: str) -> bool:
+    """Returns whether an exception's note names the step or child task that failed."""
+    return note.startswith(_ORIGIN_PREFIX)
+
+
+def failed_step(error: str) -> str:
+    """Returns the step that the last line of an error text names, or an empty string."""
+    last_line = error.rpartition("\n")[2]
+    origin = last_line.rpartition(_ORIGIN_PREFIX)[2]
+    match = _STEP_ORIGIN.match(origin)
+    if match:
+        with suppress(SyntaxError, ValueError):
+            name = str(ast.literal_eval(match[1]))
+            return name.encode(errors="replace").decode()  # replaces lone surrogates
+    return ""
+
+
+def ask_step_prefix(signal: str) -> str:
+    """Returns the start of the name of a step that sends a signal and waits for the answer.
+
+    The whole name is `ask SIGNAL of RECEIVER`.
+    """
+    return f"ask {signal} of"
+
+
+def possible_asked_signals(step_name: str) -> list[str]:
+    """Returns each possible SIGNAL in a step name of the form `ask SIGNAL of RECEIVER`.
+
+    There can be several, because both the signal and the receiver may contain " of ".
+    """
+    parts = step_name.removeprefix("ask ").split(" of ")
+    return [" of ".join(parts[:count]) for count in range(1, len(parts))]

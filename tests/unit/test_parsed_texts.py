@@ -1,0 +1,145 @@
+"""Texts that taskq parses keep their released wording, and their parsers understand them."""
+
+from functools import partial
+
+import pytest
+
+from taskq.commands import SubmitTask
+from taskq.explain import explain, is_field_count_error
+from taskq.membership import texts as members
+from taskq.text import refusal_text as refusals
+from taskq.text import step_text, wait_notes
+
+ADD = "taskq cluster add n4 host:7"
+RACE = 'the signal "a" or "b" or the first of 2 children'
+# Each case has the writer's output, the released text, the parser, and the parser's result.
+CASES = [
+    (
+        refusals.RAISE_LEVEL_ADVICE,
+        "raise it with `taskq cluster upgrade`",
+        refusals.advises_upgrade,
+        True,
+    ),
+    (
+        refusals.UPGRADE_ADVICE,
+        "update all nodes, then run `taskq cluster upgrade`",
+        refusals.advises_upgrade,
+        True,
+    ),
+    (refusals.unknown_type_text(9), "message type 0x09", refusals.is_unknown_type, True),
+    (
+        refusals.unknown_term_text("x", ["a", "b"], None),
+        "x: unknown term; this feature level has a, b",
+        refusals.is_unknown_term,
+        True,
+    ),
+    (
+        refusals.unknown_term_text("tags", ["a"], 3),
+        "tags: unknown term; this feature level has a. It needs level 3:"
+        " run `taskq cluster upgrade`",
+        partial(refusals.mentions_term, term="tags"),
+        True,
+    ),
+    (
+        refusals.queue_cap_text("q", 5),
+        "queue q may have at most 5 waiting tasks (max_waiting)",
+        refusals.is_cap_refusal,
+        True,
+    ),
+    (
+        refusals.lane_cap_text("a", "q", 5),
+        "lane a of queue q may have at most 5 waiting tasks (lane_max_waiting)",
+        refusals.is_cap_refusal,
+        True,
+    ),
+    (
+        refusals.missing_role_text("Enqueue", "producer"),
+        "Enqueue needs the role producer",
+        refusals.is_missing_role,
+        True,
+    ),
+    (
+        refusals.refused_retry_text("full", "DISK_FULL"),
+        "an earlier attempt may have been carried out; the last one was refused: full [DISK_FULL]",
+        refusals.is_retry_refused_as_full,
+        True,
+    ),
+    (
+        refusals.non_empty_queue_text("q", {"ready": 2, "leased": 0, "dead": 1}),
+        "queue q is not empty: 2 ready, 1 dead",
+        refusals.parse_non_empty_queue,
+        ("q", {"ready", "dead"}),
+    ),
+    (
+        members.joining_text(f"`{ADD}`"),
+        f"no member yet: `{ADD}` makes it one",
+        members.is_joining,
+        True,
+    ),
+    (
+        members.waiting_nodes_text([f"`{ADD}`"] * 2),
+        f"nodes are waiting to be added: `{ADD}`, `{ADD}`",
+        members.parse_waiting_nodes,
+        [ADD, ADD],
+    ),
+    (
+        members.other_cluster_text("n4", "a", "b"),
+        "n4 belongs to cluster a, this node to b",
+        members.is_other_cluster,
+        True,
+    ),
+    (
+        members.unreachable_text("n4", "host:7", members.other_address_hint("host:8")),
+        "n4 cannot be reached at host:7: nothing was changed."
+        " It is running, and reports that its Raft port is at host:8",
+        members.parse_unreachable,
+        ("It is running, and reports that its Raft port is at host:8", "8"),
+    ),
+    (
+        wait_notes.first_of_note(["a", "b"], ["c", "d"]),
+        RACE,
+        wait_notes.parse_waits,
+        [(RACE, {"a", "b"}, "", True)],
+    ),
+    (
+        wait_notes.child_note("c"),
+        'the child "c"',
+        wait_notes.parse_waits,
+        [('the child "c"', set(), "c", False)],
+    ),
+    (wait_notes.gather_note("g"), 'the children of "g"', wait_notes.waits_in, ["child"]),
+    (wait_notes.graph_note(["p"]), 'the part "p"', wait_notes.waits_in, ["child"]),
+    (
+        wait_notes.graph_note(["p"] * 1000),
+        "1,000 of its parts",
+        wait_notes.awaits_several_tasks,
+        True,
+    ),
+    (wait_notes.sleep_note("s"), 'the end of the sleep "s"', wait_notes.waits_in, ["sleep"]),
+    (wait_notes.answer_note("a"), 'the answer to "a"', wait_notes.waits_in, ["answer"]),
+    (step_text.step_origin("pay"), "(in the step 'pay')", step_text.failed_step, "pay"),
+    (step_text.child_origin("pay"), "(in the child 'pay')", step_text.is_origin, True),
+    (
+        step_text.ask_step_prefix("a of b") + " c",
+        "ask a of b of c",
+        step_text.possible_asked_signals,
+        ["a", "a of b"],
+    ),
+]
+
+
+@pytest.mark.parametrize(("written", "released", "parse", "expected"), CASES)
+def test_writer_and_parser_agree(written, released, parse, expected) -> None:
+    assert written == released
+    assert parse(released) == expected
+    assert parse("an unrelated message") != expected
+
+
+def test_unknown_term_as_version_0_2_reports_it() -> None:
+    assert refusals.is_unknown_term("terms: tags: there is no such term, only lane, unique")
+
+
+def test_wrong_number_of_fields() -> None:
+    assert is_field_count_error(f"SubmitTask: {explain(SubmitTask, [])}", "SubmitTask")
+    assert is_field_count_error("Ack: Ack: expected 2..3 fields, got 4", "Ack")
+    assert not is_field_count_error(f"SubmitTask: {explain(SubmitTask, None)}", "SubmitTask")
