@@ -1,7 +1,7 @@
-"""The configuration of a node: what can be set, where it was set, and whether it makes sense.
+"""Defines, loads and validates a node's configuration.
 
-Loaded once by `load_config`, validated whole, frozen, and handed on by argument. Knows nothing of
-the objects that are built from it; `cluster/node.py` and the command line call it.
+`cluster/node.py` and the command line call `load_config`. It returns an immutable `Config`, which
+is passed to other code as an argument. The `Config` also records where each value was set.
 """
 
 from cluster.config.effective import Setting, effective

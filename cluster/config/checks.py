@@ -1,4 +1,8 @@
-"""Checks across several keys: contradictions and insecure settings."""
+"""Checks combinations of settings, after each setting has been validated on its own.
+
+`cross_check` finds contradictions, which prevent the node from starting. `warnings_of` finds risky
+settings, which are only logged. A setting is identified by its path, such as `broker.port`.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,31 @@ from cluster.listening import EVERY_IPV4, has_ipv6_alone
 if TYPE_CHECKING:
     from cluster.config.model import Config
 
-# The source of a setting that nobody has set.
+# The result of `Config.source` for a setting that was not set anywhere.
 DEFAULT = "default"
 
 
 def cross_check(config: Config) -> list[Mistake]:
-    """Every contradiction between keys that are valid by themselves."""
-    checks = (_ports, _disk, _raft, _raft_authentication, _members, _api, _auth, _webhooks, _worker)
+    """Returns a `Mistake` for every contradiction between settings."""
+    checks = (
+        _check_ports,
+        _check_mount,
+        _check_raft,
+        _check_raft_authentication,
+        _check_members,
+        _check_tls,
+        _check_auth,
+        _check_webhooks,
+        _check_worker,
+    )
     return [mistake for check in checks for mistake in check(config)]
 
 
 def is_open(host: str) -> bool:
-    """Whether other machines can reach a port bound to `host`; an unknown name counts as open."""
+    """Returns whether other machines may be able to reach a port that is bound to `host`.
+
+    Host names are not resolved. Every name except "localhost" counts as reachable.
+    """
     if host.lower() == "localhost":
         return False
     try:
@@ -34,15 +51,16 @@ def is_open(host: str) -> bool:
         return True
 
 
-def _ports(config: Config) -> Iterator[Mistake]:
-    # 0 is a free port, so never the same.
+def _check_ports(config: Config) -> Iterator[Mistake]:
+    """Reports ports that are used twice. Port 0 means any free port, so it never conflicts."""
     ports = {
         "broker.port": config.broker.port,
         "monitoring.prometheus_port": config.monitoring.prometheus_port,
     }
     if config.raft.enabled:
         ports["raft.port"] = config.raft.port
-    # A default that clashes is a port in use: the node starts without that interface, and says so.
+    # A conflict with the default REST or gRPC port is not an error. The node logs that the port is
+    # in use, and starts without that API.
     if config.api.enable_rest and config.source("api.rest_port") != DEFAULT:
         ports["api.rest_port"] = config.api.rest_port
     if config.api.enable_grpc and config.source("api.grpc_port") != DEFAULT:
@@ -55,15 +73,16 @@ def _ports(config: Config) -> Iterator[Mistake]:
         taken.setdefault(number, path)
 
 
-def _disk(config: Config) -> Iterator[Mistake]:
-    folder, mount = config.persistence.data_dir.resolve(), config.persistence.expect_mount
+def _check_mount(config: Config) -> Iterator[Mistake]:
+    folder = config.persistence.data_dir.resolve()
+    mount = config.persistence.expect_mount
     if mount is not None and mount.resolve() not in (folder, *folder.parents):
         reason = f"must be persistence.data_dir ({folder}) or one of its parents"
         paths = ("persistence.expect_mount", "persistence.data_dir")
         yield Mistake("persistence.expect_mount", reason, paths=paths)
 
 
-def _raft(config: Config) -> Iterator[Mistake]:
+def _check_raft(config: Config) -> Iterator[Mistake]:
     raft = config.raft
     if raft.peers and not raft.enabled:
         reason = "requires raft.enabled: true; a single broker has no peers"
@@ -86,7 +105,7 @@ def _raft(config: Config) -> Iterator[Mistake]:
         )
 
 
-def _raft_authentication(config: Config) -> Iterator[Mistake]:
+def _check_raft_authentication(config: Config) -> Iterator[Mistake]:
     raft = config.raft
     files = (raft.cert_file, raft.key_file, raft.ca_file)
     paths = ("raft.cert_file", "raft.key_file", "raft.ca_file")
@@ -107,7 +126,7 @@ def _raft_authentication(config: Config) -> Iterator[Mistake]:
         )
 
 
-def _members(config: Config) -> Iterator[Mistake]:
+def _check_members(config: Config) -> Iterator[Mistake]:
     names: set[str] = set()
     addresses: set[tuple[str, int]] = set()
     for peer in config.raft.peers:
@@ -120,7 +139,7 @@ def _members(config: Config) -> Iterator[Mistake]:
         addresses.add((peer.host, peer.port))
 
 
-def _api(config: Config) -> Iterator[Mistake]:
+def _check_tls(config: Config) -> Iterator[Mistake]:
     api = config.api
     for path, file in (("api.cert_file", api.cert_file), ("api.key_file", api.key_file)):
         if api.enable_tls and not file:
@@ -128,7 +147,7 @@ def _api(config: Config) -> Iterator[Mistake]:
                 path, "required with api.enable_tls: true", paths=(path, "api.enable_tls")
             )
     if not api.enable_tls and (api.cert_file or api.key_file or api.client_ca_file):
-        # A certificate without TLS is a forgotten switch: serving in the clear would hide it.
+        # The operator probably forgot to enable TLS. Serving unencrypted would hide that mistake.
         yield Mistake(
             "api.enable_tls",
             "must be true if certificate files are set",
@@ -142,7 +161,7 @@ def _api(config: Config) -> Iterator[Mistake]:
         )
 
 
-def _auth(config: Config) -> Iterator[Mistake]:
+def _check_auth(config: Config) -> Iterator[Mistake]:
     auth = config.auth
     paths = ("auth.enabled", "auth.api_keys")
     if auth.enabled and not auth.api_keys:
@@ -156,7 +175,7 @@ def _auth(config: Config) -> Iterator[Mistake]:
             yield Mistake(f"auth.api_keys[{position}]", reason, paths=("auth.api_keys",))
 
 
-def _webhooks(config: Config) -> Iterator[Mistake]:
+def _check_webhooks(config: Config) -> Iterator[Mistake]:
     if config.webhooks.allowed_hosts and not config.webhooks.secret:
         reason = "required with webhooks.allowed_hosts, because every request is signed"
         yield Mistake(
@@ -164,7 +183,7 @@ def _webhooks(config: Config) -> Iterator[Mistake]:
         )
 
 
-def _worker(config: Config) -> Iterator[Mistake]:
+def _check_worker(config: Config) -> Iterator[Mistake]:
     worker = config.worker
     if worker.heartbeat_interval_secs * 2 > worker.max_inactivity_secs:
         yield Mistake(
@@ -176,38 +195,38 @@ def _worker(config: Config) -> Iterator[Mistake]:
 
 
 def warnings_of(config: Config) -> list[str]:
-    """Settings that are valid but risky, one sentence each."""
-    found: list[str] = []
+    """Returns a warning for each setting that is valid but risky."""
+    warnings: list[str] = []
     host = config.broker.host
     if is_open(host) and not config.auth.enabled:
-        found.append(
+        warnings.append(
             f"Anyone who can reach {join_address(host, config.broker.port)} can submit and claim"
             " tasks: set auth.enabled and auth.api_keys, or listen on 127.0.0.1 (broker.host)."
         )
     if host == EVERY_IPV4 and has_ipv6_alone():
-        found.append(
+        warnings.append(
             f"broker.host {host} listens on IPv4 only, and this machine has only an IPv6 address:"
             ' set broker.host to "::" to listen on both.'
         )
     if is_open(host) and config.auth.enabled and not config.api.enable_tls:
-        found.append(
+        warnings.append(
             f"API keys are sent to {join_address(host, config.broker.port)} unencrypted: set"
             " api.enable_tls, api.cert_file and api.key_file."
         )
     if config.raft.enabled and len(config.raft.others) == 1:
-        found.append(
+        warnings.append(
             "raft.peers defines a cluster of two nodes, which stops if either fails. Use three"
             " nodes to tolerate one failure."
         )
     if config.persistence.durability == "interval":
-        found.append(
+        warnings.append(
             "persistence.durability is interval: a crash or a power failure may lose changes that"
             f" were acknowledged in the last {config.persistence.wal_sync_interval_ms} ms."
         )
     for group, secret in (("raft", config.raft.secret), ("webhooks", config.webhooks.secret)):
         if secret is not None and re.search(r"\$[({A-Za-z_]", secret.get_secret_value()):
-            found.append(
+            warnings.append(
                 f"{group}.secret looks like a variable, but variables are not expanded: this text"
                 f" is used as the secret. Set TASKQ_{group.upper()}__SECRET instead."
             )
-    return found
+    return warnings

@@ -1,4 +1,4 @@
-"""The configuration in effect, key by key with its source: data for `taskq config`."""
+"""Lists every setting with its current value and its source, for the command `taskq config`."""
 
 from __future__ import annotations
 
@@ -14,27 +14,24 @@ from cluster.config.numbers import format_size
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One key: its value and default as text, where it was set, and what it is for.
+    """One setting, with all fields formatted for display."""
 
-    `note` is for programs of version 0.1.0, in which some keys had no effect. It is empty.
-    """
-
-    path: str
+    path: str  # such as "broker.port"
     value: str
     default: str
-    source: str
+    source: str  # where the value was set, such as a file and a line
     unit: str
-    allowed: str
-    about: str
-    note: str = ""
+    allowed: str  # describes the valid values
+    about: str  # describes what the setting does
+    note: str = ""  # always empty; kept for programs that were written for version 0.1.0
 
 
 def effective(config: Config) -> list[Setting]:
-    """Every key in order. Secrets are hidden: only whether, or how many, are set."""
-    found: list[Setting] = []
+    """Returns all settings in the order of their definition, with secrets hidden."""
+    settings: list[Setting] = []
     for path, field in keys().items():
         group, _, key = path.partition(".")
-        found.append(
+        settings.append(
             Setting(
                 path=path,
                 value=as_text(path, getattr(getattr(config, group), key), unit(field)),
@@ -45,11 +42,11 @@ def effective(config: Config) -> list[Setting]:
                 about=field.description or "",
             )
         )
-    return found
+    return settings
 
 
 def as_text(path: str, value: Any, unit_of_key: str = "") -> str:
-    """A value as YAML would have it, but for secrets; nothing set is an empty text."""
+    """Formats a setting's value for display. Secrets are hidden, and None becomes ""."""
     if value is None:
         return ""
     if path in SECRET_PATHS:

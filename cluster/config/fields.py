@@ -1,7 +1,10 @@
-"""The kinds of value that a key can hold: type, range, unit and what to tell people about it.
+"""Provides the types and the pydantic fields with which settings are declared.
 
-Each function makes the pydantic field of one key. The words in `allowed` are what a mistake
-quotes, so they are built from the same numbers that are enforced.
+    max_connections: Whole = count(1000, "Maximum number of connections.", 1, 100_000)
+
+The type (`Whole`) parses the text that the user wrote. The field function (`count`) takes the
+default, the help text and the valid range. It also builds the description of the range that error
+messages quote, so the description always matches the enforced limits.
 """
 
 from __future__ import annotations
@@ -23,23 +26,26 @@ from cluster.config.numbers import (
 from cluster.config.places import PORT_MAX
 from taskq.text.spelling import plain
 
-# A word or a letter behind a number.
+# Matches a number that is followed by letters, such as "64KiB", unless it is hexadecimal.
 _HAS_UNIT = re.compile(r"(?!0x).*[0-9]\s*[a-z]+", re.IGNORECASE)
 
 
-def _not_a_flag(value: Any) -> Any:
+def _reject_boolean(value: object) -> object:
     # Python counts True as 1, so that `port: yes` would be port 1.
     if isinstance(value, bool):
         raise ValueError("not a number")
     return value
 
 
-def _as_whole(value: Any) -> Any:
-    return parse_whole(value) if isinstance(value, str) else _not_a_flag(value)
+def _as_whole(value: object) -> object:
+    return parse_whole(value) if isinstance(value, str) else _reject_boolean(value)
 
 
-def _as_size(value: Any) -> Any:
-    if not isinstance(value, str) or not _HAS_UNIT.fullmatch(text := plain(value)):
+def _as_size(value: object) -> object:
+    if not isinstance(value, str):
+        return _as_whole(value)
+    text = plain(value)
+    if not _HAS_UNIT.fullmatch(text):
         return _as_whole(value)
     if "," in text:
         raise misspelt("use a decimal point, not a comma")
@@ -51,65 +57,70 @@ def _as_size(value: Any) -> Any:
     return parse_size(text)
 
 
-def plain_text(value: Any) -> Any:
-    """A text without the quotes and spaces that came along with it; anything else as it is."""
+def plain_text(value: object) -> object:
+    """Strips surrounding quotes and spaces from a string. Other values are returned unchanged."""
     return plain(value) if isinstance(value, str) else value
 
 
-def lower_text(value: Any) -> Any:
-    """The same for words of which case tells nothing."""
+def lower_text(value: object) -> object:
+    """Works like `plain_text`, and also converts a string to lower case."""
     return plain(value).lower() if isinstance(value, str) else value
 
 
 Whole = Annotated[int, BeforeValidator(_as_whole)]
-Number = Annotated[float, BeforeValidator(_not_a_flag)]
+Number = Annotated[float, BeforeValidator(_reject_boolean)]
 Size = Annotated[int, BeforeValidator(_as_size)]
 Flag = Annotated[bool, BeforeValidator(plain_text)]
 
 
-def with_own_unit(value: Any, field: FieldInfo) -> Any:
-    """A length of time that was written with a unit, such as `30s`, as a number of the key's."""
-    own = unit(field)
-    if own not in UNITS_MS or not isinstance(value, str):
+def with_own_unit(value: object, field: FieldInfo) -> object:
+    """Converts a duration such as "30s" into a number in the unit of `field`.
+
+    The value is returned unchanged if it is not a string, or if the field is not a duration.
+    """
+    field_unit = unit(field)
+    if field_unit not in UNITS_MS or not isinstance(value, str):
         return value
-    time = parse_time(value, own)
+    duration = parse_time(value, field_unit)
     try:
-        return int(time) if time.denominator == 1 else float(time)
+        return int(duration) if duration.denominator == 1 else float(duration)
     except OverflowError:
         raise ValueError("the duration is too long") from None
 
 
 def port(default: int, about: str) -> Any:
-    """A TCP port; 0 lets the system pick a free one."""
+    """Declares a TCP port. Port 0 lets the system pick a free port."""
     allowed = f"a port from 1 to {PORT_MAX}, or 0 for any free port"
     return _field(default, about, allowed, ge=0, le=PORT_MAX)
 
 
 def count(default: int | None, about: str, least: int, most: int, unit: str = "") -> Any:
-    """A whole number in a range."""
-    allowed = f"an integer from {least} to {most}" + (f" ({unit})" if unit else "")
+    """Declares an integer from `least` to `most`."""
+    allowed = f"an integer from {least} to {most}"
+    if unit:
+        allowed += f" ({unit})"
     return _field(default, about, allowed, unit, ge=least, le=most)
 
 
 def size(default: int, about: str, least: int, most: int) -> Any:
-    """A number of bytes, as a number or with a unit."""
-    reach = f"from {format_size(least)} to {format_size(most)}"
-    return _field(default, about, f"a size {reach}, such as 1048576 or 1MiB", "bytes", least, most)
+    """Declares a size in bytes, which users may write with a unit."""
+    bounds = f"from {format_size(least)} to {format_size(most)}"
+    return _field(default, about, f"a size {bounds}, such as 1048576 or 1MiB", "bytes", least, most)
 
 
 def span(default: float, about: str, least: float, most: float, unit: str) -> Any:
-    """A length of time; fractions are allowed."""
+    """Declares a duration in `unit`. Fractions are allowed."""
     allowed = f"a number from {least:g} to {most:.10g} ({unit})"
     return _field(float(default), about, allowed, unit, ge=least, le=most)
 
 
 def flag(default: bool, about: str) -> Any:
-    """A switch."""
+    """Declares a boolean."""
     return _field(default, about, "true or false")
 
 
 def text(default: Any, about: str, allowed: str) -> Any:
-    """Text, a list, or a choice; `allowed` says which. An empty text is never allowed."""
+    """Declares a string, a list or a choice. `allowed` describes the valid values."""
     return _field(default, about, allowed)
 
 
@@ -126,12 +137,12 @@ def _field(
 
 
 def allowed(field: FieldInfo) -> str:
-    """What a key made here may hold, in words."""
+    """Returns the description of the field's valid values."""
     return _extra(field, "allowed")
 
 
 def unit(field: FieldInfo) -> str:
-    """The unit of a key made here, or nothing."""
+    """Returns the field's unit, or an empty string if it has none."""
     return _extra(field, "unit")
 
 

@@ -1,6 +1,10 @@
-"""The groups of keys: names, defaults, ranges and what each key does. Nothing but data.
+"""Declares a node's settings, with their defaults, help texts and valid ranges.
 
-Each key has a description, which `taskq config`, the example file and the reference quote.
+A group is a section of the configuration file, such as `broker`. The groups `raft` and `webhooks`
+have modules of their own. The functions that declare a setting, such as `count` and `size`, come
+from `fields.py`. They take the default, the help text, and then the valid values.
+
+The help texts appear in `taskq config`, in the example file and in the manual.
 """
 
 from __future__ import annotations
@@ -37,7 +41,10 @@ from cluster.config.fields import (
 from cluster.config.places import Address, FilePath, Host, HostNames, Origins, as_list
 from taskq import limits
 
-KIB, MIB, GIB, TIB = 2**10, 2**20, 2**30, 2**40
+KIB = 2**10
+MIB = 2**20
+GIB = 2**30
+TIB = 2**40
 DAY_SECS = 86_400
 DAYS_MAX = limits.DURATION_MS_MAX // 1000 // DAY_SECS
 
@@ -47,13 +54,14 @@ Word = BeforeValidator(lower_text)
 Networks = Annotated[
     tuple[Annotated[IPvAnyNetwork, BeforeValidator(plain_text)], ...], BeforeValidator(as_list)
 ]
+# Descriptions of valid values, for help texts and error messages.
 A_HOST = "a host name or an address"
 AN_ADDRESS = "HOST:PORT, with an IPv6 address in brackets"
 A_FILE = "the path of a PEM file"
 
 
 class Group(BaseModel):
-    """One group of keys: frozen, and every key known."""
+    """The base class of all groups of settings. A group is immutable, and rejects unknown keys."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
@@ -81,104 +89,104 @@ class Broker(Group):
         1000,
         "Maximum number of client connections. Further connections are refused with"
         " TOO_MANY_CONNECTIONS.",
-        1,
-        1_000_000,
+        least=1,
+        most=1_000_000,
     )
     max_requests_in_flight: Whole = count(
         1024,
         "Maximum number of pending requests per connection. At this limit the node stops"
         " reading from the connection.",
-        1,
-        65_536,
+        least=1,
+        most=65_536,
     )
     max_bytes_in_flight: Size = size(
         64 * MIB,
         "Maximum size of the pending requests and unread replies of a connection. A single request"
         " is always accepted.",
-        64 * KIB,
-        GIB,
+        least=64 * KIB,
+        most=GIB,
     )
     connection_timeout_secs: Number = span(
         30,
         "Idle time after which a connection is closed. Pings count as activity.",
-        1,
-        DAY_SECS,
-        "seconds",
+        least=1,
+        most=DAY_SECS,
+        unit="seconds",
     )
     queue_depth_threshold: Whole = count(
         100_000,
         "Maximum number of waiting tasks (ready, scheduled or retrying), without those that count"
         " against delayed_max. Further submits are refused with QUEUE_FULL.",
-        1,
-        1_000_000_000,
+        least=1,
+        most=1_000_000_000,
     )
     delayed_max: Whole | None = count(
         None,
         "Maximum number of tasks that were scheduled more than 30 minutes ahead. Further submits of"
         " such tasks are refused with QUEUE_FULL. Defaults to queue_depth_threshold.",
-        1,
-        1_000_000_000,
+        least=1,
+        most=1_000_000_000,
     )
     queue_bytes_threshold: Size = size(
         GIB,
         "Maximum total size of waiting tasks. Further submits are refused with QUEUE_FULL. The"
-        " tasks that count against delayed_max may take as much again.",
-        64 * KIB,
-        1024 * TIB,
+        " tasks that count against delayed_max have a separate limit of the same size.",
+        least=64 * KIB,
+        most=1024 * TIB,
     )
     suspended_max: Whole = count(
         2_000_000,
-        "Maximum number of workflows that are suspended or about to go on. They do not count as"
+        "Maximum number of workflows that are suspended or about to resume. They do not count as"
         " waiting tasks. Further submits of workflows are refused with QUEUE_FULL.",
-        1,
-        1_000_000_000,
+        least=1,
+        most=1_000_000_000,
     )
     steps_max_bytes: Size = size(
         2 * GIB,
-        "Maximum total size of the steps and arguments of workflows that have begun and not ended."
-        " Above it, workflows that have not begun wait, and further submits of workflows are"
+        "Maximum total size of the steps and arguments of workflows that are in progress."
+        " Above it, no more workflows are started, and further submits of workflows are"
         " refused with QUEUE_FULL.",
-        64 * KIB,
-        1024 * TIB,
+        least=64 * KIB,
+        most=1024 * TIB,
     )
     output_max_bytes: Size = size(
         GIB,
-        "Maximum total size of the output and kept logs of tasks that have not ended. Above it, a"
-        " task's output stops growing at 16 KiB, and new pieces replace its oldest.",
-        64 * KIB,
-        1024 * TIB,
+        "Maximum total size of the output and stored logs of unfinished tasks. Above it, a"
+        " task's output stops growing at 16 KiB, and new output replaces the oldest.",
+        least=64 * KIB,
+        most=1024 * TIB,
     )
     worker_lease_timeout_secs: Number = span(
         30,
         "Default lease duration, used if neither the queue nor the claim sets one.",
-        limits.LEASE_MS_MIN / 1000,
-        limits.LEASE_MS_MAX / 1000,
-        "seconds",
+        least=limits.LEASE_MS_MIN / 1000,
+        most=limits.LEASE_MS_MAX / 1000,
+        unit="seconds",
     )
     max_batch_claim: Whole = count(
-        10, "Maximum number of tasks that one claim returns.", 1, limits.CLAIM_COUNT_MAX
+        10, "Maximum number of tasks that one claim returns.", least=1, most=limits.CLAIM_COUNT_MAX
     )
     max_lease_expiries: Whole = count(
         5,
         "Number of expired leases and worker crashes that a task survives. After one more it"
         " becomes a dead letter.",
-        0,
-        1000,
+        least=0,
+        most=1000,
     )
     payload_size_max: Size = size(
         limits.CONTENT_SIZE_DEFAULT,
         "Maximum size of a payload. Larger ones are refused with PAYLOAD_TOO_LARGE. Below feature"
         " level 5 the default is 1MiB.",
-        1,
-        limits.CONTENT_SIZE_MAX,
+        least=1,
+        most=limits.CONTENT_SIZE_MAX,
     )
     result_size_max: Size = size(
         limits.CONTENT_SIZE_DEFAULT,
-        "Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. It also holds for"
-        " steps, signals, answers and values, which may always have 1MiB. Below feature level 5"
-        " those have no more, and the default is 1MiB.",
-        1,
-        limits.CONTENT_SIZE_MAX,
+        "Maximum size of a result. Larger ones are refused with RESULT_TOO_LARGE. The limit also"
+        " applies to steps, signals, answers and values, but for them it is at least 1MiB. Below"
+        " feature level 5, their limit is always 1MiB, and this setting defaults to 1MiB.",
+        least=1,
+        most=limits.CONTENT_SIZE_MAX,
     )
 
 
@@ -203,52 +211,56 @@ class Persistence(Group):
     wal_sync_interval_ms: Whole = count(
         100,
         "Maximum time before a change is written to disk, if durability is interval.",
-        1,
-        10_000,
-        "milliseconds",
+        least=1,
+        most=10_000,
+        unit="milliseconds",
     )
     completed_task_retention_days: Number = span(
-        7, "How long finished tasks and their results are kept.", 0, DAYS_MAX, "days"
+        7,
+        "How long finished tasks and their results are kept.",
+        least=0,
+        most=DAYS_MAX,
+        unit="days",
     )
     retention_max_bytes: Size = size(
         GIB,
-        "Maximum total size of finished tasks. The oldest are deleted first. Tasks above 1MiB,"
-        " maps, and values of maps above 1MiB each have a separate limit of the same size.",
-        0,
-        1024 * TIB,
+        "Maximum total size of finished tasks. The oldest are deleted first. Separate limits of the"
+        " same size apply to tasks above 1MiB, to maps, and to map values above 1MiB.",
+        least=0,
+        most=1024 * TIB,
     )
     dead_letter_retention_days: Number = span(
-        30, "How long dead letters are kept.", 0, DAYS_MAX, "days"
+        30, "How long dead letters are kept.", least=0, most=DAYS_MAX, unit="days"
     )
     dead_letter_max_bytes: Size = size(
         GIB,
         "Maximum total size of dead letters. The oldest are deleted first, after a warning. Those"
         " above 1MiB have a separate limit of the same size.",
-        0,
-        1024 * TIB,
+        least=0,
+        most=1024 * TIB,
     )
     dedup_window_secs: Number = span(
         600,
         "Minimum time for which the id of a finished task is recognised as a duplicate.",
-        0,
-        DAYS_MAX * DAY_SECS,
-        "seconds",
+        least=0,
+        most=DAYS_MAX * DAY_SECS,
+        unit="seconds",
     )
     checkpoint_log_bytes: Size = size(
-        64 * MIB, "Log size that triggers a checkpoint.", 64 * KIB, 64 * GIB
+        64 * MIB, "Log size that triggers a checkpoint.", least=64 * KIB, most=64 * GIB
     )
     disk_reserve_bytes: Size = size(
         256 * MIB,
         "Minimum free disk space. Below it, requests that add data are refused; tasks can still"
         " complete and expire.",
-        0,
-        TIB,
+        least=0,
+        most=TIB,
     )
     auto_compact: Flag = flag(
         True, "Compact the data periodically to reclaim the space of deleted tasks."
     )
     compact_interval_secs: Number = span(
-        3600, "Longest time between compactions.", 1, 365 * DAY_SECS, "seconds"
+        3600, "Longest time between compactions.", least=1, most=365 * DAY_SECS, unit="seconds"
     )
 
 
@@ -276,45 +288,48 @@ class Api(Group):
     trusted_proxies: Networks = text(
         (IPv4Network("127.0.0.0/8"), IPv6Network("::1/128")),
         "Reverse proxies whose Forwarded, X-Forwarded-* and X-Real-IP headers the REST port"
-        " believes.",
+        " trusts.",
         "a list of networks or addresses, such as 10.20.0.0/24",
     )
     max_connections: Whole = count(
         1000,
         "Maximum number of connections to the REST port. Further connections are refused with"
         " status 503.",
-        1,
-        100_000,
+        least=1,
+        most=100_000,
     )
     max_waiting_calls: Whole = count(
         4000,
         "Maximum number of REST and gRPC calls that wait on this node, streams included. They do"
         " not count towards max_connections. Further ones are refused with status 429.",
-        1,
-        40_000,
+        least=1,
+        most=40_000,
     )
     max_waiting_calls_per_key: Whole = count(
-        1000, "Maximum number of waiting calls of one API key, if auth.enabled is true.", 1, 40_000
+        1000,
+        "Maximum number of waiting calls of one API key, if auth.enabled is true.",
+        least=1,
+        most=40_000,
     )
     pacing_factor: Whole = count(
         40,
-        "While another tenant is active, a request above 256 KiB is followed by a pause of so many"
-        " times its duration. 0 turns these pauses off.",
-        0,
-        100,
+        "While another tenant is active, a request above 256 KiB is followed by a pause. The pause"
+        " is the request's duration multiplied by this factor. 0 turns these pauses off.",
+        least=0,
+        most=100,
     )
     header_size_max: Size = size(
-        32 * KIB, "Maximum size of the headers of an HTTP request.", KIB, MIB
+        32 * KIB, "Maximum size of the headers of an HTTP request.", least=KIB, most=MIB
     )
     body_size_max: Size = size(
-        16 * MIB, "Maximum size of the body of an HTTP request.", KIB, 64 * MIB
+        16 * MIB, "Maximum size of the body of an HTTP request.", least=KIB, most=64 * MIB
     )
     request_timeout_secs: Number = span(
         30,
-        "Time-out for receiving an HTTP request, and for sending its response.",
-        0.1,
-        3600,
-        "seconds",
+        "Timeout for receiving an HTTP request, and for sending its response.",
+        least=0.1,
+        most=3600,
+        unit="seconds",
     )
     enable_tls: Flag = flag(False, "Require TLS 1.2 or 1.3 on the client, REST and gRPC ports.")
     cert_file: FilePath | None = text(
@@ -335,8 +350,10 @@ class Api(Group):
 
 
 class ApiKey(Group):
-    """One credential: the hash of a key, what it may do, and on which queues (a pattern of `*`, `?`
-    and `[...]`; case counts). `name` is for logs."""
+    """The hash of an API key, and the key's permissions.
+
+    `queues` is a case-sensitive pattern, which may contain `*`, `?` and `[...]`.
+    """
 
     hash: Annotated[str, Word, Field(pattern=r"^sha256:[0-9a-f]{64}$", repr=False)] = text(
         ..., "Hash of the key.", "sha256: and 64 hex digits"
@@ -353,11 +370,11 @@ class ApiKey(Group):
 
     @property
     def label(self) -> str:
-        """What logs call it: its name, else the beginning of its hash, which leads nowhere."""
+        """The key's name in logs. An unnamed key is shown as the start of its hash."""
         return self.name or self.hash[: len("sha256:") + 8]
 
     def grants_as(self, other: ApiKey) -> bool:
-        """Whether both are the same key with the same rights, whatever they are called."""
+        """Returns whether `other` is the same key with the same permissions, ignoring names."""
         return (self.hash, self.role, self.queues) == (other.hash, other.role, other.queues)
 
 
@@ -393,9 +410,9 @@ class Monitoring(Group):
         30,
         "/livez fails if disk writes or applied entries make no progress for this long while work"
         " waits. A gateway that is frozen for this long is restarted.",
-        1,
-        DAY_SECS,
-        "seconds",
+        least=1,
+        most=DAY_SECS,
+        unit="seconds",
     )
     json_logging: Flag = flag(True, "Log one JSON object per line instead of plain text.")
 
@@ -403,21 +420,27 @@ class Monitoring(Group):
 class Worker(Group):
     """Defaults of `taskq worker`."""
 
-    concurrency: Whole = count(4, "Maximum number of tasks that run at the same time.", 1, 10_000)
+    concurrency: Whole = count(
+        4, "Maximum number of tasks that run at the same time.", least=1, most=10_000
+    )
     heartbeat_interval_secs: Number = span(
         15,
         "Time between heartbeats. The worker sends them more often if a lease is short.",
-        0.1,
-        3600,
-        "seconds",
+        least=0.1,
+        most=3600,
+        unit="seconds",
     )
     graceful_shutdown_timeout_secs: Number = span(
-        60, "How long running tasks may take to finish after a stop signal.", 0, DAY_SECS, "seconds"
+        60,
+        "How long running tasks may take to finish after a stop signal.",
+        least=0,
+        most=DAY_SECS,
+        unit="seconds",
     )
     max_inactivity_secs: Number = span(
         60,
         "A worker that cannot reach the cluster for this long stops its tasks and exits.",
-        1,
-        DAY_SECS,
-        "seconds",
+        least=1,
+        most=DAY_SECS,
+        unit="seconds",
     )

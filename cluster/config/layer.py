@@ -1,4 +1,8 @@
-"""What one source of a configuration sets, each value with its place."""
+"""Holds the unvalidated settings from one source of configuration.
+
+The file, the environment and the command line each produce a `Layer`, and `load.py` merges the
+layers. Each value records where it was set, for error messages.
+"""
 
 from __future__ import annotations
 
@@ -10,27 +14,26 @@ from cluster.config.mistakes import Mistake
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """A value and where it was set, in words; `places` are those of the members of a list, where
-    they are known."""
+    """A value as the user gave it, and where it was set."""
 
     value: Any
-    source: str
-    places: tuple[str, ...] = ()
+    source: str  # such as "taskq.yaml line 3" or "command line"
+    places: tuple[str, ...] = ()  # for a list, the source of each item, if known
 
     def source_of(self, index: int) -> str:
-        """Where that member of the list was set."""
+        """Returns where the list item at `index` was set."""
         return self.places[index] if index < len(self.places) else self.source
 
 
 @dataclass(slots=True)
 class Layer:
-    """The values of one source by path (`group.key`), and what could not be read."""
+    """The values of one source by path (`group.key`), and the errors found while reading it."""
 
     values: dict[str, Given] = field(default_factory=dict)
     mistakes: list[Mistake] = field(default_factory=list)
 
     def set(self, path: str, given: Given) -> None:
-        """Takes a value; a second one for the same path is a mistake."""
+        """Stores a value. If `path` already has a value, records a mistake instead."""
         first = self.values.setdefault(path, given)
         if first is not given:
             self.mistakes.append(Mistake(path, f"also set by {first.source}", source=given.source))

@@ -1,4 +1,9 @@
-"""Puts the sources together, validates the whole, and reports every mistake at once."""
+"""Merges the sources of configuration, validates the result, and reports all errors together.
+
+Each source (file, environment, command line) is read into a `Layer`. A layer maps a setting's path,
+such as `broker.port`, to a `Given`: the raw value and where it was set. Each error becomes a
+`Mistake`. Mistakes are printed and logged, so they must never include a secret.
+"""
 
 from __future__ import annotations
 
@@ -26,21 +31,23 @@ from taskq.limits import NAME_PATTERN
 from taskq.text.duration import duration_warning
 from taskq.text.spelling import plain, strange_signs
 
-API_KEYS, DATA_DIR = "auth.api_keys", "persistence.data_dir"
-# The parts of a key that a mistake may show, and the longest text: one that is longer may be a
-# key, or its hash, in the wrong place. Characters.
+API_KEYS = "auth.api_keys"
+DATA_DIR = "persistence.data_dir"
+# The fields of an API key whose values an error message may show.
 _PARTS_SHOWN = frozenset({"role", "queues", "name"})
+# Longer text is hidden, because it may be a key or a hash that was put in the wrong field.
 _PART_LENGTH_SHOWN = 20
 
 
 def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Config:
-    """The configuration of a node.
+    """Loads and validates a node's configuration.
 
-    `path` is a YAML file of groups, or None; `env` the environment, of which TASKQ_GROUP__KEY
-    counts; `overrides` maps `group.key` to a value, None meaning not given. The later wins over
-    the earlier: default, file, environment, overrides.
+    - `path`: a YAML file, or None.
+    - `env`: the environment. Variables of the form TASKQ_GROUP__KEY override the file.
+    - `overrides`: maps `group.key` to a value, and overrides both other sources. A value of None is
+      ignored.
 
-    Raises ConfigError with every mistake of all sources.
+    Raises `ConfigError`, which lists the mistakes of all sources.
     """
     if path is None:
         return load_layers(Layer(), env, overrides)
@@ -54,143 +61,189 @@ def load_config(path: Path | None, env: Mapping[str, str], overrides: Mapping[st
 
 
 def load_layers(file: Layer, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Config:
-    """As `load_config`, of a file that was read already."""
-    layers = [_known(layer) for layer in (file, read_environment(env), read_overrides(overrides))]
+    """Works like `load_config`, but takes a file that has already been read."""
+    layers = [
+        _normalize(layer) for layer in (file, read_environment(env), read_overrides(overrides))
+    ]
     mistakes = [mistake for layer in layers for mistake in layer.mistakes]
-    given: dict[str, Given] = {}
+    entries: dict[str, Given] = {}
     known = keys()
     for layer in layers:
         for name, entry in layer.values.items():
             if name in known:
-                given[name] = entry
+                entries[name] = entry
             else:
-                mistakes.append(_unknown(name, entry))
-    config, invalid = _validate(given)
-    warnings = [*_near_misses(env), *_misread_times(given)]
-    config.remember({name: entry.source for name, entry in given.items()}, warnings)
+                mistakes.append(_unknown_setting(name, entry))
+    config, invalid = _validate(entries)
+    warnings = [*_variable_warnings(env), *_duration_warnings(entries)]
+    config.remember({name: entry.source for name, entry in entries.items()}, warnings)
     mistakes += invalid
-    mistakes += _other_folder(config, given)
-    wrong = {mistake.path.partition("[")[0] for mistake in mistakes}
+    mistakes += _check_literal_folder(config, entries)
+    # Contradictions are reported only between settings that are valid on their own.
+    invalid_paths = _setting_paths(mistakes)
     mistakes += [
-        _with_origin(mistake, given)
+        _with_origin(mistake, entries)
         for mistake in cross_check(config)
-        if wrong.isdisjoint(mistake.paths)
+        if invalid_paths.isdisjoint(mistake.paths)
     ]
     if mistakes:
         raise ConfigError(mistakes)
     return config
 
 
-def _misread_times(given: Mapping[str, Given]) -> list[str]:
-    known = keys()
-    times = {name: one.value for name, one in given.items() if unit(known[name]) in UNITS_MS}
-    found = {name: duration_warning(one) for name, one in times.items() if isinstance(one, str)}
-    return [f"{name}: {text}" for name, text in found.items() if text]
+def _setting_paths(mistakes: Iterable[Mistake]) -> set[str]:
+    """Returns the paths of the settings that have mistakes, without list indexes such as [0]."""
+    return {mistake.path.partition("[")[0] for mistake in mistakes}
 
 
-def _known(layer: Layer) -> Layer:
-    """The same under the names of keys, of which case and dashes tell nothing: MaxConnections."""
-    names = {_squeezed(name): name for name in keys()}
-    known = Layer(mistakes=layer.mistakes)
+def _duration_warnings(entries: Mapping[str, Given]) -> list[str]:
+    """Returns warnings about durations that may not mean what the user intended."""
+    fields = keys()
+    warnings = []
+    for name, entry in entries.items():
+        is_duration = unit(fields[name]) in UNITS_MS
+        if is_duration and isinstance(entry.value, str):
+            warning = duration_warning(entry.value)
+            if warning:
+                warnings.append(f"{name}: {warning}")
+    return warnings
+
+
+def _normalize(layer: Layer) -> Layer:
+    """Returns a copy of `layer` that uses the standard spelling of each setting's name.
+
+    For example, `MaxConnections` becomes `max_connections`. Lists that were given as YAML text are
+    also parsed here.
+    """
+    names = {_comparable_name(name): name for name in keys()}
+    normalized = Layer(mistakes=layer.mistakes)
     for name, entry in layer.values.items():
-        path = names.get(_squeezed(name), name)
+        path = names.get(_comparable_name(name), name)
         if path in LIST_PATHS and isinstance(entry.value, str):
             entry = Given(parse_members(plain(entry.value)), entry.source)
-        known.set(path, entry)
-    return known
+        normalized.set(path, entry)
+    return normalized
 
 
-def _squeezed(name: str) -> str:
+def _comparable_name(name: str) -> str:
+    """Returns `name` in lower case, without dashes, underscores or spaces between its words."""
     return re.sub(r"(?<=\w)[-_\s](?=\w)", "", plain(name)).lower()
 
 
-def _validate(given: Mapping[str, Given]) -> tuple[Config, list[Mistake]]:
-    """A configuration of what is valid by itself (defaults for the rest), and what is not."""
+def _validate(entries: Mapping[str, Given]) -> tuple[Config, list[Mistake]]:
+    """Validates each setting on its own, and returns a `Config` and the mistakes.
+
+    Invalid settings get their defaults, so that the remaining checks can still run.
+    """
     try:
-        return Config.model_validate(_nested(given)), []
+        return Config.model_validate(_nested(entries)), []
     except ValidationError as error:
-        mistakes = _mistakes(error, given)
-    wrong = {mistake.path.partition("[")[0] for mistake in mistakes}
-    rest = {name: entry for name, entry in given.items() if name not in wrong}
+        mistakes = _mistakes(error, entries)
+    invalid_paths = _setting_paths(mistakes)
+    rest = {name: entry for name, entry in entries.items() if name not in invalid_paths}
     return Config.model_validate(_nested(rest)), mistakes
 
 
-def _nested(given: Mapping[str, Given]) -> dict[str, dict[str, Any]]:
+def _nested(entries: Mapping[str, Given]) -> dict[str, dict[str, Any]]:
+    """Converts {"group.key": entry} into {"group": {"key": value}}, which pydantic expects."""
     nested: dict[str, dict[str, Any]] = {}
-    for name, entry in given.items():
+    for name, entry in entries.items():
         group, _, key = name.partition(".")
         nested.setdefault(group, {})[key] = entry.value
     return nested
 
 
-def _mistakes(error: ValidationError, given: Mapping[str, Given]) -> list[Mistake]:
-    """One mistake per key, per member of a list, or per part of an API key; the variants of a union
-    are one."""
-    found: dict[str, Mistake] = {}
+def _mistakes(error: ValidationError, entries: Mapping[str, Given]) -> list[Mistake]:
+    """Converts pydantic's errors into at most one mistake per setting, list item or API key field.
+
+    pydantic reports an error for each alternative of a union type. Only the first is kept.
+    """
+    by_path: dict[str, Mistake] = {}
     known = keys()
     for detail in error.errors(include_url=False, include_context=False, include_input=False):
-        group, key, *rest = detail["loc"]
+        group, key, *location = detail["loc"]
         path = f"{group}.{key}"
         reason = detail["msg"] if detail["type"] == MISSPELT else ""
-        mistake = _mistake(path, rest, given[path], known[path], reason)
-        found.setdefault(mistake.path, mistake)
-    return list(found.values())
+        mistake = _mistake(path, location, entries[path], known[path], reason)
+        by_path.setdefault(mistake.path, mistake)
+    return list(by_path.values())
 
 
 def _mistake(
-    path: str, rest: list[int | str], entry: Given, field: FieldInfo, reason: str
+    path: str, location: list[int | str], entry: Given, field: FieldInfo, reason: str
 ) -> Mistake:
-    """`rest`: where in the value of a key it is, outermost first. `reason`: what is known of the
-    cause."""
-    place, value, source = path, entry.value, entry.source
-    if rest and isinstance(rest[0], int):
-        place, source = f"{path}[{rest[0]}]", entry.source_of(rest[0])
-        value = value[rest[0]] if isinstance(value, list) else value
-        if path == API_KEYS and len(rest) > 1 and isinstance(value, dict):
-            return _mistake_in_key(place, str(rest[1]), value, source)
+    """Describes the invalid value of the setting `path`.
+
+    `location` leads to the invalid part of a nested value, such as `[0, "role"]`. `reason` is the
+    parser's explanation, and may be empty.
+    """
+    place = path
+    value = entry.value
+    source = entry.source
+    if location and isinstance(location[0], int):
+        index = location[0]
+        place = f"{path}[{index}]"
+        source = entry.source_of(index)
+        if isinstance(value, list):
+            value = value[index]
+        if path == API_KEYS and len(location) > 1 and isinstance(value, dict):
+            return _mistake_in_api_key(place, str(location[1]), value, source)
     if value is None or value == "":
         reason = "is empty; remove it to use the default"
-    elif not reason and path not in SECRET_PATHS and (sign := strange_signs(str(value))):
-        reason = f"contains {sign}"
-    text = "; ".join(filter(None, (reason, f"must be {allowed(field)}")))
-    return Mistake(place, text, "" if value is None else shown(path, value), source)
+    elif not reason and path not in SECRET_PATHS:
+        unusual_characters = strange_signs(str(value))
+        if unusual_characters:
+            reason = f"contains {unusual_characters}"
+    text = f"must be {allowed(field)}"
+    if reason:
+        text = f"{reason}; {text}"
+    shown_value = "" if value is None else shown(path, value)
+    return Mistake(place, text, shown_value, source)
 
 
-def _mistake_in_key(place: str, part: str, key: Mapping[str, Any], source: str) -> Mistake:
-    """Of one part of an API key: names the key, and shows what is no secret."""
+def _mistake_in_api_key(place: str, part: str, key: Mapping[str, Any], source: str) -> Mistake:
+    """Describes the invalid field `part` of an API key, without revealing a secret."""
     field = ApiKey.model_fields.get(part)
     value = key.get(part)
-    where = ", ".join(filter(None, (source, _named(key))))
+    where = ", ".join(filter(None, (source, _key_label(key))))
     if field is None:
-        # Its value may be the key itself, and a long name, too.
-        path = (
-            f"{place}.{part}" if len(part) <= _PART_LENGTH_SHOWN and part.isidentifier() else place
+        # An unknown field's value may be the secret key, so it is never shown. The field's name
+        # could also be the key, so it is shown only if it is a short identifier.
+        path = place
+        if len(part) <= _PART_LENGTH_SHOWN and part.isidentifier():
+            path = f"{place}.{part}"
+        return Mistake(
+            path, f"unknown field; expected {_join_with_or(ApiKey.model_fields)}", "", where
         )
-        return Mistake(path, f"unknown field; expected {_or(ApiKey.model_fields)}", "", where)
     if part not in key:
         return Mistake(f"{place}.{part}", f"is missing; must be {allowed(field)}", "", where)
-    plain = part in _PARTS_SHOWN and len(repr(value)) <= _PART_LENGTH_SHOWN
-    text = shown(f"{place}.{part}", value) if plain else "(hidden)"
+    may_show = part in _PARTS_SHOWN and len(repr(value)) <= _PART_LENGTH_SHOWN
+    text = shown(f"{place}.{part}", value) if may_show else "(hidden)"
     return Mistake(f"{place}.{part}", f"must be {allowed(field)}", text, where)
 
 
-def _named(key: Mapping[str, Any]) -> str:
+def _key_label(key: Mapping[str, Any]) -> str:
+    """Returns "key NAME" if the API key has a valid name, and otherwise an empty string."""
     name = key.get("name")
     return f"key {name}" if isinstance(name, str) and re.fullmatch(NAME_PATTERN, name) else ""
 
 
-def _or(names: Iterable[str]) -> str:
+def _join_with_or(names: Iterable[str]) -> str:
     *others, last = names
     return f"{', '.join(others)} or {last}"
 
 
-def _other_folder(config: Config, given: Mapping[str, Given]) -> list[Mistake]:
-    """Versions before took ~ and quotes for a part of the name: what they kept there is not to be
-    left behind unseen."""
-    entry = given.get(DATA_DIR)
+def _check_literal_folder(config: Config, entries: Mapping[str, Given]) -> list[Mistake]:
+    """Reports a data folder that an earlier version created under the unexpanded name.
+
+    Earlier versions treated `~` and quotes as part of the folder's name. Without this check, an
+    upgraded node would silently use another folder and leave its data behind.
+    """
+    entry = entries.get(DATA_DIR)
     if entry is None or not isinstance(entry.value, str) or not entry.value:
         return []
-    literal, folder = Path(entry.value), config.persistence.data_dir
+    literal = Path(entry.value)
+    folder = config.persistence.data_dir
     if literal == folder or not os.path.lexists(literal):
         return []
     reason = (
@@ -200,50 +253,58 @@ def _other_folder(config: Config, given: Mapping[str, Given]) -> list[Mistake]:
     return [Mistake(DATA_DIR, reason, shown(DATA_DIR, entry.value), entry.source)]
 
 
-def _with_origin(mistake: Mistake, given: Mapping[str, Given]) -> Mistake:
-    """A cross check's mistake with value and place of its first key, where it was set."""
-    path, of_list, index = mistake.path.partition("[")
-    entry = given.get(path)
+def _with_origin(mistake: Mistake, entries: Mapping[str, Given]) -> Mistake:
+    """Adds the setting's value and source to a mistake from `cross_check`."""
+    path, bracket, index = mistake.path.partition("[")
+    entry = entries.get(path)
     if entry is None:
         return mistake
-    source = entry.source_of(int(index.rstrip("]"))) if of_list else entry.source
+    source = entry.source
+    if bracket:
+        source = entry.source_of(int(index.rstrip("]")))
     return Mistake(mistake.path, mistake.reason, shown(path, entry.value), source, mistake.paths)
 
 
-def _unknown(path: str, entry: Given) -> Mistake:
+def _unknown_setting(path: str, entry: Given) -> Mistake:
+    """Describes a name that is not a setting, and suggests similar names."""
     group, dot, key = path.partition(".")
     if not dot and group in groups():
         reason = "is a group: put its keys on separate lines below it"
         return Mistake(path, reason, shown(path, entry.value), entry.source)
-    likely = _likely(path, key)
+    likely = _suggestions(path, key)
     hint = f"; did you mean {' or '.join(likely)}?" if likely else ""
-    # The value is not shown: a mistyped name may hold a secret.
+    # The value is not shown, because the misspelt setting may be a secret.
     what = "unknown group" if group not in groups() else "unknown key"
     return Mistake(path, f"{what}{hint}", source=entry.source)
 
 
-def _likely(path: str, key: str) -> list[str]:
-    """What may have been meant: the same key in another group, else what is written alike."""
+def _suggestions(path: str, key: str) -> list[str]:
+    """Returns the names that the user may have meant by the unknown `path`.
+
+    The same key in another group is preferred to a name with a similar spelling.
+    """
     if not key:
         near = difflib.get_close_matches(path.rstrip("."), list(groups()), n=1, cutoff=0.6)
-        return near or _of_any_group(path)
-    if path.strip("_") in keys():  # TASKQ__BROKER__PORT
+        return near or _paths_with_key(path)
+    if path.strip("_") in keys():  # an extra underscore, as in TASKQ__BROKER__PORT
         return [path.strip("_")]
-    elsewhere = _of_any_group(key)
+    elsewhere = _paths_with_key(key)
     return elsewhere or difflib.get_close_matches(path, list(keys()), n=1, cutoff=0.7)
 
 
-def _of_any_group(key: str) -> list[str]:
+def _paths_with_key(key: str) -> list[str]:
     return [name for name in keys() if name.partition(".")[2] == key]
 
 
-def _near_misses(env: Mapping[str, str]) -> list[str]:
-    """Variables that look like ours but for an underscore, and so have no effect."""
-    by_name = {f"{ENV_PREFIX}{name.replace('.', '_')}".upper(): name for name in keys()}
-    return [
-        f"The environment variable {name} has no effect; did you mean"
-        f" {ENV_PREFIX}{by_name[name.upper()].replace('.', '__').upper()}?"
-        for name, value in sorted(env.items())
+def _variable_warnings(env: Mapping[str, str]) -> list[str]:
+    """Returns warnings about variables with one underscore, not two, between group and key."""
+    paths = {f"{ENV_PREFIX}{path.replace('.', '_')}".upper(): path for path in keys()}
+    warnings = []
+    for name, value in sorted(env.items()):
+        path = paths.get(name.upper())
         # Kubernetes sets TASKQ_BROKER_PORT=tcp://... for a service called taskq-broker.
-        if name.upper() in by_name and not value.startswith(("tcp://", "udp://"))
-    ]
+        if path is None or value.startswith(("tcp://", "udp://")):
+            continue
+        intended = ENV_PREFIX + path.replace(".", "__").upper()
+        warnings.append(f"The environment variable {name} has no effect; did you mean {intended}?")
+    return warnings

@@ -1,4 +1,7 @@
-"""What is wrong with a configuration, as values, and the one error that carries all of it."""
+"""Describes errors in a configuration.
+
+Loading collects a `Mistake` for each error, and then raises one `ConfigError` with all of them.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,14 @@ from taskq.errors import TaskqError
 
 @dataclass(frozen=True, slots=True)
 class Mistake:
-    """One thing to put right.
+    """One error in a configuration."""
 
-    `path` is `group.key`; `reason` says what is allowed. `given` is the value as text and `source`
-    where it was set; both are empty where nothing was set. `paths` are all keys that take part:
-    such a mistake is not reported while one of them is wrong by itself.
-    """
-
-    path: str
-    reason: str
-    given: str = ""
-    source: str = ""
+    path: str  # the setting, such as "broker.port"
+    reason: str  # what is wrong, and what is allowed
+    given: str = ""  # the value as text, or empty if the setting was not set
+    source: str = ""  # where the value was set, or empty
+    # For a contradiction between settings, all the settings involved. The contradiction is only
+    # reported if each of them is valid on its own.
     paths: tuple[str, ...] = ()
 
     def __str__(self) -> str:

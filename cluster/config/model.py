@@ -1,10 +1,12 @@
-"""The whole configuration: the groups, and where each value came from."""
+"""Defines `Config`, which holds all settings of a node and records where each was set.
+
+Settings are organized in groups. A setting's path has the form `group.key`, as in `broker.port`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 from pydantic import BaseModel, PrivateAttr
 from pydantic.fields import FieldInfo
@@ -16,9 +18,9 @@ from cluster.config.webhooks import Webhooks
 
 
 class Config(Group):
-    """A node's configuration, frozen and valid. Made by `load_config`.
+    """A node's validated, immutable configuration, as returned by `load_config`.
 
-    `Config()` is the defaults, as a test or an embedding program may want them.
+    Tests and embedding programs can call `Config()` to get the defaults.
     """
 
     broker: Broker = Broker()
@@ -36,39 +38,39 @@ class Config(Group):
     _read: Callable[[], Config] | None = PrivateAttr(default=None)
 
     def source(self, path: str) -> str:
-        """Where `group.key` was set, in words: "default", a file and line, a variable ..."""
+        """Returns where a setting was set, such as "taskq.yaml line 3" or "default"."""
         return self._sources.get(path, DEFAULT)
 
     def warnings(self) -> list[str]:
-        """What works but is probably not meant, one sentence each; the node logs them at start."""
+        """Returns warnings about valid but doubtful settings. The node logs them when it starts."""
         return [*self._warnings, *warnings_of(self)]
 
     @property
     def file(self) -> Path | None:
-        """The file that it was read from, if any."""
+        """The file from which the configuration was read, or None."""
         return self._file
 
     def read_again(self) -> Config:
-        """The same sources as they are now. Raises ConfigError."""
+        """Reloads the file, with the original environment and overrides. Raises `ConfigError`."""
         return self if self._read is None else self._read()
 
     def remember(self, sources: dict[str, str], warnings: list[str]) -> None:
-        """Keep where the values came from; for `load_config` only."""
+        """Records the source of each value, and the warnings. Only `load.py` calls this."""
         self._sources = dict(sources)
         self._warnings = list(warnings)
 
     def warn(self, text: str) -> None:
-        """Adds a warning; for `load_config` only."""
+        """Adds a warning. Only `load.py` calls this."""
         self._warnings.append(text)
 
     def remember_file(self, path: Path, read: Callable[[], Config]) -> None:
-        """Keep how it was read; for `load_config` only."""
+        """Records the file, and the function that reloads it. Only `load.py` calls this."""
         self._file = path
         self._read = read
 
 
 def groups() -> dict[str, type[BaseModel]]:
-    """The groups by name, in the order in which people read them."""
+    """Returns the class of each group by the group's name, in the order of definition."""
     found: dict[str, type[BaseModel]] = {}
     for name, field in Config.model_fields.items():
         assert isinstance(field.annotation, type), f"{name} is not a plain group"
@@ -77,7 +79,7 @@ def groups() -> dict[str, type[BaseModel]]:
 
 
 def keys() -> dict[str, FieldInfo]:
-    """Every key by its path `group.key`, in order."""
+    """Returns the pydantic field of each setting by its path, in the order of definition."""
     return {
         f"{group}.{key}": field
         for group, model in groups().items()
@@ -106,12 +108,20 @@ LIST_PATHS = frozenset(
         "webhooks.own_networks",
     }
 )
+_SHOWN_LENGTH_MAX = 80  # characters of a value in an error message
 
 
-def shown(path: str, value: Any) -> str:
-    """A value as people may see it: secrets hidden, long values cut."""
+def shown(path: str, value: object) -> str:
+    """Formats a value for an error message. Secrets are hidden, and long values are shortened."""
     if path in SECRET_PATHS:
         return "(hidden)"
-    text = value if isinstance(value, str) and value.strip() == value != "" else repr(value)
-    text = text.encode("unicode_escape").decode("ascii") if not text.isprintable() else text
-    return text if len(text) <= 80 else text[:77] + "..."
+    if isinstance(value, str) and value and value.strip() == value:
+        text = value
+    else:
+        # The quotes make an empty string and surrounding spaces visible.
+        text = repr(value)
+    if not text.isprintable():
+        text = text.encode("unicode_escape").decode("ascii")
+    if len(text) > _SHOWN_LENGTH_MAX:
+        return text[: _SHOWN_LENGTH_MAX - len("...")] + "..."
+    return text

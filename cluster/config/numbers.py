@@ -1,7 +1,13 @@
-"""Numbers, times and sizes (`64KiB`, `1.5 GiB`) as people and templates write them.
+"""Parses the numbers, durations and sizes in a configuration.
 
-0100 is a hundred, not YAML's octal 64; Helm writes 1e+06 for a million; 1.000 is a thousand to some
-and one to others, and so is refused. Such an error is `misspelt`, and a mistake quotes its reason.
+The parsers accept the forms that people and templates commonly write:
+
+- `0100` is one hundred, although YAML would read it as octal.
+- `1e+06` is a valid integer, because Helm writes a million that way.
+- `1.000` is refused as an integer, because it means one or a thousand, depending on the country.
+
+All parsers raise ValueError for invalid text. If they can tell the user how to fix the text, they
+create the error with `misspelt`.
 """
 
 from __future__ import annotations
@@ -15,25 +21,28 @@ from taskq.text.duration import parse_duration_ms
 from taskq.text.spelling import plain
 
 _WITH_BASE = re.compile(r"0(x[0-9a-f_]+|b[01_]+|o[0-7_]+)", re.IGNORECASE)
-# ASCII only, and short: a long number takes time.
 _NUMBER = re.compile(r"[+-]?([0-9][0-9_]*\.?[0-9_]*|\.[0-9]+)(e[+-]?[0-9]{1,3})?", re.IGNORECASE)
+# A number with thousands separators, such as 1,000,000.
 _IN_GROUPS = re.compile(r"[0-9]{1,3}([.,' ][0-9]{3})+")
-_CLOCK = re.compile(r"([0-9]{1,4}:)?([0-9]{1,4}):([0-5]?[0-9](?:\.[0-9]{0,9})?)")
-LENGTH_MAX = 60
-MISSPELT = "misspelt"
+# MINUTES:SECONDS or HOURS:MINUTES:SECONDS.
+_CLOCK = re.compile(r"(?:([0-9]{1,4}):)?([0-9]{1,4}):([0-5]?[0-9](?:\.[0-9]{0,9})?)")
+LENGTH_MAX = 60  # characters; very long numbers are slow to parse
+MISSPELT = "misspelt"  # the pydantic error type of the errors that `misspelt` creates
 
-# The length of a unit, as keys name it, in milliseconds.
+# The units that duration settings use, and their lengths in milliseconds.
 UNITS_MS = {"milliseconds": 1, "seconds": 1000, "days": 86_400_000}
 
 
 def misspelt(reason: str) -> PydanticCustomError:
-    """An error whose reason stands in the mistake, before what is allowed. `reason` never holds a
-    value: it may be a secret."""
+    """Returns a ValueError whose `reason` is shown to the user.
+
+    `reason` must not quote the invalid value, which may be a secret.
+    """
     return PydanticCustomError(MISSPELT, "{reason}", {"reason": reason})
 
 
 def parse_number(text: str) -> Fraction:
-    """The number, exactly. Raises Misspelt, and ValueError for what is no number."""
+    """Parses a number without rounding it."""
     text = plain(text)
     if len(text) > LENGTH_MAX:
         raise ValueError("the number is too long")
@@ -49,7 +58,7 @@ def parse_number(text: str) -> Fraction:
 
 
 def parse_whole(text: str) -> int:
-    """A whole number. Raises as `parse_number`."""
+    """Parses an integer."""
     if _IN_GROUPS.fullmatch(plain(text)):
         raise misspelt("write the number without separators")
     number = parse_number(text)
@@ -59,17 +68,20 @@ def parse_whole(text: str) -> int:
 
 
 def parse_time(text: str, unit: str) -> Fraction:
-    """A length of time in `unit`: a number of it, or numbers with units of their own, such as
-    1h30m; for seconds 1:30 is a minute and a half. Raises as `parse_number`."""
+    """Parses a duration, and returns it as a number of `unit`.
+
+    The text is a plain number, or has its own units, as in `1h30m`. If `unit` is "seconds", `1:30`
+    is also accepted, and means 90 seconds.
+    """
     text = plain(text)
-    if unit == "seconds" and (clock := _CLOCK.fullmatch(text)):
-        hours = int((clock[1] or "0:")[:-1])
-        return hours * 3600 + int(clock[2]) * 60 + Fraction(clock[3].rstrip("."))
-    if (
-        re.match("[0-9]|PT?[0-9]", text, re.IGNORECASE)
-        and text[-1:].isalpha()
-        and not _WITH_BASE.fullmatch(text)
-    ):
+    clock = _CLOCK.fullmatch(text)
+    if unit == "seconds" and clock:
+        hours, minutes, seconds = clock.groups(default="0")
+        return int(hours) * 3600 + int(minutes) * 60 + Fraction(seconds.rstrip("."))
+    # ISO 8601 durations start with P or PT.
+    starts_like_duration = re.match("[0-9]|PT?[0-9]", text, re.IGNORECASE)
+    ends_with_unit = text[-1:].isalpha() and not _WITH_BASE.fullmatch(text)
+    if starts_like_duration and ends_with_unit:
         return parse_duration_ms(text) / UNITS_MS[unit]
     return parse_number(text)
 
@@ -85,34 +97,36 @@ _SIZE_UNITS = {
     "mib": 2**20,
     "gib": 2**30,
     "tib": 2**40,
-    # As in Kubernetes. Its K, M and G are of 1000, and of 1024 to others: they stay out.
+    # Kubernetes' spellings. K, M and G are not accepted: they are powers of 1000 in Kubernetes,
+    # but powers of 1024 in other tools.
     "ki": 2**10,
     "mi": 2**20,
     "gi": 2**30,
     "ti": 2**40,
 }
 _BINARY = (("TiB", 2**40), ("GiB", 2**30), ("MiB", 2**20), ("KiB", 2**10))
-# ASCII only, and short: `\d` would take digits of every script, and a long number takes time.
+# `\d` would also match non-ASCII digits. The length is limited because long numbers parse slowly.
 _SIZE = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,18})?) *([A-Za-z]{0,3})")
 
 
 def parse_size(text: str) -> int:
-    """Bytes in `text`: a number and B, KB, MB, GB, TB (powers of 1000) or KiB ... (of 1024).
+    """Parses a size such as `64KiB` or `1.5 GB`, and returns the number of bytes.
 
-    Raises ValueError for anything else, and for a fraction of a byte.
+    Raises ValueError if the text is not a size, or not a whole number of bytes.
     """
-    found = _SIZE.fullmatch(text.strip())
-    if found is None or found[2].lower() not in _SIZE_UNITS:
+    match = _SIZE.fullmatch(text.strip())
+    if match is None or match[2].lower() not in _SIZE_UNITS:
         raise ValueError("not a size")
-    # Exact: a float would turn 0.1 GiB into a byte more or less.
-    size = Fraction(found[1]) * _SIZE_UNITS[found[2].lower()]
+    number, unit = match.groups()
+    # A Fraction is exact. With a float, rounding could change the size by a byte.
+    size = Fraction(number) * _SIZE_UNITS[unit.lower()]
     if size.denominator != 1:
         raise ValueError("not a whole number of bytes")
     return int(size)
 
 
 def format_size(size: int) -> str:
-    """The shortest exact text for a number of bytes: 1048576 is `1MiB`, 1000 is `1000`."""
+    """Formats a size with the largest binary unit that divides it. 1048576 becomes `1MiB`."""
     for unit, factor in _BINARY:
         if size >= factor and size % factor == 0:
             return f"{size // factor}{unit}"

@@ -1,7 +1,7 @@
-"""Writes the example file: every key with its default and what it is for.
+"""Generates the example configuration file, with the default and help text of every setting.
 
-`python -m cluster.config.page` prints it; docs/taskq.example.yaml is checked in, and a test
-compares.
+`python -m cluster.config.page` prints the file. A test checks that `docs/taskq.example.yaml`
+matches this output.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _HEAD = """\
 
 
 def example_yaml() -> str:
-    """A YAML text that sets nothing but shows everything."""
+    """Returns the example file, in which every setting is commented out."""
     settings = effective(Config())
     parts = [_HEAD]
     for group, model in groups().items():
@@ -31,6 +31,7 @@ def example_yaml() -> str:
 
 
 def _entry(entry: Setting) -> str:
+    """Returns the lines for one setting: its help text, and then its default."""
     about = f"{entry.about} Allowed: {entry.allowed}."
     lines = textwrap.wrap(about, 92, initial_indent="  # ", subsequent_indent="  # ")
     key = entry.path.partition(".")[2]

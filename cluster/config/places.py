@@ -1,4 +1,8 @@
-"""Hosts, addresses and files as people write them."""
+"""Parses the hosts, addresses, file paths and web origins in a configuration.
+
+The module also defines the pydantic types of such settings. The parsers raise ValueError for
+invalid text. `misspelt` creates a ValueError whose explanation is shown to the user.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import ipaddress
 import os
 import re
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
@@ -19,7 +23,7 @@ _VARIABLE = re.compile(r"\$\{?[A-Za-z_]")
 
 
 def parse_host(text: str) -> str:
-    """A name or an address; of an IPv6 address in brackets what is in them. Raises Misspelt."""
+    """Parses a host name or an IP address. Brackets around an IPv6 address are removed."""
     host = plain(text)
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -42,7 +46,7 @@ def _check_ipv6(host: str) -> None:
 
 
 def split_address(text: str) -> tuple[str, int]:
-    """Host and port of `HOST:PORT` or `[IPV6]:PORT`. Raises Misspelt, and ValueError for else."""
+    """Splits `HOST:PORT` or `[IPV6]:PORT` into the host and the port."""
     host, colon, port = plain(text).rpartition(":")
     if ":" in host and not host.startswith("["):
         raise misspelt("an IPv6 address must be in brackets: [::1]:6379")
@@ -54,26 +58,27 @@ def split_address(text: str) -> tuple[str, int]:
 
 
 def join_address(host: str, port: int) -> str:
-    """As `split_address` takes it."""
+    """Returns `HOST:PORT`, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def _as_host(value: Any) -> Any:
+def _as_host(value: object) -> object:
     return parse_host(value) if isinstance(value, str) else value
 
 
-def _as_address(value: Any) -> Any:
+def _as_address(value: object) -> object:
     return join_address(*split_address(value)) if isinstance(value, str) else value
 
 
 def parse_path(text: str) -> Path:
-    """A path, with the user's home for `~`. Raises Misspelt, and ValueError for an empty one.
+    """Parses a file path, and expands a leading `~` to the home folder.
 
-    Only a shell fills in variables and cuts comments off: without one they would end up in the name
-    of a new folder. If there is one of that name, it is taken."""
+    A path that seems to contain a shell variable or a comment is refused, unless it exists.
+    Otherwise the node would create a folder with a literal name such as `$HOME`.
+    """
     path = trimmed(text)
     if not path:
-        # Path("") is the working folder: an empty text must not become that silently.
+        # Path("") would silently mean the working folder.
         raise ValueError("empty")
     if "\0" in path:
         raise ValueError("not a valid path")
@@ -88,14 +93,14 @@ def parse_path(text: str) -> Path:
                 "cannot expand ~, because the home folder is unknown: write the full path"
             )
         return Path(home)
-    reason = "" if os.path.lexists(path) else _doubt(path)
+    reason = "" if os.path.lexists(path) else _why_suspicious(path)
     if reason:
         raise misspelt(reason)
     return Path(path)
 
 
-def _doubt(path: str) -> str:
-    """Why the path is hardly what was meant; empty for nothing."""
+def _why_suspicious(path: str) -> str:
+    """Returns why `path` is probably a mistake, or an empty string if it looks fine."""
     if _VARIABLE.search(path):
         return "variables such as $HOME are not expanded: write the full path"
     if " #" in path:
@@ -105,11 +110,11 @@ def _doubt(path: str) -> str:
     return ""
 
 
-def _as_path(value: Any) -> Any:
+def _as_path(value: object) -> object:
     return parse_path(value) if isinstance(value, str) else value
 
 
-# Patterns are those of Rust's regex crate, where `$` is the very end, never before a line feed.
+# pydantic matches patterns with Rust's regex crate, where `$` does not match before a final "\n".
 Host = Annotated[
     str,
     BeforeValidator(_as_host),
@@ -123,35 +128,39 @@ Address = Annotated[
 FilePath = Annotated[Path, BeforeValidator(_as_path)]
 
 
-def as_list(value: Any) -> Any:
-    """From the environment or the command line a list is one text with commas."""
+def as_list(value: object) -> object:
+    """Splits a string at commas. The environment and the command line give lists in that form."""
     if not isinstance(value, str):
         return value
     return [part for part in plain(value).split(",") if part.strip()]
 
 
 def parse_origin(text: str) -> str:
-    """What a browser sends as the origin of a page: scheme, host and port. Raises Misspelt, and
-    ValueError for else."""
+    """Parses a web origin, and returns it as a browser would send it in the Origin header."""
     origin = plain(text).lower()
     if origin == "*":
         raise misspelt("this would allow every site: list the origins instead")
     scheme, separator, place = origin.partition("://")
     if not separator or scheme not in ("http", "https"):
         raise ValueError("not an origin")
-    host, port = place, ""
-    if found := re.fullmatch(r"(.+):([0-9]{1,5})", place):
-        host, port = found[1], found[2]
+    host = place
+    port = ""
+    with_port = re.fullmatch(r"(.+):([0-9]{1,5})", place)
+    if with_port:
+        host, port = with_port.groups()
     if "/" in place:
         raise misspelt("an origin must not have a path or a trailing slash")
     name = parse_host(host)
-    # Browsers leave the usual port out.
-    usual = {"http": "80", "https": "443"}[scheme]
-    shown = f"[{name}]" if ":" in name else name
-    return f"{scheme}://{shown}" + (f":{port}" if port and port != usual else "")
+    if ":" in name:
+        name = f"[{name}]"
+    # Browsers omit the default port.
+    default_port = {"http": "80", "https": "443"}[scheme]
+    if port and port != default_port:
+        return f"{scheme}://{name}:{port}"
+    return f"{scheme}://{name}"
 
 
-def _as_origin(value: Any) -> Any:
+def _as_origin(value: object) -> object:
     return parse_origin(value) if isinstance(value, str) else value
 
 

@@ -1,8 +1,12 @@
-"""The group `raft`: who the members are, how they trust each other, how long they wait."""
+"""Declares the `raft` settings: the cluster's members, their authentication, and Raft's timing.
+
+The functions that declare a setting come from `fields.py`. They take the default, the help text,
+and then the valid values.
+"""
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import BeforeValidator, Field, SecretStr
 
@@ -23,7 +27,7 @@ A_PEER = "NODE_ID=HOST:PORT"
 
 
 class Peer(Group):
-    """Another member of the group: its id and where its Raft port is."""
+    """A member of the cluster, with the address of its Raft port."""
 
     node_id: Name
     host: Host
@@ -33,7 +37,8 @@ class Peer(Group):
         return f"{self.node_id}={join_address(self.host, self.port)}"
 
 
-def _as_peer(value: Any) -> Any:
+def _as_peer(value: object) -> object:
+    """Parses NODE_ID=HOST:PORT into the fields of a `Peer`."""
     if not isinstance(value, str):
         return value
     node_id, equals, address = plain(value).partition("=")
@@ -71,8 +76,8 @@ class Raft(Group):
     discovery: Address | None = text(
         None,
         "Address that leads to the Raft port of any node, such as a Kubernetes Service. It is"
-        " dialled while a member is not found by its host name. TASKQ_DISCOVERY sets it, too;"
-        " version 0.2.0 ignores that variable.",
+        " used while a member cannot be found by its host name. You can also set it with"
+        " TASKQ_DISCOVERY, a variable that version 0.2.0 ignores.",
         AN_ADDRESS,
     )
     secret: Annotated[SecretStr, Field(min_length=16)] | None = text(
@@ -91,22 +96,22 @@ class Raft(Group):
     election_timeout_ms: Whole = count(
         1000,
         "Time without a message from the leader after which an election starts.",
-        100,
-        60_000,
-        "milliseconds",
+        least=100,
+        most=60_000,
+        unit="milliseconds",
     )
     heartbeat_interval_ms: Whole = count(
-        300, "Time between heartbeats from the leader.", 10, 30_000, "milliseconds"
+        300, "Time between heartbeats from the leader.", least=10, most=30_000, unit="milliseconds"
     )
     snapshot_interval_secs: Number = span(
         300,
         "Time between checkpoints. A checkpoint is skipped if the log has not changed.",
-        1,
-        DAY_SECS,
-        "seconds",
+        least=1,
+        most=DAY_SECS,
+        unit="seconds",
     )
 
     @property
     def others(self) -> tuple[Peer, ...]:
-        """The peers but for this node."""
+        """All peers except this node."""
         return tuple(peer for peer in self.peers if peer.node_id != self.node_id)

@@ -1,6 +1,7 @@
-"""Reads what was set, each value with its place: a YAML file, the environment, the command line.
+"""Reads settings from a YAML file, the environment and the command line.
 
-Knows the shape of a configuration (groups of keys), not the keys. Pure but for `read_file`.
+Each function returns a `Layer`, which maps paths such as `broker.port` to raw values and records
+where each was set. `load.py` then validates the names and the values.
 """
 
 from __future__ import annotations
@@ -17,12 +18,13 @@ from taskq.text.spelling import plain
 
 ENV_PREFIX = "TASKQ_"
 FILE_SIZE_MAX = 1024 * 1024
-# Older versions refuse a key that they do not know, and ignore these. So one manifest serves both.
+# Alternative variable names for newer settings. Older versions refuse an unknown TASKQ_GROUP__KEY,
+# but ignore these names. The same Kubernetes manifest therefore works with old and new versions.
 _SHORT_NAMES = {"TASKQ_DISCOVERY": "raft.discovery"}
 
 
 def read_file(path: Path) -> Layer:
-    """The layer of a configuration file; a file that cannot be read is its mistake."""
+    """Reads a configuration file. Errors are recorded in the layer's `mistakes`, not raised."""
     try:
         with path.open("rb") as file:
             raw = file.read(FILE_SIZE_MAX + 1)
@@ -40,20 +42,20 @@ def _unreadable(path: Path, reason: str) -> Layer:
 
 
 def read_environment(env: Mapping[str, str]) -> Layer:
-    """The layer of variables such as TASKQ_BROKER__PORT, in capitals or not.
+    """Reads variables such as TASKQ_BROKER__PORT. Their names are case-insensitive.
 
-    But for `_SHORT_NAMES`, only names with two underscores are ours: Kubernetes itself sets
-    TASKQ_BROKER_PORT and the like for a service called taskq-broker, and TASKQ_URL belongs to
-    clients.
+    Names without a double underscore are ignored, except for `_SHORT_NAMES`, because they have
+    other uses. Clients read TASKQ_URL, and Kubernetes sets TASKQ_BROKER_PORT for a service called
+    taskq-broker.
     """
     layer = Layer()
     for name in sorted(env):
-        known = plain(name).upper()  # the first line of a file may begin with a byte-order mark
-        rest = known.removeprefix(ENV_PREFIX)
-        if rest == known or ("__" not in rest and not rest.startswith("_")):
+        # `plain` removes the byte-order mark that an environment file may put before a name.
+        normalized = plain(name).upper()
+        if not normalized.startswith(ENV_PREFIX) or "__" not in normalized:
             continue
-        # TASKQ__BROKER__PORT is taken for what was meant, and refused as an unknown group.
-        group, _, key = rest.partition("__")
+        # The typo TASKQ__BROKER__PORT also gets here, and is later reported as an unknown group.
+        group, _, key = normalized.removeprefix(ENV_PREFIX).partition("__")
         path = f"{group}.{key}".lower()
         layer.set(path, Given(env[name], f"environment variable {name}"))
     for name, path in _SHORT_NAMES.items():
@@ -63,7 +65,7 @@ def read_environment(env: Mapping[str, str]) -> Layer:
 
 
 def read_overrides(overrides: Mapping[str, Any]) -> Layer:
-    """The layer of the command line: paths to values; None stands for an option not given."""
+    """Reads the command line's values by path. None means that an option was not given."""
     return Layer(
         {
             path: Given(value, "command line")

@@ -1,9 +1,13 @@
-"""The group `webhooks`: which hosts may be told that a task has ended, and what signs it."""
+"""Declares the `webhooks` settings: which hosts may be notified, and how requests are signed.
+
+The functions that declare a setting come from `fields.py`. They take the default, the help text,
+and then the valid values.
+"""
 
 from __future__ import annotations
 
 import base64
-from typing import Annotated, Any
+from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator, SecretStr
 
@@ -14,7 +18,7 @@ from cluster.config.places import as_list
 from taskq.messages.webhook_url import Origin
 from taskq.text.spelling import plain
 
-# Libraries for Standard Webhooks write a key as this prefix and base64.
+# The Standard Webhooks libraries write a secret as this prefix, followed by the key in base64.
 KEY_PREFIX = "whsec_"
 SECRET_SIZE_MIN = 16
 A_SECRET = (
@@ -23,23 +27,26 @@ A_SECRET = (
 )
 
 
-def _as_origin(value: Any) -> Any:
+def _as_origin(value: object) -> object:
     if not isinstance(value, str):
         return value
     written = plain(value).removesuffix("/")
+    if "://" not in written:
+        written = f"https://{written}"
     try:
-        return str(Origin.parse(written if "://" in written else f"https://{written}"))
+        return str(Origin.parse(written))
     except ValueError as error:
         raise misspelt(str(error)) from None
 
 
 def key_of(secret: SecretStr) -> bytes:
-    """The key for HMAC that a secret stands for. Raises ValueError."""
+    """Returns the HMAC key for a secret. Raises ValueError if its base64 is invalid."""
     written = secret.get_secret_value()
     if not written.startswith(KEY_PREFIX):
         return written.encode()
     digits = written.removeprefix(KEY_PREFIX).strip().rstrip("=")
-    return base64.b64decode(digits + "=" * (-len(digits) % 4), validate=True)
+    padding = "=" * (-len(digits) % 4)
+    return base64.b64decode(digits + padding, validate=True)
 
 
 def _long_enough(secret: SecretStr) -> SecretStr:
@@ -75,14 +82,14 @@ class Webhooks(Group):
     )
     timeout_secs: Number = span(
         10,
-        "Time-out for one delivery attempt, from the DNS lookup to the response.",
-        0.1,
-        300,
-        "seconds",
+        "Timeout for one delivery attempt, from the DNS lookup to the response.",
+        least=0.1,
+        most=300,
+        unit="seconds",
     )
     concurrency: Whole = count(
         128,
         "Maximum number of concurrent webhook requests from this node, to all receivers.",
-        1,
-        1000,
+        least=1,
+        most=1000,
     )

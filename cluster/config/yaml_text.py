@@ -1,7 +1,8 @@
-"""Reads a YAML file of groups of keys, each value as it was written and with its line.
+"""Parses a YAML configuration file into a `Layer`: raw values with their line numbers.
 
-YAML guesses what a plain word means: 0100 is 64 to it, `no` is false, 22:22 is 1342, and digits
-lose their leading zeros. Here every value stays text; the key that it is for says how to read it.
+YAML normally guesses the type of an unquoted value. It reads `0100` as 64, `no` as false, and
+`22:22` as 1342. This module turns that guessing off. Values stay strings, and each setting later
+parses its own value.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ _NULL = "tag:yaml.org,2002:null"
 _MERGE = "tag:yaml.org,2002:merge"
 
 
-# An IPv6 address that is the whole value of a key. Without quotes YAML takes the last colon of `::`
-# for that of a key, and the brackets of `[::1]:6379` for those of a list.
+# Matches a line whose value is an unquoted IPv6 address, so that quotes can be added. YAML would
+# read `::` as a key with its colon, and `[::1]:6379` as a list.
 _IPV6 = re.compile(
     r"^(\s*[\w.-]+:[ \t]+)"
     r"([0-9a-f:.]*::|\[[0-9a-f:.]*:[0-9a-f:.]*\](?::[0-9]+)?)"
@@ -31,7 +32,7 @@ _IPV6 = re.compile(
 
 
 class _Loader(yaml.SafeLoader):
-    """Takes plain words for text, except `null`, `~` and nothing, and `<<`."""
+    """A loader that reads unquoted values as strings, except for nulls and the merge key `<<`."""
 
 
 _Loader.yaml_implicit_resolvers = {
@@ -41,27 +42,27 @@ _Loader.yaml_implicit_resolvers = {
 
 
 def parse_yaml(content: str, name: str) -> Layer:
-    """The layer of the text of the file `name`."""
+    """Parses the content of the file `name`. Errors are recorded in the layer's `mistakes`."""
     layer = Layer()
     content = _IPV6.sub(r'\1"\2"', content)
     try:
-        # What only looks like a space would be taken for a part of a word.
+        # Replace Unicode spaces such as the no-break space, which YAML treats as part of a word.
         loader = _Loader(with_plain_spaces(content))
         root = loader.get_single_node()
         if root is not None and not _is_empty(root):
-            reading = _Reading(loader, content, name, layer)
-            reading.restore(root)
-            reading.groups(root)
+            reader = _LayerReader(loader, content, name, layer)
+            reader.restore_spaces(root)
+            reader.read_groups(root)
     except yaml.YAMLError as error:
-        layer.mistakes.append(_broken(error, content, name))
+        layer.mistakes.append(_syntax_mistake(error, content, name))
     except (ValueError, RecursionError) as error:
-        # Dates and numbers with a tag, such as !!int, are built with Python's own types.
+        # A value with an explicit tag, such as `!!int x`, raises Python's own errors.
         layer.mistakes.append(Mistake(f"file {name}", f"has an invalid value: {error}"))
     return layer
 
 
 def parse_members(text: str) -> Any:
-    """What a list written as in YAML (or JSON) holds; the text itself where it is none."""
+    """Parses an inline YAML or JSON list or mapping. Any other text is returned unchanged."""
     if not text.lstrip().startswith(("[", "{")):
         return text
     try:
@@ -70,12 +71,16 @@ def parse_members(text: str) -> Any:
         return text
 
 
+# Captures the value in a line of the form `key: value`.
 _VALUE = re.compile(r"\s*(?:- )?[\w.-]+\s*:\s+(.*)")
-# What YAML takes for something else in a value without quotes: a sign of its own at the beginning,
-# a pattern such as *, an IPv6 address, and a colon that ends a word.
+# Matches values that YAML misreads unless they are quoted.
 _NEEDS_QUOTES = re.compile(
-    r"""^[@`%!&|>]|^[^\[{"'].*:(\s|$)|(^|[\s,\[{])\*([\s,\]}]|$)|\[[0-9A-Fa-f]*:[0-9A-Fa-f:.]*\]|::"""
+    r"^[@`%!&|>]"  # a special character at the start
+    r"""|^[^\[{"'].*:(\s|$)"""  # a colon at the end of a word
+    r"|(^|[\s,\[{])\*([\s,\]}]|$)"  # the pattern *
+    r"|\[[0-9A-Fa-f]*:[0-9A-Fa-f:.]*\]|::"  # an IPv6 address
 )
+# Maps the start of PyYAML's error message to advice for the user.
 _HINTS = {
     "could not find expected ':'": "put a colon and a space between a key and its value",
     "mapping values are not allowed": "check the indentation of this line",
@@ -83,34 +88,45 @@ _HINTS = {
 }
 
 
-def _broken(error: yaml.YAMLError, content: str, name: str) -> Mistake:
-    """What is wrong with a text that is no YAML, and how it is mended where that is known."""
+def _syntax_mistake(error: yaml.YAMLError, content: str, name: str) -> Mistake:
+    """Describes a YAML syntax error, with advice on fixing it if the cause is recognised."""
     marks = [getattr(error, mark, None) for mark in ("problem_mark", "context_mark")]
-    numbers = [mark.line for mark in marks if mark is not None]
-    place = f"file {name}" + (f" line {numbers[0] + 1}" if numbers else "")
+    line_indexes = [mark.line for mark in marks if mark is not None]
+    place = f"file {name}"
+    if line_indexes:
+        place += f" line {line_indexes[0] + 1}"
     problem = getattr(error, "problem", None) or str(error).partition("\n")[0]
-    # The names of tags and aliases are values that begin with "!" and "*": a secret, perhaps.
+    # YAML reads a secret that starts with "!" or "*" as a tag or an alias, so hide such names.
     problem = re.sub(r"(tag|alias|anchor|handle) '.*'", r"\1", problem)
-    hint = _hint(problem, content.split("\n"), numbers)
-    return Mistake(place, f"is not valid YAML: {problem}" + (f"; {hint}" if hint else ""))
+    reason = f"is not valid YAML: {problem}"
+    hint = _hint(problem, content.split("\n"), line_indexes)
+    if hint:
+        reason += f"; {hint}"
+    return Mistake(place, reason)
 
 
-def _hint(problem: str, lines: list[str], numbers: list[int]) -> str:
-    """`numbers`: of the lines that the problem names."""
-    values = [_VALUE.match(lines[number]) for number in numbers if number < len(lines)]
-    if any(value and _NEEDS_QUOTES.search(value[1]) for value in values):
+def _hint(problem: str, lines: list[str], line_indexes: list[int]) -> str:
+    """Returns advice for a syntax error in the lines at `line_indexes`, or an empty string."""
+    matches = [_VALUE.match(lines[index]) for index in line_indexes if index < len(lines)]
+    if any(match and _NEEDS_QUOTES.search(match[1]) for match in matches):
         return 'put the value in quotes, such as queues: "*"'
-    if any("\t" in line[: -len(line.lstrip())] for line in lines[: max(numbers, default=0) + 1]):
-        return "indent with spaces, not tabs"
-    return next((hint for start, hint in _HINTS.items() if problem.startswith(start)), "")
+    last_index = max(line_indexes, default=0)
+    for line in lines[: last_index + 1]:
+        indentation = line[: -len(line.lstrip())]
+        if "\t" in indentation:
+            return "indent with spaces, not tabs"
+    for start, hint in _HINTS.items():
+        if problem.startswith(start):
+            return hint
+    return ""
 
 
 def _is_empty(node: yaml.Node) -> bool:
     return isinstance(node, yaml.ScalarNode) and node.tag == _NULL
 
 
-class _Reading:
-    """One file on its way into a layer."""
+class _LayerReader:
+    """Copies the values from the YAML nodes of one file into a layer."""
 
     def __init__(self, loader: _Loader, content: str, name: str, layer: Layer) -> None:
         self._loader = loader
@@ -118,22 +134,24 @@ class _Reading:
         self._name = name
         self._layer = layer
 
-    def restore(self, root: yaml.Node) -> None:
-        """Gives values the spaces back that they were written with: they may belong to a secret."""
+    def restore_spaces(self, root: yaml.Node) -> None:
+        """Puts the original Unicode spaces back into values, as they may be part of a secret."""
         if with_plain_spaces(self._content) == self._content:
             return
-        waiting, seen = [root], {id(root)}
+        waiting = [root]
+        seen = {id(root)}  # aliases can lead to the same node again
         while waiting:
             node = waiting.pop()
             if isinstance(node, yaml.ScalarNode):
                 self._restore_value(node)
                 continue
-            pairs = (
-                node.value if isinstance(node, yaml.MappingNode) else ((one,) for one in node.value)
-            )
-            members = [member for pair in pairs for member in pair if id(member) not in seen]
-            seen.update(map(id, members))
-            waiting += members
+            if isinstance(node, yaml.MappingNode):
+                children = [child for pair in node.value for child in pair]
+            else:
+                children = node.value
+            unseen = [child for child in children if id(child) not in seen]
+            seen.update(map(id, unseen))
+            waiting += unseen
 
     def _restore_value(self, node: yaml.ScalarNode) -> None:
         written = self._content[node.start_mark.index : node.end_mark.index]
@@ -144,43 +162,45 @@ class _Reading:
         elif node.style is None and "\n" not in written:
             node.value = written
 
-    def groups(self, root: yaml.Node) -> None:
-        """Takes every group of the file."""
+    def read_groups(self, root: yaml.Node) -> None:
+        """Stores the settings of every top-level section, such as `broker`, in the layer."""
         if not isinstance(root, yaml.MappingNode) or root.tag != _MAPPING:
             reason = "must contain groups of keys, such as broker:"
             self._layer.mistakes.append(Mistake(f"file {self._name}", reason))
             return
         for group, node in self._pairs(root, ""):
-            # One with a tag of its own, such as !!python/object, is refused by construct_object.
+            # A mapping with a custom tag, such as !!python/object, is refused in the next branch.
             if isinstance(node, yaml.MappingNode) and node.tag == _MAPPING:
                 for key, value in self._pairs(node, f"{group}."):
-                    self._take(f"{group}.{key}", value)
+                    self._store(f"{group}.{key}", value)
             elif not _is_empty(node):
-                # An unknown group is reported with its suggestion; a known one as no group.
-                self._take(group, node)
+                # This is not a valid group. Store it anyway, so that `load.py` reports it.
+                self._store(group, node)
 
-    def _take(self, path: str, node: yaml.Node) -> None:
+    def _store(self, path: str, node: yaml.Node) -> None:
         members = node.value if isinstance(node, yaml.SequenceNode) else ()
         for index, member in enumerate(members):
             if isinstance(member, yaml.MappingNode):
-                self._pairs(member, f"{path}[{index}].")
+                self._pairs(member, f"{path}[{index}].")  # only to report invalid keys
         value = self._loader.construct_object(node, deep=True)
         places = tuple(self._place(member) for member in members)
         self._layer.set(path, Given(value, self._place(node), places))
 
     def _pairs(self, node: yaml.MappingNode, prefix: str) -> list[tuple[str, yaml.Node]]:
-        """The entries of a mapping; a key that is no text or comes twice is a mistake."""
-        first: dict[str, int] = {}
+        """Returns a mapping's entries. Records a mistake for each duplicate or non-string key."""
+        first_lines: dict[str, int] = {}
         for key, _ in node.value:
             if not isinstance(key, yaml.ScalarNode):
                 mistake = Mistake(prefix.rstrip(".") or "file", "has a key that is not a string")
                 self._layer.mistakes.append(mistake)
-            elif key.value in first:
-                path, reason = f"{prefix}{key.value}", f"already set in line {first[key.value]}"
+            elif key.value in first_lines:
+                path = f"{prefix}{key.value}"
+                reason = f"already set in line {first_lines[key.value]}"
                 self._layer.mistakes.append(Mistake(path, reason, source=self._place(key)))
             else:
-                first[key.value] = key.start_mark.line + 1
-        self._loader.flatten_mapping(node)  # what << names comes first
+                first_lines[key.value] = key.start_mark.line + 1
+        # Entries that `<<` merges in are placed first, so the mapping's own entries override them.
+        self._loader.flatten_mapping(node)
         pairs = [(key, value) for key, value in node.value if isinstance(key, yaml.ScalarNode)]
         return list({key.value: value for key, value in pairs}.items())
 
