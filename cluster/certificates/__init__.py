@@ -1,4 +1,4 @@
-"""Certificates: reads them, makes them with a small authority, and loads those of a port.
+"""Reads and issues TLS certificates, and loads them for a node's ports.
 
-The only importer of `cryptography`. Knows nothing of sockets, queues or Raft.
+No other part of the broker imports the library `cryptography`.
 """

@@ -1,11 +1,11 @@
-"""A small authority that signs the certificates of nodes and clients.
+"""A small certificate authority (CA) that signs the certificates of nodes and clients.
 
-It is for a first try, and for teams without an authority of their own. It takes and returns bytes.
-The caller reads and writes the files.
+It is meant for trying taskq out, and for teams without a CA of their own. It takes and returns
+bytes, and the caller reads and writes the files.
 
-The certificate of a node is for servers and clients, because a node serves clients and other nodes
-and connects to other nodes. The certificate of a client is for clients only, and has no host names.
-So no client can pass for a node.
+A node both accepts and opens connections, so its certificate allows server and client
+authentication. A client's certificate allows only client authentication, and has no host names. A
+client therefore cannot impersonate a node.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ from cluster.certificates.certificate import Certificate
 AUTHORITY_DAYS = 3650
 # New certificates are valid from an hour ago, so that machines whose clocks are behind accept them.
 _EARLIER = timedelta(hours=1)
-_SERVER, _CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+_SERVER = ExtendedKeyUsageOID.SERVER_AUTH
+_CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 
 
 class Pair(NamedTuple):
@@ -41,12 +42,14 @@ class Authority:
     """Signs certificates with one key. `pair` is its own certificate and key."""
 
     def __init__(self, pair: Pair) -> None:
-        """Raises ValueError if the certificate is invalid, or the key is encrypted or another
-        one."""
+        """Loads the authority's certificate and key.
+
+        Raises ValueError if either is invalid, if the key is encrypted, or if they do not match.
+        """
         self.pair = pair
         self._certificate = x509.load_pem_x509_certificate(pair.certificate)
         try:
-            key = serialization.load_pem_private_key(pair.key, None)
+            key = serialization.load_pem_private_key(pair.key, password=None)
         except TypeError:
             raise ValueError("the key is encrypted") from None
         if not isinstance(key, ec.EllipticCurvePrivateKey):
@@ -57,40 +60,45 @@ class Authority:
 
     @classmethod
     def new(cls, now: datetime | None = None) -> Authority:
-        """A new authority with a unique name."""
+        """Creates an authority with a new key and a unique name."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(f"taskq authority {secrets.token_hex(4)}")
         builder = _builder(name, name, key.public_key(), now, AUTHORITY_DAYS)
-        builder = builder.add_extension(x509.BasicConstraints(True, 0), critical=True)
+        builder = builder.add_extension(
+            x509.BasicConstraints(ca=True, path_length=0), critical=True
+        )
         builder = builder.add_extension(_key_usage(signs_certificates=True), critical=True)
         return cls(_pair(builder.sign(key, hashes.SHA256()), key))
 
     def issue_node(
         self, node_id: str, hosts: Sequence[str], days: float, now: datetime | None = None
     ) -> Pair:
-        """A certificate for a node. `hosts`: the names and addresses that others connect to. The
-        node id is one more name, by which the other nodes recognise it. Raises ValueError if a host
-        is invalid."""
+        """Issues a node's certificate. Raises ValueError if a host is invalid.
+
+        `hosts` are the names and addresses at which the node is reached. The node id is added as a
+        DNS name, by which the other nodes recognise this node.
+        """
         names = [x509.DNSName(node_id), *map(_host, hosts)]
         return self._issue(node_id, dict.fromkeys(names), (_SERVER, _CLIENT), days, now)
 
     def issue_client(self, name: str, days: float, now: datetime | None = None) -> Pair:
-        """A certificate for clients and workers, for nodes that set `api.client_ca_file`."""
+        """Issues a certificate for a client or a worker, as `api.client_ca_file` requires."""
         return self._issue(name, (), (_CLIENT,), days, now)
 
     def issue_shared(self, hosts: Sequence[str], days: float) -> Pair:
-        """One certificate for all nodes (`sharing.py`). Raises ValueError if a host is invalid."""
+        """Issues a certificate that all nodes share. Raises ValueError if a host is invalid."""
         names = dict.fromkeys(map(_host, hosts))
-        return self._issue("taskq nodes", names, (_SERVER, _CLIENT), days, None)
+        return self._issue("taskq nodes", names, (_SERVER, _CLIENT), days, now=None)
 
     def renew(self, name: str, old: Certificate, days: float) -> Pair:
-        """A certificate with a new key and the names of `old`. A client's stays a client's."""
+        """Issues a replacement for `old`, with a new key but the same names and purpose."""
         if not old.serves:
             return self.issue_client(name, days)
-        # A node id may look like an address, and is a DNS name all the same.
-        names = [x509.DNSName(name)] if name in old.names else []
-        every = dict.fromkeys([*names, *(_host(one) for one in old.names if one != name)])
-        return self._issue(name, every, (_SERVER, _CLIENT), days, None)
+        # The node id must stay a DNS name, even if it looks like an IP address.
+        id_names = [x509.DNSName(name)] if name in old.names else []
+        hosts = [_host(host) for host in old.names if host != name]
+        unique_names = dict.fromkeys([*id_names, *hosts])
+        return self._issue(name, unique_names, (_SERVER, _CLIENT), days, now=None)
 
     def _issue(
         self,
@@ -100,11 +108,14 @@ class Authority:
         days: float,
         now: datetime | None,
     ) -> Pair:
+        """Creates a key and a certificate, which expires no later than the authority does."""
         key = ec.generate_private_key(ec.SECP256R1())
         issuer = self._certificate
         latest = issuer.not_valid_after_utc
         builder = _builder(_name(common_name), issuer.subject, key.public_key(), now, days, latest)
-        builder = builder.add_extension(x509.BasicConstraints(False, None), critical=True)
+        builder = builder.add_extension(
+            x509.BasicConstraints(ca=False, path_length=None), critical=True
+        )
         builder = builder.add_extension(_key_usage(signs_certificates=False), critical=True)
         builder = builder.add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         public = cast(ec.EllipticCurvePublicKey, issuer.public_key())
@@ -123,8 +134,9 @@ def _host(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
     except ValueError:
-        pass  # a name
-    if not host or not host.isascii() or any(sign.isspace() or sign in ":/@," for sign in host):
+        pass  # not an IP address, so check it as a host name
+    has_separator = any(character.isspace() or character in ":/@," for character in host)
+    if not host or not host.isascii() or has_separator:
         raise ValueError(f"{host!r} is neither a host name nor an address")
     return x509.DNSName(host)
 
@@ -137,6 +149,7 @@ def _builder(
     days: float,
     latest: datetime | None = None,
 ) -> x509.CertificateBuilder:
+    """Starts building a certificate that is valid for `days`, but not beyond `latest`."""
     now = now or datetime.now(UTC)
     end = now + timedelta(days=days)
     return (

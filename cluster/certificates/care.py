@@ -1,4 +1,4 @@
-"""Looks after the certificates of a running node: loads changed files, warns before they expire."""
+"""Reloads a running node's certificates when their files change, and warns before they expire."""
 
 from __future__ import annotations
 
@@ -19,11 +19,10 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger(__name__)
 
-# Time enough to get a new certificate by hand, holidays included.
+# Two weeks are enough to get a new certificate by hand, even during holidays.
 WARN_BEFORE = timedelta(days=14)
-# How often expiry is checked (seconds), and how often a warning is repeated.
-LOOK_SECS = 3600.0
-AGAIN = timedelta(days=1)
+LOOK_SECS = 3600.0  # the time between checks for expiry
+AGAIN = timedelta(days=1)  # the time until a warning is repeated
 
 
 def _utc_now() -> datetime:
@@ -31,14 +30,20 @@ def _utc_now() -> datetime:
 
 
 def _warning_time(lifetime: timedelta) -> timedelta:
-    """A program renews short-lived certificates; cert-manager does when a third is left."""
+    """Returns how long before a certificate's expiry the warnings start.
+
+    Short-lived certificates are renewed automatically. cert-manager renews them when a third of
+    their lifetime is left, so warnings start only when a quarter is left.
+    """
     return WARN_BEFORE if lifetime > 2 * WARN_BEFORE else lifetime / 4
 
 
 class CertificateCare:
-    """Gives the ports their present TLS contexts, and watches the files behind them.
+    """Provides the current TLS contexts of a node's ports, and watches their certificates.
 
-    `api` and `raft`: the certificates of these ports, or None. `now()`: the wall clock.
+    - `api`: the certificates of the client ports, or None without TLS.
+    - `raft`: the certificates of the Raft port, or None without TLS.
+    - `now`: returns the current time.
     """
 
     def __init__(
@@ -52,64 +57,69 @@ class CertificateCare:
         self._api = api
         self._loop = loop
         self._now = now
-        self._told: dict[str, datetime] = {}  # setting -> when its last warning was logged
+        self._warned_at: dict[str, datetime] = {}  # setting -> when its last warning was logged
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def for_clients(self) -> Callable[[], ssl.SSLContext] | None:
-        """Returns the TLS context for handshakes with clients. None if the port has no TLS."""
+        """A function that returns the current TLS context for clients, or None without TLS."""
         api = self._api
         return None if api is None else lambda: api.server
 
     @property
     def for_anyone(self) -> Callable[[], ssl.SSLContext] | None:
-        """The same for a port that requires no certificate of its clients."""
+        """Like `for_clients`, but the context never requires a client certificate."""
         api = self._api
         return None if api is None else lambda: api.anyone
 
     def start(self, files: WatchedFiles) -> None:
-        """From now on changed files are loaded, and expiry is checked."""
+        """Starts reloading changed files and checking for expiry."""
         for port in self.ports:
-            port.follow(files, partial(self._loaded, port), partial(self._refused, port))
+            port.follow(files, partial(self._on_loaded, port), partial(self._on_refused, port))
         if self.ports:
-            self._look()
+            self._check_periodically()
 
     def stop(self) -> None:
         """Stops checking expiry."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _refused(self, port: PortCertificates, refused: CertificatesRefused) -> None:
+    def _on_refused(self, port: PortCertificates, refused: CertificatesRefused) -> None:
         log.error(
             "the new certificates were refused and the old ones stay in use: correct the files",
             group=port.files.group,
             why=str(refused),
         )
 
-    def _loaded(self, port: PortCertificates) -> None:
-        ends = {setting: f"{end:%Y-%m-%d}" for setting, end in port.expiries().items()}
-        log.info("the certificates were reloaded", group=port.files.group, expire=ends)
-        for setting in ends:
-            self._told.pop(setting, None)
+    def _on_loaded(self, port: PortCertificates) -> None:
+        expiry_dates = {
+            setting: f"{expiry:%Y-%m-%d}" for setting, expiry in port.expiries().items()
+        }
+        log.info("the certificates were reloaded", group=port.files.group, expire=expiry_dates)
+        for setting in expiry_dates:
+            self._warned_at.pop(setting, None)
         self.warn()
 
-    def _look(self) -> None:
+    def _check_periodically(self) -> None:
         self.warn()
-        self._timer = self._loop.call_later(LOOK_SECS, self._look)
+        self._timer = self._loop.call_later(LOOK_SECS, self._check_periodically)
 
     def warn(self) -> None:
         """Warns of certificates that expire soon or have expired, once a day each."""
         now = self._now()
         for port in self.ports:
-            for setting, end in port.expiries().items():
-                told = self._told.get(setting)
-                before = _warning_time(port.lifetime(setting))
-                if end - now > before or (told is not None and now - told < AGAIN):
+            for setting, expiry in port.expiries().items():
+                if expiry - now > _warning_time(port.lifetime(setting)):
                     continue
-                self._told[setting] = now
-                if end <= now:
+                warned_at = self._warned_at.get(setting)
+                if warned_at is not None and now - warned_at < AGAIN:
+                    continue
+                self._warned_at[setting] = now
+                if expiry <= now:
                     text = "a certificate has expired, and new connections fail: replace its file"
                 else:
                     text = "a certificate expires soon: replace its file"
-                days = round((end - now) / timedelta(days=1), 1)
-                log.warning(text, setting=setting, expires=f"{end:%Y-%m-%d %H:%M} UTC", days=days)
+                days = round((expiry - now) / timedelta(days=1), 1)
+                log.warning(
+                    text, setting=setting, expires=f"{expiry:%Y-%m-%d %H:%M} UTC", days=days
+                )

@@ -1,4 +1,4 @@
-"""The content of a certificate: names, issuer, validity, uses. From a PEM file or from a peer."""
+"""Reads X.509 certificates from PEM files or TLS servers, and summarizes their content."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from taskq.text.pem import CERTIFICATE, pem_of
 
-SERVER, CLIENT = "server", "client"
+SERVER = "server"
+CLIENT = "client"
 _USES = {ExtendedKeyUsageOID.SERVER_AUTH: SERVER, ExtendedKeyUsageOID.CLIENT_AUTH: CLIENT}
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """`names`: the DNS names and addresses that it is for. `uses`: server, client; empty if it is
-    for any use. `fingerprint`: SHA-256, in hex."""
+    """The fields of an X.509 certificate that taskq checks or displays."""
 
     subject: str
     issuer: str
-    names: tuple[str, ...]
-    uses: tuple[str, ...]
-    authority: bool
+    names: tuple[str, ...]  # the DNS names and IP addresses for which it is valid
+    uses: tuple[str, ...]  # extended key usages, such as `SERVER`; empty allows every use
+    authority: bool  # whether it belongs to a certificate authority
     not_before: datetime
     not_after: datetime
-    fingerprint: str
+    fingerprint: str  # SHA-256, in hex
 
     @property
     def title(self) -> str:
-        """The subject. cert-manager leaves it empty by default: then the first name."""
+        """The subject, or the first name if the subject is empty (cert-manager's default)."""
         return self.subject or next(iter(self.names), "no subject")
 
     @property
     def serves(self) -> bool:
-        """Whether a server can use it."""
+        """Whether a server can use this certificate."""
         return bool(self.names) and (not self.uses or SERVER in self.uses)
 
     def outside(self, now: datetime) -> str:
-        """Why it is not valid now; empty if it is valid."""
+        """Returns why `now` is outside the validity period, or an empty string if it is inside."""
         if now > self.not_after:
             return f"expired on {self.not_after:%Y-%m-%d %H:%M} UTC"
         if now < self.not_before:
@@ -54,21 +54,24 @@ class Certificate:
 
 
 def read_certificates(path: Path) -> list[Certificate]:
-    """Every certificate of a PEM file, in its order.
+    """Returns a summary of each certificate in a PEM file, in the file's order.
 
-    Raises OSError, NotPem if the file has none, and ValueError if one is damaged.
+    Raises OSError if the file is unreadable, `NotPem` if it has no certificate, and ValueError if a
+    certificate is damaged.
     """
-    return [describe(one) for one in load_certificates(path)]
+    return [describe(certificate) for certificate in load_certificates(path)]
 
 
 def load_certificates(path: Path) -> list[x509.Certificate]:
-    """The same as objects of `cryptography`. Raises OSError, NotPem and ValueError."""
+    """Works like `read_certificates`, but returns the objects of the `cryptography` library."""
     return x509.load_pem_x509_certificates(pem_of(path.read_bytes(), CERTIFICATE))
 
 
 def unusual_key(pem: bytes) -> str:
-    """The kind of the first certificate's key if BoringSSL's clients do not accept it by default;
-    else empty. Raises ValueError."""
+    """Returns the first certificate's key type if BoringSSL clients reject it by default.
+
+    Returns an empty string for other key types. Raises ValueError if `pem` is invalid.
+    """
     key = x509.load_pem_x509_certificates(pem)[0].public_key()
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP521R1):
         return "ECDSA P-521"
@@ -76,17 +79,19 @@ def unusual_key(pem: bytes) -> str:
 
 
 def certificates_pem(path: Path) -> bytes:
-    """The certificates of a file as PEM, without anything else that it has."""
-    return b"".join(one.public_bytes(Encoding.PEM) for one in load_certificates(path))
+    """Returns a file's certificates as PEM, without other content such as private keys."""
+    return b"".join(
+        certificate.public_bytes(Encoding.PEM) for certificate in load_certificates(path)
+    )
 
 
 def read_der(data: bytes) -> Certificate:
-    """One certificate as a peer sends it. Raises ValueError."""
+    """Parses a DER-encoded certificate, as sent in a TLS handshake. Raises ValueError."""
     return describe(x509.load_der_x509_certificate(data))
 
 
 def describe(certificate: x509.Certificate) -> Certificate:
-    """What a certificate says."""
+    """Returns the summary of a parsed certificate."""
     return Certificate(
         subject=certificate.subject.rfc4514_string(),
         issuer=certificate.issuer.rfc4514_string(),
@@ -101,42 +106,44 @@ def describe(certificate: x509.Certificate) -> Certificate:
 
 def _names(certificate: x509.Certificate) -> tuple[str, ...]:
     try:
-        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        extension = certificate.extensions.get_extension_for_class(
+            x509.SubjectAlternativeName
+        ).value
     except x509.ExtensionNotFound:
         return ()
-    addresses = found.get_values_for_type(x509.IPAddress)
-    return (*found.get_values_for_type(x509.DNSName), *map(str, addresses))
+    addresses = extension.get_values_for_type(x509.IPAddress)
+    return (*extension.get_values_for_type(x509.DNSName), *map(str, addresses))
 
 
 def _uses(certificate: x509.Certificate) -> tuple[str, ...]:
     try:
-        found = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+        extension = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
         return ()
-    return tuple(_USES.get(one, one.dotted_string) for one in found)
+    return tuple(_USES.get(usage, usage.dotted_string) for usage in extension)
 
 
 def _is_authority(certificate: x509.Certificate) -> bool:
     try:
-        found = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
+        extension = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound:
         return False
-    return found.ca
+    return extension.ca
 
 
 def certificate_at(host: str, port: int, timeout_secs: float) -> Certificate:
-    """The certificate that the port sends to a client that asks for `host`. It is not verified.
+    """Connects to a TLS server and returns its certificate, without verifying it.
 
-    Raises OSError (ssl.SSLError if the port does not speak TLS).
+    Raises OSError if the connection fails, or `ssl.SSLError` if the port does not use TLS.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     with (
         socket.create_connection((host, port), timeout_secs) as stream,
-        # A port that requires a client certificate sends its own first.
-        context.wrap_socket(stream, server_hostname=host) as shaken,
+        # This works even if the server requires a client certificate, as it sends its own first.
+        context.wrap_socket(stream, server_hostname=host) as tls_stream,
     ):
-        shown = shaken.getpeercert(binary_form=True)
-    assert shown is not None, "a TLS server always sends a certificate"
-    return read_der(shown)
+        der = tls_stream.getpeercert(binary_form=True)
+    assert der is not None, "a TLS server always sends a certificate"
+    return read_der(der)

@@ -1,5 +1,7 @@
-"""Errors of certificates. Imports nothing large, because nodes without certificates load it,
-too."""
+"""Defines the error for unusable certificate files, and a way to collect several such errors.
+
+Nodes without certificates also load this module, so it must not import large libraries.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""A folder with an authority and its certificates: `ca.pem`, `ca.key`, NAME.pem and NAME.key.
+"""Issues and renews certificates in a folder, for the `taskq certs` commands.
 
-Only `renew` replaces files. The authority of a folder stays and signs later certificates, too. Only
-the owner can read new files (mode 0600).
+The folder holds a certificate authority in `ca.pem` and `ca.key`. Each node or client has the files
+NAME.pem and NAME.key. The authority is created once, and signs all later certificates.
+
+Only `renew` replaces existing files. New files are readable only by their owner (mode 0600).
 """
 
 from __future__ import annotations
@@ -23,11 +25,11 @@ AUTHORITY = "ca"
 
 
 class NotIssued(Exception):
-    """Nothing was written. The message says why."""
+    """The certificates could not be issued, and nothing was written. The message says why."""
 
 
 class Signed(NamedTuple):
-    """One certificate of the folder and its key."""
+    """The certificate file and the key file of one node or client."""
 
     name: str
     cert_file: Path
@@ -35,95 +37,107 @@ class Signed(NamedTuple):
 
 
 class Issued(NamedTuple):
-    """The files that are there now. `new`: the authority was made, too."""
+    """The files that `issue` has written."""
 
     ca_file: Path
-    new: bool
+    new: bool  # whether the authority was also created
     nodes: list[Signed]
     clients: list[Signed]
 
 
 class SharedCertificate(NamedTuple):
-    """The certificate of all nodes. `new`: the authority was made, too. `nodes`: those that have
-    certificates of their own in the folder."""
+    """The result of `issue_shared`: a certificate and key for all nodes."""
 
     pair: Pair
     ca_file: Path
-    new: bool
-    nodes: list[Signed]
+    new: bool  # whether the authority was also created
+    nodes: list[Signed]  # the nodes that also have their own certificates in the folder
 
 
 def issue(
     folder: Path, nodes: Mapping[str, Sequence[str]], clients: Sequence[str], days: float
 ) -> Issued:
-    """Makes certificates for nodes (id -> hosts) and clients, which are valid for `days`. If the
-    folder has no authority, it is made first. Raises FolderRefused, and OSError if a file cannot be
-    written."""
+    """Issues certificates that are valid for `days`, and creates the authority if necessary.
+
+    `nodes` maps each node id to the node's hosts. `clients` lists the clients' names.
+
+    Raises `NotIssued` if a name is taken or the input is invalid, and OSError if writing fails.
+    """
     names = [*nodes, *clients]
-    double = {name for name in names if names.count(name) > 1 or name == AUTHORITY}
-    if double:
+    conflicting = {name for name in names if names.count(name) > 1 or name == AUTHORITY}
+    if conflicting:
         raise NotIssued(
-            f"{', '.join(sorted(double))}: names must be unique, and {AUTHORITY!r} is reserved"
+            f"{', '.join(sorted(conflicting))}: names must be unique, and {AUTHORITY!r} is reserved"
         )
-    taken = [path for name in names for path in _paths(folder, name) if path.exists()]
-    if taken:
-        text = f"{', '.join(map(str, taken))} already exists; nothing was changed. "
-        if whole := [name for name in names if _is_whole(folder, name)]:
-            command = shlex.join(["taskq", "certs", "renew", str(folder), *whole])
+    existing = [path for name in names for path in _paths(folder, name) if path.exists()]
+    if existing:
+        text = f"{', '.join(map(str, existing))} already exists; nothing was changed. "
+        renewable = [name for name in names if _has_both_files(folder, name)]
+        if renewable:
+            command = shlex.join(["taskq", "certs", "renew", str(folder), *renewable])
             text += f"To renew with the same hosts, run `{command}`. "
         raise NotIssued(f"{text}To create it again, move the old file away")
-    authority, new = _authority(folder)
+    authority, is_new_authority = _load_or_create_authority(folder)
     try:
         pairs = {name: authority.issue_node(name, hosts, days) for name, hosts in nodes.items()}
     except ValueError as error:
         raise NotIssued(str(error)) from error
     pairs |= {name: authority.issue_client(name, days) for name in clients}
-    if new:
-        _found(folder, authority)
+    if is_new_authority:
+        _store_authority(folder, authority)
     signed = [_write(folder, name, pair) for name, pair in pairs.items()]
-    count = len(nodes)
-    return Issued(_paths(folder, AUTHORITY)[0], new, signed[:count], signed[count:])
+    ca_file, _ = _paths(folder, AUTHORITY)
+    node_count = len(nodes)
+    return Issued(ca_file, is_new_authority, nodes=signed[:node_count], clients=signed[node_count:])
 
 
 def renew(folder: Path, names: Sequence[str], days: float) -> list[Signed]:
-    """Replaces the certificates and keys of `names`, or all of the folder. The folder's authority
-    signs them. Raises FolderRefused, and OSError."""
-    authority, new = _authority(folder)
-    if new:
+    """Replaces the certificates and keys of `names`. If `names` is empty, replaces them all.
+
+    The folder's authority signs the new certificates. Raises `NotIssued` or OSError.
+    """
+    authority, is_new_authority = _load_or_create_authority(folder)
+    if is_new_authority:
         raise NotIssued(f"{folder} has no ca.pem and ca.key: it is not a folder of certificates")
-    found = _certificates(folder)
-    if unknown := [name for name in names if name not in found]:
+    existing = _certificates(folder)
+    unknown = [name for name in names if name not in existing]
+    if unknown:
         text = f"has no certificate and key for {', '.join(unknown)}"
-        raise NotIssued(f"{folder} {text}; it has {', '.join(found) or 'none'}")
-    if not found:
+        raise NotIssued(f"{folder} {text}; it has {', '.join(existing) or 'none'}")
+    if not existing:
         raise NotIssued(
             f"{folder} has only an authority. To renew a Secret, run the command that made it again"
         )
-    pairs = {name: authority.renew(name, found[name], days) for name in names or found}
+    pairs = {name: authority.renew(name, existing[name], days) for name in names or existing}
     return [_replace(folder, name, pair) for name, pair in pairs.items()]
 
 
 def issue_shared(folder: Path, hosts: Sequence[str], days: float) -> SharedCertificate:
-    """Makes one certificate for all nodes, which is not stored. If the folder has no authority, it
-    is made first. Raises FolderRefused, and OSError."""
-    authority, new = _authority(folder)
-    nodes = [name for name, one in _certificates(folder).items() if one.serves]
+    """Issues one certificate for all nodes, and returns it without storing it.
+
+    Creates the authority if necessary. Raises `NotIssued` or OSError.
+    """
+    authority, is_new_authority = _load_or_create_authority(folder)
+    nodes = [name for name, certificate in _certificates(folder).items() if certificate.serves]
+    # Nodes with their own certificates accept only node ids, so include the ids. But a certificate
+    # with exactly one id would count as that node's own certificate (see `sharing.py`).
+    node_ids = nodes if len(nodes) > 1 else []
     try:
-        # With a single id it would be the certificate of that node, which talks to no other.
-        pair = authority.issue_shared([*hosts, *(nodes if len(nodes) > 1 else ())], days)
+        pair = authority.issue_shared([*hosts, *node_ids], days)
     except ValueError as error:
         raise NotIssued(str(error)) from error
-    if new:
-        _found(folder, authority)
+    if is_new_authority:
+        _store_authority(folder, authority)
     signed = [Signed(name, *_paths(folder, name)) for name in nodes]
-    return SharedCertificate(pair, _paths(folder, AUTHORITY)[0], new, signed)
+    ca_file, _ = _paths(folder, AUTHORITY)
+    return SharedCertificate(pair, ca_file, is_new_authority, signed)
 
 
 def _certificates(folder: Path) -> dict[str, Certificate]:
-    """Name -> certificate, for the nodes and clients that have both files."""
+    """Returns the certificate of each node and client that has both of its files, by name."""
     found = {}
     for path in sorted(folder.glob("*.pem")):
-        if not _is_whole(folder, path.stem):
+        if not _has_both_files(folder, path.stem):
             continue
         try:
             first = read_certificates(path)[0]
@@ -134,7 +148,7 @@ def _certificates(folder: Path) -> dict[str, Certificate]:
     return found
 
 
-def _is_whole(folder: Path, name: str) -> bool:
+def _has_both_files(folder: Path, name: str) -> bool:
     return all(path.exists() for path in _paths(folder, name))
 
 
@@ -142,38 +156,43 @@ def _paths(folder: Path, name: str) -> tuple[Path, Path]:
     return folder / f"{name}.pem", folder / f"{name}.key"
 
 
-def _authority(folder: Path) -> tuple[Authority, bool]:
-    paths = _paths(folder, AUTHORITY)
-    there = [path.exists() for path in paths]
-    if not any(there):
+def _load_or_create_authority(folder: Path) -> tuple[Authority, bool]:
+    """Returns the folder's authority, and whether it is new. A new authority is not stored yet."""
+    cert_file, key_file = _paths(folder, AUTHORITY)
+    files_exist = [cert_file.exists(), key_file.exists()]
+    if not any(files_exist):
         return Authority.new(), True
-    if not all(there):
+    if not all(files_exist):
         raise NotIssued(f"{folder} has only one of ca.pem and ca.key, and signing needs both")
     try:
-        pair = Pair(certificate=paths[0].read_bytes(), key=paths[1].read_bytes())
+        pair = Pair(certificate=cert_file.read_bytes(), key=key_file.read_bytes())
         authority = Authority(pair)
-        if outside := read_certificates(paths[0])[0].outside(datetime.now(UTC)):
-            raise ValueError(outside)
+        validity_problem = read_certificates(cert_file)[0].outside(datetime.now(UTC))
+        if validity_problem:
+            raise ValueError(validity_problem)
         return authority, False
     except ValueError as error:
-        raise NotIssued(f"{paths[0]} and {paths[1]} cannot sign certificates: {error}") from error
+        raise NotIssued(f"{cert_file} and {key_file} cannot sign certificates: {error}") from error
 
 
-def _found(folder: Path, authority: Authority) -> None:
+def _store_authority(folder: Path, authority: Authority) -> None:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write(folder, AUTHORITY, authority.pair)
 
 
 def _replace(folder: Path, name: str, pair: Pair) -> Signed:
-    """A node may be reading the files: they appear whole, and keep their mode and owner."""
+    """Replaces a certificate and its key, and keeps the files' mode and owner.
+
+    Each file is replaced atomically, because a node may be reading it.
+    """
     paths = _paths(folder, name)
-    with TemporaryDirectory(dir=folder) as spare:
-        _write(Path(spare), name, pair)
-        for new, old in zip(_paths(Path(spare), name), paths, strict=True):
+    with TemporaryDirectory(dir=folder) as temporary:
+        _write(Path(temporary), name, pair)
+        for new, old in zip(_paths(Path(temporary), name), paths, strict=True):
             shutil.copymode(old, new)
             with suppress(PermissionError):
                 os.chown(new, old.stat().st_uid, old.stat().st_gid)
-        for new, old in zip(_paths(Path(spare), name), paths, strict=True):
+        for new, old in zip(_paths(Path(temporary), name), paths, strict=True):
             new.replace(old)
     return Signed(name, *paths)
 

@@ -1,8 +1,8 @@
-"""The certificate of a port and the authority that it trusts, as TLS contexts.
+"""Builds a port's TLS contexts from its certificate, its key and its certificate authority (CA).
 
-All files are read and checked before any is used, at the start and whenever they change. If one
-cannot be used, the error names its setting and file, and the port goes on with the former files.
-Every handshake asks for the context, so it always uses the newest.
+All files are checked before any is used, both at the start and after each change. An error names
+the setting and the file. If a reload fails, the port keeps its previous contexts. Servers fetch the
+context for every handshake, so a successful reload takes effect immediately.
 """
 
 from __future__ import annotations
@@ -35,20 +35,18 @@ from taskq.text.pem import CERTIFICATE, PRIVATE_KEY, NotPem, pem_of
 
 @dataclass(frozen=True)
 class PortFiles:
-    """The files of one port. `group`: the group of their settings. `ca_key`: the name of the
-    setting of `ca_file`. `named`: a DNS name that the certificate must have, unless `sharing`
-    finds that all nodes share it."""
+    """The certificate files of one port."""
 
-    group: str
+    group: str  # the section of the configuration that names the files: "api" or "raft"
     cert_file: Path
     key_file: Path
     ca_file: Path | None = None
-    ca_key: str = "ca_file"
-    named: str | None = None
-    sharing: Sharing = NOT_SHARED
+    ca_key: str = "ca_file"  # the name of the setting from which `ca_file` comes
+    named: str | None = None  # a DNS name that the certificate must have, unless it is shared
+    sharing: Sharing = NOT_SHARED  # recognises a certificate that all nodes share
 
     def settings(self) -> dict[str, Path]:
-        """Setting -> file."""
+        """Returns each file by the name of its setting, such as "api.cert_file"."""
         found = {"cert_file": self.cert_file, "key_file": self.key_file}
         if self.ca_file is not None:
             found[self.ca_key] = self.ca_file
@@ -57,43 +55,49 @@ class PortFiles:
 
 @dataclass(frozen=True)
 class _Contexts:
+    """The result of reading a port's files. A reload replaces it as a whole."""
+
     server: ssl.SSLContext
     anyone: ssl.SSLContext
     client: ssl.SSLContext | None
-    # Setting -> the certificate in its file that decides when the file expires.
+    # For each setting, the certificate whose expiry makes the file unusable.
     expiring: dict[str, Certificate]
     names: tuple[str, ...]
-    look: Look
+    look: Look  # the files' metadata before they were read, for detecting changes
 
 
 class PortCertificates:
-    """The TLS contexts of one port, which `reload` makes again from their files.
+    """The TLS contexts of one port.
 
-    With `dials` there is a context for outgoing connections, too, and both ends require a
-    certificate of the other. Raises CertificatesRefused.
+    - `files`: the files to load.
+    - `least`: the minimum TLS version.
+    - `dials`: whether the node also opens connections with this certificate, as it does to other
+      nodes. Both ends then require a certificate.
+
+    Raises `CertificatesRefused` if the files cannot be used.
     """
 
     def __init__(
         self, files: PortFiles, *, least: ssl.TLSVersion = ssl.TLSVersion.TLSv1_2, dials: bool
     ) -> None:
         self.files = files
-        self._least = least
+        self._minimum_version = least
         self._dials = dials
         self._contexts = self._read()
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For incoming connections."""
+        """The context for incoming connections."""
         return self._contexts.server
 
     @property
     def anyone(self) -> ssl.SSLContext:
-        """For incoming connections that need no client certificate."""
+        """The context for incoming connections that need no client certificate."""
         return self._contexts.anyone
 
     @property
     def client(self) -> ssl.SSLContext | None:
-        """For outgoing connections."""
+        """The context for outgoing connections, or None if `dials` is false."""
         return self._contexts.client
 
     @property
@@ -102,17 +106,19 @@ class PortCertificates:
         return self._contexts.names
 
     def expiries(self) -> dict[str, datetime]:
-        """Setting -> when the certificate in use expires."""
-        return {setting: one.not_after for setting, one in self._contexts.expiring.items()}
+        """Returns when each loaded certificate expires, by the name of its setting."""
+        return {
+            setting: certificate.not_after
+            for setting, certificate in self._contexts.expiring.items()
+        }
 
     def lifetime(self, setting: str) -> timedelta:
-        """For how long the certificate of `expiries` was issued."""
-        one = self._contexts.expiring[setting]
-        return one.not_after - one.not_before
+        """Returns the length of the validity period of the certificate loaded for `setting`."""
+        certificate = self._contexts.expiring[setting]
+        return certificate.not_after - certificate.not_before
 
     def reload(self) -> None:
-        """Loads the files again. If they cannot be used, raises CertificatesRefused and changes
-        nothing."""
+        """Reloads the files. If this raises `CertificatesRefused`, the old contexts stay in use."""
         self._contexts = self._read()
 
     def follow(
@@ -121,29 +127,35 @@ class PortCertificates:
         loaded: Callable[[], None],
         refused: Callable[[CertificatesRefused], None] = lambda _: None,
     ) -> None:
-        """Loads the files whenever they change, and calls one of the two functions.
+        """Reloads the files whenever they change, and then calls `loaded` or `refused`.
 
-        Refused files are tried again in silence: cert-manager dates a certificate from the second
-        in which it is signed, and this machine's clock may not be there yet."""
-        pending = False
+        Refused files are retried at every poll, without calling `refused` again. A certificate from
+        cert-manager is valid from the second in which it was signed. If this machine's clock is
+        behind, the certificate is refused at first and becomes valid a little later.
+        """
+        needs_retry = False
 
-        def load(tell: Callable[[CertificatesRefused], None]) -> None:
-            nonlocal pending
-            pending = False
+        def load(on_refused: Callable[[CertificatesRefused], None]) -> None:
+            nonlocal needs_retry
+            needs_retry = False
             try:
                 self.reload()
             except CertificatesRefused as error:
-                pending = True
-                tell(error)
+                needs_retry = True
+                on_refused(error)
             else:
                 loaded()
+
+        def retry_silently() -> None:
+            if needs_retry:
+                load(on_refused=lambda _: None)
 
         watched.watch(
             f"the certificates of {self.files.group}",
             self.files.settings().values(),
-            lambda: load(refused),
-            self._contexts.look,
-            unchanged=lambda: load(lambda _: None) if pending else None,
+            changed=lambda: load(refused),
+            since=self._contexts.look,
+            unchanged=retry_silently,
         )
 
     def _read(self) -> _Contexts:
@@ -151,7 +163,7 @@ class PortCertificates:
         settings = files.settings()
         look = look_at(settings.values())
         expiring, names = self._check()
-        with _naming(settings):
+        with _explaining_tls_errors(settings):
             server = self._context(ssl.PROTOCOL_TLS_SERVER)
             anyone = self._context(ssl.PROTOCOL_TLS_SERVER)
             anyone.verify_mode = ssl.CERT_NONE
@@ -162,39 +174,43 @@ class PortCertificates:
         return _Contexts(server, anyone, client, expiring, names, look)
 
     def _check(self) -> tuple[dict[str, Certificate], tuple[str, ...]]:
-        """Finds errors that TLS would report only later, or without naming the file. Returns
-        `_Contexts.expiring`, and the names in the port's certificate."""
+        """Checks the files for errors that TLS would report late, or without naming the file.
+
+        Returns the values for `_Contexts.expiring` and `_Contexts.names`.
+        """
         files = self.files
-        cert, key, *ca = files.settings()
+        cert_setting, key_setting, *other_settings = files.settings()
         refusals = Refusals()
         expiring: dict[str, Certificate] = {}
-        shown: list[x509.Certificate] = []
+        x509_chain: list[x509.Certificate] = []
         with refusals.noted():
-            shown = _certificates(cert, files.cert_file)
-            chain = [describe(one) for one in shown]
-            expiring[cert] = min(chain, key=lambda one: one.not_after)
-            _check_chain(cert, files, chain)
+            x509_chain = _certificates(cert_setting, files.cert_file)
+            chain = [describe(certificate) for certificate in x509_chain]
+            expiring[cert_setting] = min(chain, key=lambda certificate: certificate.not_after)
+            _check_chain(cert_setting, files, chain)
             if self._dials:
-                _check_uses(cert, files, chain[0])
+                _check_uses(cert_setting, files, chain[0])
         with refusals.noted():
-            private = _key(key, files.key_file)
-            if shown and private.public_key() != shown[0].public_key():
-                text = f"{key}: {files.key_file} is not the key of {files.cert_file} ({cert})"
-                raise CertificatesRefused(text)
+            private_key = _key(key_setting, files.key_file)
+            if x509_chain and private_key.public_key() != x509_chain[0].public_key():
+                raise CertificatesRefused(
+                    f"{key_setting}: {files.key_file} is not the key of {files.cert_file}"
+                    f" ({cert_setting})"
+                )
         if files.ca_file is not None:
             with refusals.noted():
-                authorities = _authorities(ca[0], files.ca_file)
-                # While an authority is replaced, the file has two. The old one may expire.
-                expiring[ca[0]] = describe(
-                    max(authorities, key=lambda one: one.not_valid_after_utc)
-                )
+                ca_setting = other_settings[0]
+                authorities = _authorities(ca_setting, files.ca_file)
+                # During a CA rotation the file has both CAs, and the old CA is allowed to expire.
+                newest = max(authorities, key=lambda authority: authority.not_valid_after_utc)
+                expiring[ca_setting] = describe(newest)
         refusals.raise_all()
         return expiring, chain[0].names
 
     def _context(self, protocol: int) -> ssl.SSLContext:
         files = self.files
         context = ssl.SSLContext(protocol)
-        context.minimum_version = self._least
+        context.minimum_version = self._minimum_version
         context.options |= ssl.OP_NO_RENEGOTIATION
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # no tickets: clients do not resume TLS sessions
@@ -203,7 +219,7 @@ class PortCertificates:
         context.check_hostname = False
         if files.ca_file is not None:
             context.verify_mode = ssl.CERT_REQUIRED
-            # The authority need not be a root: cert-manager writes the highest one that it knows.
+            # Also trust an intermediate CA, because cert-manager does not always know the root.
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             with pem_path(files.ca_file, CERTIFICATE) as ca:
                 context.load_verify_locations(ca)
@@ -221,11 +237,12 @@ def _no_password() -> bytes:
 
 
 def _certificates(setting: str, path: Path) -> list[x509.Certificate]:
-    with _reading(setting, path, CERTIFICATE):
+    with _explaining_read_errors(setting, path, CERTIFICATE):
         return load_certificates(path)
 
 
 def _authorities(setting: str, path: Path) -> list[x509.Certificate]:
+    """Loads the CA certificates. Adds advice if cert-manager's `ca.crt` is missing or empty."""
     try:
         return _certificates(setting, path)
     except CertificatesRefused as refused:
@@ -238,15 +255,15 @@ def _authorities(setting: str, path: Path) -> list[x509.Certificate]:
 
 
 def _key(setting: str, path: Path) -> PrivateKeyTypes:
-    with _reading(setting, path, PRIVATE_KEY):
+    with _explaining_read_errors(setting, path, PRIVATE_KEY):
         pem = pem_of(path.read_bytes(), PRIVATE_KEY)
-        # Only its public half is used here. Validating a large RSA key stops the loop for seconds.
+        # Only the public key is needed. Validating a large RSA key would block for seconds.
         return serialization.load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=True)
 
 
 @contextmanager
-def _reading(setting: str, path: Path, wanted: str) -> Iterator[None]:
-    """Turns errors into CertificatesRefused with setting and file."""
+def _explaining_read_errors(setting: str, path: Path, wanted: str) -> Iterator[None]:
+    """Converts read errors into a `CertificatesRefused` that names the setting and the file."""
     try:
         yield
     except OSError as error:
@@ -263,11 +280,15 @@ def _reading(setting: str, path: Path, wanted: str) -> Iterator[None]:
 
 
 def _check_chain(setting: str, files: PortFiles, chain: list[Certificate]) -> None:
-    for one in chain:
-        outside = one.outside(datetime.now(UTC))
-        if outside:
-            raise CertificatesRefused(f"{setting}: {files.cert_file}: {one.title}: {outside}")
-    names, sharing = chain[0].names, files.sharing
+    """Checks that all certificates are valid now, and that the first has the required name."""
+    for certificate in chain:
+        problem = certificate.outside(datetime.now(UTC))
+        if problem:
+            raise CertificatesRefused(
+                f"{setting}: {files.cert_file}: {certificate.title}: {problem}"
+            )
+    names = chain[0].names
+    sharing = files.sharing
     if files.named is None or files.named in names or sharing.shared_names(names):
         return
     text = f"is for {', '.join(names) or 'no host'}; it must be for {files.named}"
@@ -285,7 +306,8 @@ def _check_uses(setting: str, files: PortFiles, own: Certificate) -> None:
 
 
 @contextmanager
-def _naming(settings: dict[str, Path]) -> Iterator[None]:
+def _explaining_tls_errors(settings: dict[str, Path]) -> Iterator[None]:
+    """Converts TLS errors into a `CertificatesRefused` that lists the port's settings."""
     try:
         yield
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
@@ -295,14 +317,18 @@ def _naming(settings: dict[str, Path]) -> Iterator[None]:
 
 
 def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> None:
-    """Does a handshake in memory. Raises ssl.SSLError if a node with these files would refuse
-    itself, for example because the authority has not signed the certificate."""
-    here, there = ssl.MemoryBIO(), ssl.MemoryBIO()
+    """Performs a handshake between the two contexts in memory.
+
+    Raises `ssl.SSLError` if a node would refuse its own certificate, for example because the CA did
+    not sign it.
+    """
+    to_client = ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
     ends = [
-        client.wrap_bio(here, there, server_side=False),
-        server.wrap_bio(there, here, server_side=True),
+        client.wrap_bio(to_client, to_server, server_side=False),
+        server.wrap_bio(to_server, to_client, server_side=True),
     ]
-    # Each round answers the one before. Three are enough for any handshake.
+    # Client and server take turns. Three rounds are enough for any handshake.
     for _ in range(3):
         for end in ends:
             try:

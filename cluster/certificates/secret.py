@@ -1,4 +1,7 @@
-"""A Kubernetes Secret with the certificate of all nodes, under the keys that cert-manager uses."""
+"""Builds a Kubernetes Secret that holds the certificate that all nodes share.
+
+The Secret uses the same file names as cert-manager: `tls.crt`, `tls.key` and `ca.crt`.
+"""
 
 from __future__ import annotations
 
@@ -11,26 +14,30 @@ from cluster.certificates.folder import SharedCertificate
 
 
 def hosts_of(service: str, namespace: str) -> list[str]:
-    """The names of all pods, whatever their number, and of the Service for clients."""
+    """Returns the certificate's host names: wildcards for the pods, and the Service's names."""
     domains = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.cluster.local")
     names = [f"{name}{domain}" for name in (f"*.{service}-peers", service) for domain in domains]
     return [*names, "localhost"]
 
 
 def secret_of(
-    made: SharedCertificate, namespace: str, name: str, others: Sequence[bytes]
+    shared: SharedCertificate, namespace: str, name: str, others: Sequence[bytes]
 ) -> dict[str, Any]:
-    """The manifest. `others`: more authorities to trust, as PEM. Raises OSError."""
-    trusted = b"".join([certificates_pem(made.ca_file), *others])
-    files = {"tls.crt": made.pair.certificate, "tls.key": made.pair.key, "ca.crt": trusted}
-    for node in made.nodes:
-        files[made.ca_file.name] = trusted
+    """Returns the Secret's manifest. Raises OSError if a certificate file cannot be read.
+
+    `others` are additional CA certificates to trust, as PEM. If nodes also have their own
+    certificates, their files are included.
+    """
+    trusted = b"".join([certificates_pem(shared.ca_file), *others])
+    files = {"tls.crt": shared.pair.certificate, "tls.key": shared.pair.key, "ca.crt": trusted}
+    for node in shared.nodes:
+        files[shared.ca_file.name] = trusted
         files |= {path.name: path.read_bytes() for path in (node.cert_file, node.key_file)}
     return {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": name, "namespace": namespace},
-        # Not kubernetes.io/tls: the type of a Secret that exists already cannot be changed.
+        # kubernetes.io/tls would fit, but the type of an existing Secret cannot be changed.
         "type": "Opaque",
         "data": {key: b64encode(content).decode() for key, content in files.items()},
     }

@@ -1,8 +1,11 @@
-"""Tells a certificate that all nodes share from the certificate of one node. Pure.
+"""Decides whether a certificate is shared by all nodes or belongs to a single node.
 
-A shared certificate has a wildcard for the nodes' hosts, such as `*.taskq-peers`. A node that has
-one accepts every certificate with the same wildcards as that of any node. A node with a certificate
-of its own accepts only node ids, even if that certificate has a wildcard, too.
+A shared certificate has a wildcard for the nodes' hosts, such as `*.taskq-peers`. The difference
+determines which peers a node accepts:
+
+- A node with a shared certificate accepts any peer whose certificate has the same wildcards.
+- A node with its own certificate requires the peer's node id in the peer's certificate. This
+  applies even if its own certificate also has a wildcard.
 """
 
 from __future__ import annotations
@@ -12,21 +15,23 @@ from typing import NamedTuple
 
 
 class Sharing(NamedTuple):
-    """`hosts`: where this node is reached. `node_ids`: its own id, and those in `raft.peers`."""
+    """The facts about a node that are needed to recognise a shared certificate."""
 
-    hosts: tuple[str, ...] = ()
-    node_ids: frozenset[str] = frozenset()
+    hosts: tuple[str, ...] = ()  # the hosts at which this node is reached
+    node_ids: frozenset[str] = frozenset()  # this node's id, and the ids in `raft.peers`
 
     @property
     def wildcards(self) -> list[str]:
         """The wildcards that match the hosts."""
         domains = (host.lower().rstrip(".").partition(".")[2] for host in self.hosts)
-        return sorted({f"*.{one}" for one in domains if one and not _is_address(one)})
+        return sorted({f"*.{domain}" for domain in domains if domain and not _is_address(domain)})
 
     def shared_names(self, names: Collection[str]) -> frozenset[str]:
-        """The wildcards that make a certificate with these names a shared one; empty if it is not.
+        """Returns the matching wildcards among a certificate's `names`, if it is shared.
 
-        It may have the ids of several nodes, for nodes that still have certificates of their own.
+        The result is empty for a certificate with exactly one node id, which belongs to that node.
+        A shared certificate may list several ids, so that nodes with their own certificates accept
+        it.
         """
         if len(self.node_ids.intersection(names)) == 1:
             return frozenset()
