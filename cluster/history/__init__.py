@@ -1,1 +1,1 @@
-"""What went on in the queues during the last hours: recorded by each node for itself."""
+"""Records the queues' activity over the last six hours. Each node keeps its own history."""

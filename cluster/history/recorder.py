@@ -1,10 +1,11 @@
-"""Records what goes on in the queues, minute by minute, from this node's applied state.
+"""Samples the queues' counters every minute, and saves the resulting history.
 
-    every 10 s    notes whether the node is catching up
-    every minute  looks at all queues, some in each round of the loop, then how old the busiest are
+The counters come from this node's state machine. The activity of one queue in one minute is a
+`Point`, and all points of a minute form a `Slot`.
 
-Leader or not, each node records for itself: the next leader knows the past as well. A minute in
-which the node caught up with others, or was given another state, is left out.
+Followers also record, so that a new leader already has a history. A minute is skipped if the node
+was catching up with the cluster, or if its state was replaced. In both cases the counters include
+activity from other minutes.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from heapq import nlargest
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import structlog
 
@@ -31,21 +32,28 @@ from taskq.machine.reads.activity import Activity
 
 log = structlog.get_logger("cluster.history.saver")
 
-TICK_SECS = 10
-# While the state cannot be read, as when a node starts.
-RETRY_SECS = 1
-# What one round of the loop looks at: some 0.5 ms. Then others come.
-QUEUES_PER_ROUND = 250
-AGES_PER_ROUND = 10
-PAUSE_SECS = 0.01
-# A state whose last entry is so old, and which moves on, catches up with others.
+TICK_SECS = 10  # the time between checks whether the node is catching up
+RETRY_SECS = 1  # replaces `TICK_SECS` while the state is unreadable, such as during the start
+# Sampling is split into rounds of about 0.5 ms, so that it does not block the event loop.
+QUEUES_PER_ROUND = 250  # queues whose counters are read in one round
+AGES_PER_ROUND = 10  # queues whose oldest task is looked up in one round
+PAUSE_SECS = 0.01  # the time between rounds
+# A node is catching up if it is applying entries that are older than this.
 _BEHIND_MS = 30_000
 
-_NOTHING = Activity(0, 0, 0, 0, 0)
+_NO_ACTIVITY = Activity(0, 0, 0, 0, 0)
+
+
+class _QueueSample(NamedTuple):
+    """A queue's activity since the previous sample. Samples sort by how busy the queue was."""
+
+    busyness: int  # the sum of the point's numbers
+    queue: str
+    point: Point
 
 
 class Replicated(Protocol):
-    """What a recorder needs of the replica."""
+    """The part of a replica's interface that the recorder uses."""
 
     @property
     def machine(self) -> Machine: ...
@@ -55,10 +63,11 @@ class Replicated(Protocol):
 
 
 class Recorder:
-    """Adds a slot to the series every minute.
+    """Adds a slot to `series` every minute.
 
-    `wall` is the clock in seconds; `save` is called with all slots after each new one. An error
-    goes to `on_failure`, and nothing is recorded any more.
+    - `wall`: returns the wall-clock time in seconds.
+    - `save`: called with all slots whenever a slot was added.
+    - `on_failure`: called with the exception if sampling fails.
     """
 
     def __init__(
@@ -77,52 +86,55 @@ class Recorder:
         self._save = save
         self._on_failure = on_failure
         self._timer: asyncio.TimerHandle | None = None
-        self._machine: Machine | None = None  # whose counts `_before` has
-        self._before: dict[str, Activity] = {}
-        self._applied_index = 0
-        self._caught_up = False  # since the last slot: its counts are of other minutes
-        self._ticks = 0
-        self._rounds: Iterator[None] | None = None
+        self._machine: Machine | None = None  # the state machine that was last sampled
+        self._last_counters: dict[str, Activity] = {}  # each queue's counters at the last sample
+        self._applied_index = 0  # the replica's applied index at the last tick
+        self._was_catching_up = False  # whether the node was catching up since the last sample
+        self._ticks = 0  # ticks since the last sample
+        self._rounds: Iterator[None] | None = None  # the sampling that is in progress
 
     def start(self) -> None:
-        """Begins."""
+        """Starts recording."""
         self._tick()
 
     def stop(self) -> None:
-        """No timer is left behind."""
+        """Stops recording."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    # --- when -------------------------------------------------------------------------------------
-
     def _tick(self) -> None:
-        closed = self._replica.unavailable() is not None
-        self._timer = self._loop.call_later(RETRY_SECS if closed else TICK_SECS, self._tick)
-        if closed:
+        """Checks whether the node is catching up, and starts sampling once a minute."""
+        if self._replica.unavailable() is not None:
+            self._timer = self._loop.call_later(RETRY_SECS, self._tick)
             return
+        self._timer = self._loop.call_later(TICK_SECS, self._tick)
         machine = self._replica.machine
         wall_ms = int(self._wall() * 1000)
-        before, self._applied_index = self._applied_index, self._replica.applied_index
-        if before != self._applied_index and machine.wall_ms < wall_ms - _BEHIND_MS:
-            self._caught_up = True
+        has_applied_entries = self._replica.applied_index != self._applied_index
+        self._applied_index = self._replica.applied_index
+        if has_applied_entries and machine.wall_ms < wall_ms - _BEHIND_MS:
+            self._was_catching_up = True
         if machine is not self._machine:
-            self._begin_anew(machine)
+            self._take_baseline(machine)
             return
         self._ticks += 1
         if self._ticks >= SLOT_SECS // TICK_SECS:
             self._ticks = 0
             self._rounds = self._record(machine)
-            self._go_on()
+            self._run_round()
 
-    def _begin_anew(self, machine: Machine) -> None:
-        """The first look, or another state: its counts say nothing of the minute before."""
-        self._machine, self._before, self._ticks, self._caught_up = machine, {}, 0, False
-        self._rounds = self._look(machine, [])
-        self._go_on()
+    def _take_baseline(self, machine: Machine) -> None:
+        """Takes the first sample of a new state machine, without adding a slot."""
+        self._machine = machine
+        self._last_counters = {}
+        self._ticks = 0
+        self._was_catching_up = False
+        self._rounds = self._sample(machine, [])
+        self._run_round()
 
-    def _go_on(self) -> None:
-        """A round of what is under way."""
+    def _run_round(self) -> None:
+        """Runs one round of the sampling in progress, and schedules the next round."""
         if self._timer is None or self._rounds is None:
             return
         if self._replica.unavailable() is not None or self._replica.machine is not self._machine:
@@ -132,38 +144,35 @@ class Recorder:
             next(self._rounds)
         except StopIteration:
             self._rounds = None
-        except Exception as error:  # noqa: BLE001  # handed on: the state cannot be read
+        except Exception as error:  # noqa: BLE001  # `on_failure` handles it
             self._rounds = None
             self._on_failure(error)
         else:
-            self._loop.call_later(PAUSE_SECS, self._go_on)
+            self._loop.call_later(PAUSE_SECS, self._run_round)
 
-    # --- what -------------------------------------------------------------------------------------
-
-    def _look(self, machine: Machine, found: list[tuple[int, str, Point]]) -> Iterator[None]:
-        """Looks at all queues, and puts into `found` what went on since the last look: (how much,
-        queue, point). Leaves the loop to others again and again."""
-        now: dict[str, Activity] = {}
+    def _sample(self, machine: Machine, samples: list[_QueueSample]) -> Iterator[None]:
+        """Appends a sample for each active queue to `samples`. Yields after each round."""
+        counters: dict[str, Activity] = {}
         for count, name in enumerate(list(machine.queue_names()), 1):
             activity = machine.activity_of(name)
             if activity is not None:
-                now[name] = activity
-                before = self._before.get(name, _NOTHING)
+                counters[name] = activity
+                before = self._last_counters.get(name, _NO_ACTIVITY)
                 point = _point_between(before, activity)
                 if any(point):
-                    found.append((sum(point), name, point))
+                    samples.append(_QueueSample(sum(point), name, point))
             if count % QUEUES_PER_ROUND == 0:
                 yield
-        self._before = now
+        self._last_counters = counters
 
     def _record(self, machine: Machine) -> Iterator[None]:
-        """Looks, and makes a slot of what was found."""
-        found: list[tuple[int, str, Point]] = []
-        yield from self._look(machine, found)
-        caught_up, self._caught_up = self._caught_up, False
-        if caught_up:
+        """Samples the queues, and adds a slot to the series. Yields after each round."""
+        samples: list[_QueueSample] = []
+        yield from self._sample(machine, samples)
+        if self._was_catching_up:
+            self._was_catching_up = False
             return
-        busiest = nlargest(QUEUE_COUNT_MAX, found)
+        busiest = nlargest(QUEUE_COUNT_MAX, samples)
         points: dict[str, bytes] = {}
         oldest_secs = 0
         for count, (_, name, point) in enumerate(busiest, 1):
@@ -172,18 +181,22 @@ class Recorder:
             points[name] = point._replace(oldest_secs=secs).pack()
             if count % AGES_PER_ROUND == 0:
                 yield
-        total = [sum(column) for column in zip(*(point for _, _, point in found), strict=True)]
-        whole = Point(*total) if total else Point(0, 0, 0, 0, 0, 0)
-        points[TOTAL] = whole._replace(oldest_secs=oldest_secs).pack()
+        total = Point(0, 0, 0, 0, 0, 0)
+        if samples:
+            columns = zip(*(sample.point for sample in samples), strict=True)
+            total = Point(*map(sum, columns))
+        points[TOTAL] = total._replace(oldest_secs=oldest_secs).pack()
         self._series.add(Slot(int(self._wall() * 1000), machine.sequence, points))
         self._save(list(self._series.slots))
 
 
 def _point_between(before: Activity, now: Activity) -> Point:
-    """What went on between two looks. Counts that are smaller than before began anew: the queue was
-    deleted and made again."""
+    """Returns a queue's activity between two readings of its counters.
+
+    If a counter has decreased, the queue was deleted and recreated, so counting starts from zero.
+    """
     if now.submitted < before.submitted or now.completed < before.completed:
-        before = _NOTHING
+        before = _NO_ACTIVITY
     return Point(
         waiting=now.waiting,
         running=now.running,
@@ -195,44 +208,45 @@ def _point_between(before: Activity, now: Activity) -> Point:
 
 
 class Saver:
-    """Keeps the slots in a file. A thread writes it, so a slow disk holds up nobody.
+    """Writes the slots to a file in a thread, so that a slow disk does not block the node.
 
-    It writes the slots that came last, one write at a time. `write` replaces the file's content; it
-    may raise anything, which is logged once until a write works again.
+    Only one write runs at a time, and it uses the newest slots. `write` must replace the file's
+    content. If several writes fail in a row, only the first failure is logged.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, write: Callable[[bytes], None]) -> None:
         self._loop = loop
         self._write = write
-        self._next: Sequence[Slot] | None = None
+        self._waiting_slots: Sequence[Slot] | None = None
         self._writing: asyncio.Future[None] | None = None
         self._failed = False
 
     def save(self, slots: Sequence[Slot]) -> None:
-        """These are to be in the file soon."""
-        self._next = slots
+        """Schedules a write of `slots`, which replace any slots that are still waiting."""
+        self._waiting_slots = slots
         if self._writing is None:
-            self._begin()
+            self._start_write()
 
     async def stop(self) -> None:
-        """Waits for the write that is under way; no other begins."""
-        self._next = None
+        """Waits for the write in progress, and discards slots that are still waiting."""
+        self._waiting_slots = None
         if self._writing is not None:
             await asyncio.wait([self._writing])
 
-    def _begin(self) -> None:
-        slots, self._next = self._next, None
+    def _start_write(self) -> None:
+        slots = self._waiting_slots
+        self._waiting_slots = None
         if slots is not None:
-            self._writing = self._loop.run_in_executor(None, self._put, slots)
-            self._writing.add_done_callback(self._done)
+            self._writing = self._loop.run_in_executor(None, self._pack_and_write, slots)
+            self._writing.add_done_callback(self._on_written)
 
-    def _put(self, slots: Sequence[Slot]) -> None:
+    def _pack_and_write(self, slots: Sequence[Slot]) -> None:
         self._write(pack_slots(slots))
 
-    def _done(self, writing: asyncio.Future[None]) -> None:
+    def _on_written(self, writing: asyncio.Future[None]) -> None:
         self._writing = None
         error = writing.exception()
         if error is not None and not self._failed:
             log.warning("the queue history could not be saved", why=str(error))
         self._failed = error is not None
-        self._begin()
+        self._start_write()

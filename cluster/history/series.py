@@ -1,9 +1,8 @@
-"""The last hours of the queues, minute by minute: in memory, and as bytes for a file.
+"""Holds six hours of queue statistics in memory, and converts them to and from a file's bytes.
 
-    slot       one minute: how much waited and ran, how old the oldest was, what was done
-    total      all queues together; beside it the busiest ones, each by itself
-
-Bounded: so many minutes, and so many queues in each.
+A `Point` describes one queue during one minute. A `Slot` holds the points of one minute: a point
+for each of the busiest queues, and a point for the total of all queues. A `Series` is the list of
+recent slots. `recorder.py` adds slots, and the server reads them to answer `GetHistory`.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ import zlib
 from collections import deque
 from collections.abc import Callable, Iterable
 from struct import Struct
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import msgpack
 
@@ -22,10 +21,10 @@ from taskq.results import History, HistorySeries
 SLOT_SECS = 60
 # Six hours.
 SLOT_COUNT = 360
-# Queues with numbers of their own in a minute: 200 in each take some 8 MiB of memory.
+# How many queues get their own point in a slot. A full series then takes about 8 MiB of memory.
 QUEUE_COUNT_MAX = 200
 
-# The name under which all queues stand together: no queue has it.
+# The name of the point for all queues together. No real queue has an empty name.
 TOTAL = ""
 
 _FORMAT = 1
@@ -36,17 +35,19 @@ _crc = Struct(">I")
 
 
 class Point(NamedTuple):
-    """A queue in one minute. `oldest_secs`: how long its oldest ready task had waited."""
+    """The statistics of one queue for one minute."""
 
+    # The situation at the end of the minute.
     waiting: int
     running: int
-    oldest_secs: int
+    oldest_secs: int  # how long the oldest ready task had been waiting
+    # Counts of events during the minute.
     submitted: int
     completed: int
     failed: int
 
     def pack(self) -> bytes:
-        """24 bytes; what is too large is cut."""
+        """Returns the point as 24 bytes. Each number is capped at the largest 32-bit value."""
         return _point.pack(*(min(number, _U32) for number in self))
 
 
@@ -54,12 +55,11 @@ _IDLE = Point(0, 0, 0, 0, 0, 0)
 
 
 class Slot(NamedTuple):
-    """One minute, which ended at `wall_ms`. `sequence`: that of the state then, which tells when
-    tasks became ready. `points`: queue -> packed `Point`."""
+    """The statistics of all queues for one minute."""
 
-    wall_ms: int
-    sequence: int
-    points: dict[str, bytes]
+    wall_ms: int  # when the minute ended
+    sequence: int  # the state machine's counter at that time, which orders ready tasks
+    points: dict[str, bytes]  # the packed `Point` of each queue, by name
 
 
 class Series:
@@ -69,14 +69,18 @@ class Series:
         self.slots = deque(slots, maxlen=SLOT_COUNT)
 
     def add(self, slot: Slot) -> None:
-        """The next minute. One that is not later than the last is left out: a clock was set."""
+        """Appends a slot, unless it is not newer than the last slot (the clock was set back)."""
         if not self.slots or slot.wall_ms > self.slots[-1].wall_ms:
             self.slots.append(slot)
 
-    def answer(self, question: GetHistory, covers: Callable[[str], bool] | None) -> History:
-        """The minutes since a time. `covers`: which queues the asker may know of; None: all."""
-        slots = [slot for slot in self.slots if slot.wall_ms > question.since_wall_ms]
-        names = question.queues or [TOTAL]
+    def answer(self, query: GetHistory, covers: Callable[[str], bool] | None) -> History:
+        """Returns the history of the requested queues, or their total if the query names none.
+
+        `covers(queue)` tells whether the caller may see a queue, and None allows all queues. Hidden
+        queues appear idle, and are left out of the total.
+        """
+        slots = [slot for slot in self.slots if slot.wall_ms > query.since_wall_ms]
+        names = query.queues or [TOTAL]
         series = []
         for name in names:
             if name == TOTAL and covers is not None:
@@ -85,7 +89,10 @@ class Series:
                 points = [_point_of(slot, name) for slot in slots]
             else:
                 points = [_IDLE] * len(slots)
-            columns = [list(column) for column in zip(*points, strict=True)] or [[]] * 6
+            # The reply has one list for each field of `Point`.
+            columns = [list(column) for column in zip(*points, strict=True)]
+            if not points:
+                columns = [[] for _ in Point._fields]
             series.append(HistorySeries(name, *columns))
         return History(SLOT_SECS * 1000, [slot.wall_ms for slot in slots], series)
 
@@ -96,28 +103,39 @@ def _point_of(slot: Slot, name: str) -> Point:
 
 
 def _sum_of(slot: Slot, covers: Callable[[str], bool]) -> Point:
-    """The queues together that a key may know of."""
+    """Returns the total of the queues that `covers` allows."""
     points = [_point_of(slot, name) for name in slot.points if name != TOTAL and covers(name)]
     if not points:
         return _IDLE
-    columns = dict(zip(Point._fields, zip(*points, strict=True), strict=True))
-    oldest_secs = max(columns.pop("oldest_secs"))
-    return Point(**{name: sum(column) for name, column in columns.items()}, oldest_secs=oldest_secs)
+    return Point(
+        waiting=sum(point.waiting for point in points),
+        running=sum(point.running for point in points),
+        oldest_secs=max(point.oldest_secs for point in points),
+        submitted=sum(point.submitted for point in points),
+        completed=sum(point.completed for point in points),
+        failed=sum(point.failed for point in points),
+    )
 
 
 def pack_slots(slots: Iterable[Slot]) -> bytes:
-    """The content of a file. May run in any thread."""
-    content = zlib.compress(msgpack.packb([_FORMAT, [list(slot) for slot in slots]]), 1)
+    """Returns the content of the history file. May be called from any thread."""
+    packed = msgpack.packb([_FORMAT, [list(slot) for slot in slots]])
+    content = zlib.compress(packed, level=1)
     return _MAGIC + _crc.pack(zlib.crc32(content)) + content
 
 
 def unpack_slots(data: bytes) -> list[Slot]:
-    """The slots of a file; none if it is damaged or of another format: nothing depends on them."""
-    head = len(_MAGIC) + _crc.size
-    content = data[head:]
-    if data[:head] != _MAGIC + _crc.pack(zlib.crc32(content)):
+    """Parses the history file.
+
+    A damaged file or an unknown format gives an empty list, because the history is not essential.
+    """
+    header_size = len(_MAGIC) + _crc.size
+    content = data[header_size:]
+    if data[:header_size] != _MAGIC + _crc.pack(zlib.crc32(content)):
         return []
-    known: Any = msgpack.unpackb(zlib.decompress(content))
-    if known[0] != _FORMAT:
+    record = msgpack.unpackb(zlib.decompress(content))
+    file_format = record[0]
+    if file_format != _FORMAT:
         return []
-    return [Slot(*fields) for fields in known[1]]
+    stored_slots = record[1]
+    return [Slot(*fields) for fields in stored_slots]
