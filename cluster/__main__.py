@@ -1,6 +1,9 @@
-"""`python -m cluster` and `tq-broker`: handles signals first, then imports the rest."""
+"""The entry point of `python -m cluster` and `tq-broker`.
 
-# Only modules that Python has loaded already: a Ctrl-C that arrives inside an import can be lost.
+Importing the broker is slow, so this module installs signal handlers first.
+"""
+
+# Import only modules that Python has already loaded. A Ctrl-C during a real import can be lost.
 import _signal  # type: ignore[import-not-found]
 import os
 import sys

@@ -1,13 +1,13 @@
 """Applies changes of the configuration file while the node runs.
 
-API keys, the secrets of the nodes and the log level change at once. Other changed settings are
-logged and wait for a restart. If the file has a mistake, all of it is refused, and nothing changes.
+Three things change immediately: the API keys, the log level, and the secrets with which nodes
+authenticate each other. Other changes are logged, and take effect after a restart. If the file has
+any error, nothing changes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import structlog
 
@@ -21,15 +21,17 @@ from cluster.watched_files import WatchedFiles
 
 log = structlog.get_logger(__name__)
 
-API_KEYS, LOG_LEVEL = "auth.api_keys", "monitoring.log_level"
+API_KEYS = "auth.api_keys"
+LOG_LEVEL = "monitoring.log_level"
 SECRETS = ("raft.secret", "raft.previous_secret")
 
 
 class ConfigReload:
-    """Reads the configuration again when its file changes, and applies what it can.
+    """Reloads the configuration when its file changes.
 
-    `replace_keys(keys)` replaces the API keys and returns how many sessions that ended. `secrets`:
-    the secrets of the nodes; None if they use none.
+    - `config`: the configuration with which the node started.
+    - `replace_keys`: installs new API keys, and returns how many sessions were closed as a result.
+    - `secrets`: the secrets of the Raft port, or None if the nodes use no secret.
     """
 
     def __init__(
@@ -40,24 +42,24 @@ class ConfigReload:
     ) -> None:
         self._config = config
         self._secrets = secrets
-        self._secrets_taken = secrets_of(config.raft)
+        self._secrets_in_use = secrets_of(config.raft)
         self._replace_keys = replace_keys
         self._keys = config.auth.api_keys
         self._log_level = config.monitoring.log_level
 
     def start(self, files: WatchedFiles) -> None:
-        """Watches the file from now on, if there is one."""
+        """Starts watching the configuration file, if there is one."""
         path = self._config.file
         if path is not None:
             files.watch("the configuration", [path], self.reload)
-            self._take_over()  # it may have changed since it was read
+            self._apply_file()  # the file may have changed while the node was starting
 
     def reload(self) -> None:
         """Reads the file again and applies it."""
         log.info("reloading the configuration", file=str(self._config.file))
-        self._take_over()
+        self._apply_file()
 
-    def _take_over(self) -> None:
+    def _apply_file(self) -> None:
         try:
             new = self._config.read_again()
         except ConfigError as error:
@@ -66,37 +68,42 @@ class ConfigReload:
             audit.keys_kept(mistakes)
             return
         if self._config.auth.enabled and new.auth.enabled:
-            self._take_keys(new.auth.api_keys)
-        self._take_secrets(secrets_of(new.raft))
+            self._apply_keys(new.auth.api_keys)
+        self._apply_secrets(secrets_of(new.raft))
         if new.monitoring.log_level != self._log_level:
             self._log_level = new.monitoring.log_level
             set_log_level(self._log_level)
-        waiting = [path for path in keys() if self._needs_restart(path, new)]
-        if waiting:
-            log.warning("some changed settings require a restart of the node", settings=waiting)
+        needing_restart = [path for path in keys() if self._needs_restart(path, new)]
+        if needing_restart:
+            log.warning(
+                "some changed settings require a restart of the node", settings=needing_restart
+            )
 
-    def _take_keys(self, new: tuple[ApiKey, ...]) -> None:
+    def _apply_keys(self, new: tuple[ApiKey, ...]) -> None:
         if new == self._keys:
             return
-        old, self._keys = self._keys, new
+        old = self._keys
+        self._keys = new
         audit.keys_replaced(old, new, sessions_ended=self._replace_keys(new))
 
-    def _take_secrets(self, new: tuple[str, str]) -> None:
-        if self._secrets is None or not new[0] or new == self._secrets_taken:
+    def _apply_secrets(self, new: tuple[str, str]) -> None:
+        secret, previous_secret = new
+        if self._secrets is None or not secret or new == self._secrets_in_use:
             return
-        self._secrets_taken = new
-        self._secrets.take(*new)
-        accepted = "raft.secret and raft.previous_secret" if new[1] else "raft.secret"
+        self._secrets_in_use = new
+        self._secrets.take(secret, previous_secret)
+        accepted = "raft.secret and raft.previous_secret" if previous_secret else "raft.secret"
         log.warning("raft.secret was reloaded", accepted=accepted)
 
     def _needs_restart(self, path: str, new: Config) -> bool:
+        """Returns whether the setting `path` has changed and cannot be applied while running."""
         if path == LOG_LEVEL or (path == API_KEYS and self._config.auth.enabled):
             return False
         if path in SECRETS and self._secrets is not None and new.raft.secret is not None:
             return False
-        return bool(_value(self._config, path) != _value(new, path))
+        return _value(self._config, path) != _value(new, path)
 
 
-def _value(config: Config, path: str) -> Any:
+def _value(config: Config, path: str) -> object:
     group, _, key = path.partition(".")
     return getattr(getattr(config, group), key)

@@ -1,5 +1,8 @@
-"""Translates the configuration into the settings of the state, the disk, the group and the
-ports."""
+"""Converts a node's `Config` into the settings objects of its components.
+
+The state machine, the storage, the Raft group and the TLS ports each have their own settings class.
+`node.py` calls these functions while it builds a node.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from typing import TYPE_CHECKING
 from cluster.certificates.errors import Refusals
 from cluster.certificates.sharing import Sharing
 from cluster.config import Config, Peer
+from cluster.config.places import join_address
 from cluster.config.raft import Raft
 from cluster.replication.core import DiskPolicy
 from cluster.replication.links.group_settings import GroupSettings
@@ -29,8 +33,9 @@ _DAY_MS = 86_400_000
 
 
 def settings_of(config: Config) -> Settings:
-    """The settings of the replicated state. Those of the leader are in force."""
-    broker, persistence = config.broker, config.persistence
+    """Returns the state machine's settings. The whole cluster uses the leader's values."""
+    broker = config.broker
+    persistence = config.persistence
     return Settings(
         queue_depth_threshold=broker.queue_depth_threshold,
         queue_bytes_threshold=broker.queue_bytes_threshold,
@@ -52,29 +57,35 @@ def settings_of(config: Config) -> Settings:
 
 
 def earlier_settings_of(config: Config) -> Settings:
-    """The settings below the feature level `LARGE_DEFAULTS`. Members of older versions may still
-    lead then, and their default size limits are lower."""
+    """Returns the settings for a cluster that has not reached the feature level `LARGE_DEFAULTS`.
+
+    The feature level is raised when all members have been upgraded. Until then, a member with an
+    older version may become the leader. So the size limits keep the older default of 1 MiB.
+    """
     omitted = {"payload_size_max", "result_size_max"} - config.broker.model_fields_set
     return replace(settings_of(config), **dict.fromkeys(omitted, MIB))
 
 
 def disk_policy_of(config: Config) -> DiskPolicy:
-    """How log and state are written to disk."""
+    """Returns the policy for syncing the log and for writing checkpoints."""
     persistence = config.persistence
-    interval = persistence.durability == "interval"
+    sync_interval_secs = 0.0
+    if persistence.durability == "interval":
+        sync_interval_secs = persistence.wal_sync_interval_ms / 1000
     return DiskPolicy(
-        sync_interval_secs=persistence.wal_sync_interval_ms / 1000 if interval else 0.0,
+        sync_interval_secs=sync_interval_secs,
         checkpoint_interval_secs=config.raft.snapshot_interval_secs,
         checkpoint_size=persistence.checkpoint_log_bytes,
     )
 
 
 def group_of(config: Config) -> GroupSettings | None:
-    """The Raft group of this node; None if it runs alone.
+    """Returns the settings of this node's Raft group, or None for a single broker.
 
-    Raises CertificatesRefused.
+    Raises `CertificatesRefused` if the Raft port's certificates cannot be used.
     """
-    raft, host = config.raft, config.broker.host
+    raft = config.raft
+    host = config.broker.host
     if not raft.enabled:
         return None
     members = {peer.node_id: _address(peer) for peer in raft.peers}
@@ -97,27 +108,31 @@ def group_of(config: Config) -> GroupSettings | None:
 
 
 def _address(peer: Peer) -> str:
-    return str(peer).partition("=")[2]
+    return join_address(peer.host, peer.port)
 
 
 def secrets_of(raft: Raft) -> tuple[str, str]:
-    """`raft.secret` and `raft.previous_secret`. Empty if not set."""
-    secrets = raft.secret, raft.previous_secret
-    first, second = ("" if one is None else one.get_secret_value() for one in secrets)
-    return first, second
+    """Returns `raft.secret` and `raft.previous_secret`. An unset secret is an empty string."""
+    secret = "" if raft.secret is None else raft.secret.get_secret_value()
+    previous = "" if raft.previous_secret is None else raft.previous_secret.get_secret_value()
+    return secret, previous
 
 
 def _sharing_of(config: Config, raft_address: str) -> Sharing:
+    """Returns the hosts and node ids needed to recognise a certificate that all nodes share."""
     raft = config.raft
     addresses = filter(None, (raft_address, config.broker.advertise))
     node_ids = frozenset((raft.node_id, *(peer.node_id for peer in raft.peers)))
-    return Sharing(tuple(one.rpartition(":")[0] for one in addresses), node_ids)
+    hosts = tuple(address.rpartition(":")[0] for address in addresses)
+    return Sharing(hosts, node_ids)
 
 
 def _trust_of(raft: Raft, sharing: Sharing) -> Trust:
-    """How the nodes prove who they are: by certificates if there are some, else by the secret. With
-    neither, only this machine can connect. The configuration was checked: one of them fits
-    `broker.host`."""
+    """Chooses how the nodes authenticate each other.
+
+    Certificates take precedence over the shared secret. With neither, only this machine can
+    connect. Validation has already ensured that `broker.host` is a loopback address in that case.
+    """
     if raft.cert_file and raft.key_file and raft.ca_file:
         files = raft.cert_file, raft.key_file, raft.ca_file
         return trust_certificates(*files, node_id=raft.node_id, sharing=sharing)
@@ -127,11 +142,13 @@ def _trust_of(raft: Raft, sharing: Sharing) -> Trust:
 
 
 def port_security_of(config: Config) -> tuple[GroupSettings | None, PortCertificates | None]:
-    """The group of this node, and the certificates of the ports for clients.
+    """Returns the results of `group_of` and `api_certificates_of`.
 
-    Raises CertificatesRefused with the errors of all files."""
+    Raises a single `CertificatesRefused` that lists the errors of both.
+    """
     refusals = Refusals()
-    group = api = None
+    group = None
+    api = None
     with refusals.noted():
         group = group_of(config)
     with refusals.noted():
@@ -141,9 +158,9 @@ def port_security_of(config: Config) -> tuple[GroupSettings | None, PortCertific
 
 
 def api_certificates_of(config: Config) -> PortCertificates | None:
-    """The certificates of the ports for clients; None if they do not use TLS.
+    """Loads the certificates of the client ports. Returns None if TLS is disabled.
 
-    Raises CertificatesRefused.
+    Raises `CertificatesRefused` if the files cannot be used.
     """
     api = config.api
     if not (api.enable_tls and api.cert_file and api.key_file):

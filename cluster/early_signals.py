@@ -1,10 +1,11 @@
 """Handles signals while the node is still being imported and has no event loop.
 
-    SIGTERM, SIGINT   the process ends with 0, as after any stop: no work has begun
-    SIGHUP            nothing: the configuration is read a moment later anyway
+- SIGTERM and SIGINT end the process with exit code 0. There is nothing to clean up yet.
+- SIGHUP ends the process if its terminal was closed. Otherwise the signal asks for a reload of the
+  configuration. That request is ignored, because the configuration has not been read yet.
 
-This module imports almost nothing, so it can run first. With the event loop, `cluster/process.py`
-takes over.
+This module imports almost nothing, so it can run first. `cluster/process.py` replaces these
+handlers once the event loop runs.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ def has_terminal() -> bool:
 
 
 def answer_early_signals() -> None:
-    """Lets SIGTERM and SIGINT end the process at once. Under `nohup` SIGHUP stays ignored."""
+    """Installs the early signal handlers. Under `nohup`, SIGHUP stays ignored."""
     had_terminal = has_terminal()
 
     def stop(_number: int, _frame: FrameType | None) -> None:
-        # Not by an exception: during an import it may be lost.
+        # Exit directly, because an exception that is raised during an import may be lost.
         os._exit(0)
 
     def hang_up(number: int, frame: FrameType | None) -> None:

@@ -4,8 +4,11 @@ import sys
 
 
 def import_structlog_without_rich() -> None:
-    """structlog imports rich if it finds it, for tracebacks that are never printed here. That would
-    cost 4 MiB, and a tenth of the start."""
+    """Imports structlog, and prevents it from importing the library `rich`.
+
+    structlog uses `rich` for a traceback format that a node never prints. Importing `rich` would
+    cost 4 MiB of memory and a tenth of the start-up time.
+    """
     if "rich" in sys.modules:
         return
     sys.modules["rich"] = None  # type: ignore[assignment]  # an import then raises ImportError

@@ -1,11 +1,10 @@
-"""Writes lines to a stream of the process without waiting for its reader.
+"""Writes lines to a file descriptor without ever blocking the caller. The node's log uses this.
 
-    line --put--> waiting lines --a thread--> the stream
+Callers add lines to a queue, and a background thread writes them. A full pipe, a stopped terminal
+(Ctrl-S) or a hanging disk therefore blocks only that thread.
 
-A pipe that nobody reads, a stopped terminal (Ctrl-S) or a disk that hangs blocks only the thread.
-Then lines wait. If too many wait, new ones are dropped. Lines that the stream refuses (a closed
-pipe, a full disk) are dropped, too. When the stream takes lines again, a line says how many are
-missing.
+Lines are dropped if the queue is full, or if writing fails (a closed pipe, a full disk). When
+writing works again, an extra line reports how many lines were dropped.
 """
 
 from __future__ import annotations
@@ -16,37 +15,38 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-# The most that may wait for the stream. Bytes.
+# The capacity of the queue, in bytes.
 WAITING_SIZE_MAX = 1 << 20
-# How long to wait for a non-blocking stream that is full before it is tried again. Seconds.
+# How long to wait before retrying a write to a full, non-blocking stream.
 RETRY_SECS = 1.0
 
 
 class LineWriter:
-    """A queue of lines, and the thread that writes them.
+    """A queue of lines, and the thread that writes them. All methods are thread-safe.
 
-    `number`: the file descriptor of the stream. `dropped(count)` makes the line that says how many
-    lines are missing. The methods are safe to call from any thread.
+    - `descriptor`: the file descriptor to write to.
+    - `format_dropped`: takes the number of dropped lines, and returns the line that reports them.
     """
 
-    def __init__(self, number: int, dropped: Callable[[int], bytes]) -> None:
-        self._number = number
-        self._dropped = dropped
-        self._changed = threading.Condition()
+    def __init__(self, descriptor: int, format_dropped: Callable[[int], bytes]) -> None:
+        self._descriptor = descriptor
+        self._format_dropped = format_dropped
+        self._changed = threading.Condition()  # guards the queue and its counters
         self._lines: deque[bytes] = deque()
-        self._size = 0
-        self._dropped_count = 0
-        self._full = (
-            False  # until all waiting lines are written, so that there is one gap, not many
-        )
+        self._size = 0  # bytes that are queued or being written
+        self._dropped_count = 0  # dropped lines that have not been reported yet
+        # Set when the queue overflows, and cleared only when it is empty. The output then has one
+        # long gap instead of many short gaps.
+        self._full = False
         self._writing = False
-        self._cut = False  # the stream took a part of the last line
-        threading.Thread(target=self._write_on, name="log lines", daemon=True).start()
+        self._ends_mid_line = False  # a failed write left an incomplete line in the output
+        threading.Thread(target=self._write_forever, name="log lines", daemon=True).start()
 
     def put(self, line: bytes) -> None:
-        """Writes a line soon. If too many wait, drops and counts it."""
+        """Queues a line. If the queue is full, the line is dropped and counted."""
         with self._changed:
-            self._full = self._full or self._size + len(line) > WAITING_SIZE_MAX
+            if self._size + len(line) > WAITING_SIZE_MAX:
+                self._full = True
             if self._full:
                 self._dropped_count += 1
                 return
@@ -59,7 +59,7 @@ class LineWriter:
         with self._changed:
             self._changed.wait_for(lambda: not (self._lines or self._writing), secs)
 
-    def _write_on(self) -> None:
+    def _write_forever(self) -> None:
         while True:
             with self._changed:
                 self._writing = False
@@ -68,35 +68,37 @@ class LineWriter:
                 data = b"".join(self._lines)
                 self._lines.clear()
                 self._writing = True
-            missing = self._write(data)
+            failed_count = self._write(data)
             with self._changed:
                 self._size -= len(data)
-                self._dropped_count += missing
+                self._dropped_count += failed_count
                 if not self._lines:
                     self._full = False
-                    if not missing:
-                        self._tell_dropped()
+                    if not failed_count:
+                        self._report_dropped()
 
-    def _tell_dropped(self) -> None:
+    def _report_dropped(self) -> None:
         if self._dropped_count:
-            line = self._dropped(self._dropped_count)
+            line = self._format_dropped(self._dropped_count)
             self._dropped_count = 0
             self._lines.append(line)
             self._size += len(line)
 
     def _write(self, data: bytes) -> int:
-        """Writes lines. Returns how many the stream refused."""
-        if self._cut:
+        """Writes `data`, and returns the number of lines that could not be written."""
+        if self._ends_mid_line:
             data = b"\n" + data
-        left = memoryview(data)
-        while left:
+        remaining = memoryview(data)
+        while remaining:
             try:
-                left = left[os.write(self._number, left) :]
+                size = os.write(self._descriptor, remaining)
+                remaining = remaining[size:]
             except BlockingIOError:  # another process with the same stream made it non-blocking
-                select.select([], [self._number], [], RETRY_SECS)
+                select.select([], [self._descriptor], [], RETRY_SECS)
             except OSError:
-                if len(left) < len(data):
-                    self._cut = data[-len(left) - 1 : -len(left)] != b"\n"
-                return bytes(left).count(b"\n")
-        self._cut = False
+                written = data[: -len(remaining)]
+                if written:
+                    self._ends_mid_line = not written.endswith(b"\n")
+                return bytes(remaining).count(b"\n")
+        self._ends_mid_line = False
         return 0

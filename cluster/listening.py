@@ -1,7 +1,8 @@
-"""Sockets that listen on every address of a host, all on one port.
+"""Opens listening sockets on every address of a host, all with the same port number.
 
-`::` means every address of the machine, also those of IPv4. IPv4 gets a socket of its own, so that
-clients are seen under their own addresses. On a system without IPv6 it is the only socket.
+The host `::` stands for all IPv6 and IPv4 addresses of the machine. IPv4 gets a separate socket, so
+that IPv4 clients appear with their plain addresses instead of mapped IPv6 addresses. On a system
+without IPv6, only the IPv4 socket is opened.
 """
 
 from __future__ import annotations
@@ -13,18 +14,19 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-# (family, socket address)
+# An address family and a socket address, as `getaddrinfo` returns them.
 Place = tuple[int, tuple[Any, ...]]
-EVERY_IPV6, EVERY_IPV4 = "::", "0.0.0.0"
-# The system may give these names to the machine although it has no IPv6. Then they are skipped.
+EVERY_IPV6 = "::"
+EVERY_IPV4 = "0.0.0.0"
+# The resolver may return these addresses even on a machine without IPv6, where they are skipped.
 _OWN_IPV6 = (EVERY_IPV6, "::1")
-# If any port will do: a port that is free on one address may be taken on the next. So often another
-# port is tried.
+# How many ports to try if the caller asks for any free port. A port that is free on the first
+# address may be in use on another address.
 TRIES = 20
 
 
 class ListeningPort:
-    """Servers on every address of a host. `port` is the one that they share."""
+    """The servers that listen on one port, one server for each address of a host."""
 
     def __init__(self, servers: list[asyncio.Server], port: int) -> None:
         self._servers = servers
@@ -37,28 +39,30 @@ class ListeningPort:
 
 
 async def open_port(
-    make: Callable[[], asyncio.Protocol], host: str, port: int, backlog: int
+    protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int, backlog: int
 ) -> ListeningPort:
     """Serves connections without TLS on every address of `host`. Raises OSError."""
     loop = asyncio.get_running_loop()
     sockets = listen(await places_of(host, port), port, backlog)
-    servers = [await loop.create_server(make, sock=one, backlog=backlog) for one in sockets]
+    servers = [
+        await loop.create_server(protocol_factory, sock=sock, backlog=backlog) for sock in sockets
+    ]
     return ListeningPort(servers, sockets[0].getsockname()[1])
 
 
 def has_ipv6_alone(proc: Path = Path("/proc/net")) -> bool:
-    """Whether other machines can reach this one by IPv6 only (proc_net(5))."""
+    """Returns whether other machines can reach this machine only over IPv6. See proc_net(5)."""
     try:
-        routes = (proc / "route").read_text("ascii").splitlines()[1:]
+        ipv4_routes = (proc / "route").read_text("ascii").splitlines()[1:]
         addresses = [line.split() for line in (proc / "if_inet6").read_text("ascii").splitlines()]
     except OSError:  # no Linux, or no IPv6
         return False
-    # Scope 0: the address is valid beyond its own link.
-    return not routes and any(scope == "00" for *_, scope, _, _ in addresses)
+    # The scope "00" marks a global address, as opposed to a link-local or loopback address.
+    return not ipv4_routes and any(scope == "00" for *_, scope, _flags, _device in addresses)
 
 
 async def places_of(host: str, port: int) -> list[Place]:
-    """Every address of `host`, which is a name of this machine. Raises OSError."""
+    """Resolves `host`, a name of this machine, to its distinct addresses. Raises OSError."""
     loop = asyncio.get_running_loop()
     found = await loop.getaddrinfo(
         host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -67,9 +71,10 @@ async def places_of(host: str, port: int) -> list[Place]:
 
 
 def listen(places: Iterable[Place], port: int, backlog: int) -> list[socket.socket]:
-    """One socket for each place, all on one port. If `port` is 0, any free port.
+    """Opens a listening socket for each address in `places`. Port 0 selects any free port.
 
-    Raises OSError. Then no socket is left open."""
+    If this raises OSError, no socket is left open.
+    """
     places = list(places)
     families = {family for family, _ in places}
     if socket.AF_INET not in families and any(address[0] == EVERY_IPV6 for _, address in places):
@@ -84,8 +89,9 @@ def listen(places: Iterable[Place], port: int, backlog: int) -> list[socket.sock
 
 
 def _listen(places: list[Place], port: int, backlog: int) -> list[socket.socket]:
+    """Makes one attempt to bind all addresses. Later sockets use the port of the first."""
     listeners: list[socket.socket] = []
-    missing: OSError | None = None
+    ipv6_error: OSError | None = None
     try:
         for family, address in places:
             place = (address[0], port, *address[2:])
@@ -94,13 +100,13 @@ def _listen(places: list[Place], port: int, backlog: int) -> list[socket.socket]
             except OSError as error:
                 if address[0] not in _OWN_IPV6 or not _is_missing(error):
                     raise
-                missing = error
+                ipv6_error = error
                 continue
             listeners.append(listener)
             listener.setblocking(False)
             port = listener.getsockname()[1]
-        if missing is not None and not listeners:
-            raise missing
+        if ipv6_error is not None and not listeners:
+            raise ipv6_error
     except OSError:
         for listener in listeners:
             listener.close()
@@ -109,5 +115,5 @@ def _listen(places: list[Place], port: int, backlog: int) -> list[socket.socket]
 
 
 def _is_missing(error: OSError) -> bool:
-    """Whether the system does not have the address, or its family."""
+    """Returns whether `error` means that the system lacks the address or its family."""
     return error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)

@@ -1,13 +1,13 @@
-"""How a node logs: structlog to stderr, one JSON object per line or text for people.
+"""Sets up a node's logging: structlog writes JSON lines or plain text to standard error.
 
-Logging never waits for the reader of the log (`line_writer.py`).
+Logging never blocks, even if nobody reads the output (see `line_writer.py`).
 
-Nothing happens at import. `cluster/node.py` and the command line call `set_up_logging` once. Every
-other module calls `structlog.get_logger(__name__)` at its top, which does nothing until the first
-line. Records of the standard library's loggers (asyncio, pysyncobj) get the same format.
+`cluster/node.py` and the command line call `set_up_logging` once. Other modules only call
+`structlog.get_logger(__name__)`. Libraries that use the standard `logging` module, such as asyncio
+and pysyncobj, get the same format.
 
-A logger's name is in each line, and alerts may match it. So code that moves to another module keeps
-the name that it was released with.
+Each line includes its logger's name, and users' alerts may match that name. Code that moves to
+another module must therefore keep its released logger name.
 """
 
 from __future__ import annotations
@@ -34,30 +34,36 @@ LEVELS = {
 }
 
 
-# At the end of the process: how long to wait for the last lines. Seconds.
+# How long an exiting process waits for its last log lines to be written.
 FLUSH_SECS = 1.0
 
 
 def set_up_logging(
     monitoring: Monitoring, stream: TextIO | None = None, node_id: str | None = None
 ) -> None:
-    """Sends log lines to `stream` (stderr by default), in the format of `monitoring`.
+    """Configures logging for the whole process. A later call replaces the configuration.
 
-    Lines below `monitoring.log_level` are dropped. If `node_id` is given, every line has it, so
-    that the logs of a group can be read together. A second call replaces the first.
+    - `monitoring`: the settings that choose the log level and the format.
+    - `stream`: where lines are written. The default is standard error.
+    - `node_id`: added to every line, so that the logs of several nodes can be merged.
     """
-    handler = StandardError() if stream is None else logging.StreamHandler(stream)
-    colours = (sys.stderr if stream is None else stream).isatty()
-    before: list[structlog.typing.Processor] = [
+    handler: logging.Handler
+    if stream is None:
+        handler = StandardError()
+        colours = sys.stderr.isatty()
+    else:
+        handler = logging.StreamHandler(stream)
+        colours = stream.isatty()
+    shared_processors: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
         structlog.stdlib.add_logger_name,
         structlog.stdlib.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
-        _naming(node_id),
+        _node_id_processor(node_id),
     ]
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[structlog.stdlib.ExtraAdder(), *before],
+            foreign_pre_chain=[structlog.stdlib.ExtraAdder(), *shared_processors],
             processors=[
                 structlog.stdlib.ProcessorFormatter.remove_processors_meta,
                 *_rendering(json_lines=monitoring.json_logging, colours=colours),
@@ -72,13 +78,13 @@ def set_up_logging(
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
-            *before,
+            *shared_processors,
             structlog.stdlib.PositionalArgumentsFormatter(),
             structlog.stdlib.ProcessorFormatter.wrap_for_formatter,
         ],
         wrapper_class=structlog.stdlib.BoundLogger,
         logger_factory=structlog.stdlib.LoggerFactory(),
-        # A second call must also change the loggers that modules have already.
+        # Without the cache, a later call also affects the loggers that are already in use.
         cache_logger_on_first_use=False,
     )
 
@@ -88,7 +94,7 @@ class StandardError(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._writer = LineWriter(2, self._missing)
+        self._writer = LineWriter(descriptor=2, format_dropped=self._format_dropped)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
@@ -98,13 +104,13 @@ class StandardError(logging.Handler):
         self._writer.put(line)
 
     def flush(self) -> None:
-        """Called also when the process ends. So it does not wait long for a reader that hangs."""
+        """Waits briefly for queued lines. A stuck reader must not keep the process from exiting."""
         self._writer.flush(FLUSH_SECS)
 
     def _line(self, record: logging.LogRecord) -> bytes:
         return f"{self.format(record)}\n".encode(errors="backslashreplace")
 
-    def _missing(self, count: int) -> bytes:
+    def _format_dropped(self, count: int) -> bytes:
         text = "%d log lines were dropped: the output was not read, or could not be written"
         record = logging.LogRecord(
             name=__name__,
@@ -119,20 +125,25 @@ class StandardError(logging.Handler):
 
 
 def set_log_level(level: str) -> None:
-    """Changes the level from which lines are logged, to a word of `LEVELS`."""
+    """Sets the minimum level of logged lines. `level` is a key of `LEVELS`."""
     logging.getLogger().setLevel(LEVELS[level])
 
 
-def _naming(node_id: str | None) -> structlog.typing.Processor:
-    def name(_logger: Any, _method: str, event: structlog.typing.EventDict) -> Any:
+def _node_id_processor(node_id: str | None) -> structlog.typing.Processor:
+    """Returns a processor that adds the node's id to each event."""
+
+    def add_node_id(
+        _logger: object, _method: str, event: structlog.typing.EventDict
+    ) -> structlog.typing.EventDict:
         if node_id is not None:
             event.setdefault("node", node_id)
         return event
 
-    return name
+    return add_node_id
 
 
 def _rendering(*, json_lines: bool, colours: bool) -> list[structlog.typing.Processor]:
+    """Returns the processors that turn an event into a line of JSON or text."""
     if json_lines:
         return [
             structlog.processors.format_exc_info,
@@ -140,7 +151,7 @@ def _rendering(*, json_lines: bool, colours: bool) -> list[structlog.typing.Proc
             structlog.processors.JSONRenderer(sort_keys=True),
         ]
     return [
-        _show_controls,
+        _escape_controls,
         structlog.dev.ConsoleRenderer(
             colors=colours, pad_event_to=0, exception_formatter=_plain_traceback
         ),
@@ -148,22 +159,22 @@ def _rendering(*, json_lines: bool, colours: bool) -> list[structlog.typing.Proc
     ]
 
 
-def _show_controls(
+def _escape_controls(
     _logger: Any, _method: str, event: structlog.typing.EventDict
 ) -> structlog.typing.EventDict:
-    """Escapes control characters: text from others must not control the terminal."""
+    """Escapes control characters, so that untrusted text cannot control the terminal."""
     return {
         name: escaped(value) if isinstance(value, str) else value for name, value in event.items()
     }
 
 
 def _keep_direction(_logger: Any, _method: str, line: Any) -> str:
-    """Keeps right-to-left text from moving the fields beside it."""
+    """Prevents right-to-left text from reordering the neighbouring fields on the screen."""
     return contained(line)
 
 
 def _plain_traceback(stream: TextIO, exc_info: structlog.typing.ExcInfo) -> None:
-    """A plain traceback: rich ones show local variables, which may be payloads or keys."""
+    """Writes a traceback without local variables, which may hold payloads or keys."""
     text = io.StringIO()
     structlog.dev.plain_traceback(text, exc_info)
     stream.write(escaped(text.getvalue()))

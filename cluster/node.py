@@ -1,9 +1,15 @@
-"""Builds and runs one node, and the command `tq-broker`. Only here are the packages joined.
+"""Builds and runs a node (one broker process), and defines the command `tq-broker`.
 
-    Config -> DataDirectory -> Replica -> Server, monitors, metrics
+This module connects the packages of `cluster/`, in this order:
 
-Exit codes: 0 stopped on request; 1 cannot start (configuration, folder, port, version); 2 wrong
-usage; 70 ended by a bug, a damaged disk or a data folder that is gone.
+1. `Config` holds the validated settings.
+2. `DataDirectory` locks the node's data folder.
+3. `Replica` keeps this node's copy of the Raft log and of the state (the tasks and queues).
+4. `BrokerServer` answers clients, and `Runner` runs the leader's background duties.
+5. `Gateway` runs a second process for REST, gRPC and webhooks.
+
+A node is either a single broker or a member of a Raft group. To follow a start, read `main`, `run`
+and `serve`. The help text of `main` lists the exit codes.
 """
 
 from __future__ import annotations
@@ -19,7 +25,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 import structlog
@@ -77,23 +83,29 @@ from taskq.compiled.choice import COMMAND, PURE, wanted_build
 log = structlog.get_logger(__name__)
 host_log = structlog.get_logger("cluster.machine_notes")
 
-# After a disk write, a thread must soon get the interpreter lock back from a busy loop. Seconds.
+# How often Python switches threads. The interval is short, so that a thread that has finished a
+# disk write soon gets the interpreter lock back from a busy event loop.
 SWITCH_INTERVAL_SECS = 0.0005
-# With the defaults the garbage collector walks all objects every few thousand requests, for 80 ms,
-# and finds next to nothing: requests make no reference cycles.
+# With its default thresholds, the garbage collector pauses for 80 ms every few thousand requests.
+# It finds almost no garbage, because requests create no reference cycles.
 GC_THRESHOLDS = (20_000, 50, 100)
-# A planned stop waits for another node to take over. That normally ends by itself. This limit is
-# for a disk that fails just then. Seconds.
+# How long a stopping leader waits for another node to become the leader. The wait normally ends
+# earlier. The timeout matters if the disk fails during the transfer.
 HAND_OVER_SECS = 5.0
-FAILED, BROKEN = 1, 70
 
+# Exit codes.
+FAILED = 1  # the node cannot start, or needs another version of taskq
+BROKEN = 70  # a bug, a damaged disk or a missing data folder stopped the node
 
+# A function that starts a server on a host and a port, and returns the port that was bound.
 Start = Callable[[str, int], Awaitable[int]]
 
 
 class Addresses(NamedTuple):
-    """Where a running node can be reached: "host:port". `rest` and `grpc` are empty if they are not
-    served."""
+    """The addresses of a running node, each as "host:port".
+
+    `rest` and `grpc` are empty if the node does not serve that API.
+    """
 
     broker: str
     monitoring: str
@@ -102,12 +114,15 @@ class Addresses(NamedTuple):
 
 
 class _MonitoringPort(NamedTuple):
-    """The monitoring port. It is open before the data folder is opened and until it is closed, so
-    that a long recovery can be watched. `address`: "host:port"."""
+    """The HTTP port for metrics and health probes.
+
+    It opens before the replica starts and closes after the replica has stopped, so that operators
+    can watch a long recovery.
+    """
 
     health: Health
     port: HttpPort
-    address: str
+    address: str  # "host:port"
 
 
 class CannotStart(Exception):
@@ -121,16 +136,23 @@ async def serve(
     files: WatchedFiles,
     gateway: Gateway | None = None,
 ) -> int:
-    """Runs a node until `stop` is set or it cannot go on. Returns the exit code.
+    """Runs a node until `stop` is set or a fatal error occurs, and returns the exit code.
 
-    `on_ready` is called once requests are served. `gateway` runs beside it, if there is one. Raises
-    CannotStart.
+    - `config`: the node's settings.
+    - `on_ready`: called with the node's addresses once the node serves requests.
+    - `stop`: set this event to stop the node gracefully.
+    - `files`: watches the configuration file and the certificates for changes.
+    - `gateway`: the gateway process to start and stop with the node, if any.
+
+    Raises `CannotStart` if the certificates, the data folder or a port cannot be used.
     """
     persistence = config.persistence
     try:
-        group, api = port_security_of(config)
-        raft = None if group is None else group.trust.certificates
-        care = CertificateCare(asyncio.get_running_loop(), api, raft)
+        group, api_certificates = port_security_of(config)
+        raft_certificates = None if group is None else group.trust.certificates
+        certificates = CertificateCare(
+            asyncio.get_running_loop(), api_certificates, raft_certificates
+        )
     except CertificatesRefused as error:
         raise CannotStart(f"the certificates cannot be used: {error}") from error
     with _open_folder(config, group) as directory:
@@ -144,14 +166,22 @@ async def serve(
             group=group,
             environment=Environment(aside=asyncio.to_thread),
         )
-        monitoring = await _monitor(config, replica, care)
+        monitoring = await _open_monitoring_port(config, replica, certificates)
         try:
             try:
-                if not await _start_unless(stop, config, replica):
+                if not await _start_unless_stopped(stop, config, replica):
                     return 0
-                async with _recorded(replica, directory) as history:
+                async with _recording_history(replica, directory) as history:
                     return await _serve(
-                        config, replica, monitoring, care, on_ready, stop, files, gateway, history
+                        config,
+                        replica,
+                        monitoring,
+                        certificates,
+                        on_ready,
+                        stop,
+                        files,
+                        gateway,
+                        history,
                     )
             finally:
                 await replica.stop()
@@ -163,8 +193,8 @@ async def serve(
 
 
 @asynccontextmanager
-async def _recorded(replica: Replica, directory: DataDirectory) -> AsyncIterator[Series]:
-    """What went on in the queues, recorded meanwhile, and kept in the node's folder."""
+async def _recording_history(replica: Replica, directory: DataDirectory) -> AsyncIterator[Series]:
+    """Records the queues' activity while the block runs, and saves it in the data folder."""
     loop = asyncio.get_running_loop()
     history = Series(unpack_slots(directory.read_history()))
     saver = Saver(loop, directory.write_history)
@@ -178,6 +208,7 @@ async def _recorded(replica: Replica, directory: DataDirectory) -> AsyncIterator
 
 
 def _open_folder(config: Config, group: GroupSettings | None) -> DataDirectory:
+    """Locks the data folder and checks that it belongs to this node. Raises `CannotStart`."""
     try:
         require_mount(config.persistence.expect_mount)
         directory = DataDirectory.open(config.persistence.data_dir, config.raft.node_id)
@@ -196,17 +227,24 @@ def _open_folder(config: Config, group: GroupSettings | None) -> DataDirectory:
 
 
 def _make_member(directory: DataDirectory) -> None:
-    """Makes a single broker the first member of its cluster, to which others can then be added."""
+    """Converts a single broker's folder into the folder of a cluster's first member.
+
+    More members can then be added. A new folder, or a member's folder, is left unchanged.
+    """
     identity = directory.identity
     if identity.log_created and not identity.founding:
-        directory.check_stores()  # a member would set damaged data aside, and wait for a copy
+        # Refuse damaged data now. A member would move the data away and wait for a copy from
+        # another member, but there is no other member yet.
+        directory.check_stores()
         directory.update_identity(as_only_member(identity))
         host_log.info("this single broker is now the first member of its cluster")
 
 
-async def _start_unless(stop: asyncio.Event, config: Config, replica: Replica) -> bool:
-    """Starts the node. False if it was asked to stop before: then the rest of a long log is not
-    replayed."""
+async def _start_unless_stopped(stop: asyncio.Event, config: Config, replica: Replica) -> bool:
+    """Starts the replica and returns True, or returns False if `stop` is set first.
+
+    Setting `stop` cancels the start, so that stopping does not wait for the replay of a long log.
+    """
     starting = asyncio.create_task(_start(config, replica))
     stopping = asyncio.create_task(stop.wait())
     try:
@@ -223,7 +261,10 @@ async def _start_unless(stop: asyncio.Event, config: Config, replica: Replica) -
 
 
 async def _start(config: Config, replica: Replica) -> None:
-    """Afterwards a node without peers leads, and a member listens for the others."""
+    """Starts the replica, and converts its errors into `CannotStart`.
+
+    On return, a node without peers is the leader, and a member listens for the other members.
+    """
     try:
         await replica.start()
     except DataDamaged as error:
@@ -244,13 +285,14 @@ async def _serve(
     config: Config,
     replica: Replica,
     monitoring: _MonitoringPort,
-    care: CertificateCare,
+    certificates: CertificateCare,
     on_ready: Callable[[Addresses], None],
     stop: asyncio.Event,
     files: WatchedFiles,
     gateway: Gateway | None,
     history: Series,
 ) -> int:
+    """Serves clients until `stop` is set or the replica fails, and returns the exit code."""
     loop = asyncio.get_running_loop()
     server = BrokerServer(
         replica,
@@ -262,20 +304,21 @@ async def _serve(
     )
     server.dispatcher.why_not_notify = Guard(config.webhooks).why_not
     metrics = Metrics(replica, server, replica.free_bytes)
-    metrics.registry.register(CertificateMetrics(care.ports))
+    metrics.registry.register(CertificateMetrics(certificates.ports))
     monitoring.port.pages["/metrics"] = metrics.page
     runner = Runner(replica, standard_duties(), loop, replica.fail)
     try:
-        address = await _listen(config, replica, server, care)
+        address = await _open_client_port(config, replica, server, certificates)
         if gateway is not None:
             await _open_gateway(gateway, server)
             metrics.registry.register(GatewayMetrics(gateway))
             monitoring.health.gateway_trouble = gateway.trouble
             replica.on_closing(gateway.renew)
-        apis = ("", "") if gateway is None else (gateway.rest, gateway.grpc)
-        addresses = Addresses(address, monitoring.address, *apis)
+            addresses = Addresses(address, monitoring.address, gateway.rest, gateway.grpc)
+        else:
+            addresses = Addresses(address, monitoring.address)
         runner.start()
-        care.start(files)
+        certificates.start(files)
         files.start()
         replace_keys = partial(_replace_keys, server, gateway)
         ConfigReload(config, replace_keys, replica.shared_secrets).start(files)
@@ -284,33 +327,42 @@ async def _serve(
         log.info(
             "serving", **addresses._asdict(), applied_index=replica.applied_index, term=replica.term
         )
-        waits = [asyncio.create_task(stop.wait()), asyncio.create_task(replica.stopped.wait())]
-        with stop_notice_to(replica.announce_stop):
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-        for wait in waits:
-            wait.cancel()
+        await _wait_for_stop(stop, replica)
     finally:
-        began = loop.time()
+        stop_began_at = loop.time()
         log.info("stopping")
         monitoring.health.stopping = True
-        # The node still serves meanwhile: it passes new requests on to the next leader.
+        # The server is still running, and forwards new requests to the next leader.
         await _hand_over(replica)
         files.stop()
-        care.stop()
+        certificates.stop()
         runner.stop()
         if gateway is not None:
             await gateway.stop()
         await server.stop()
-        served = loop.time()
+        server_stopped_at = loop.time()
     if replica.fatal is not None:
         return FAILED if isinstance(replica.fatal, OtherVersionNeeded) else BROKEN
     await replica.stop()
-    parts = {"answers_secs": served - began, "storage_secs": loop.time() - served}
-    log.info("stopped", **{name: round(secs, 1) for name, secs in parts.items()})
+    log.info(
+        "stopped",
+        answers_secs=round(server_stopped_at - stop_began_at, 1),
+        storage_secs=round(loop.time() - server_stopped_at, 1),
+    )
     return 0
 
 
+async def _wait_for_stop(stop: asyncio.Event, replica: Replica) -> None:
+    """Waits until `stop` is set or the replica has stopped by itself."""
+    waits = [asyncio.create_task(stop.wait()), asyncio.create_task(replica.stopped.wait())]
+    with stop_notice_to(replica.announce_stop):
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    for wait in waits:
+        wait.cancel()
+
+
 async def _hand_over(replica: Replica) -> None:
+    """Transfers the leadership to another node, waiting at most `HAND_OVER_SECS`."""
     try:
         async with asyncio.timeout(HAND_OVER_SECS):
             await replica.hand_over()
@@ -321,27 +373,32 @@ async def _hand_over(replica: Replica) -> None:
         )
 
 
-async def _monitor(config: Config, replica: Replica, care: CertificateCare) -> _MonitoringPort:
+async def _open_monitoring_port(
+    config: Config, replica: Replica, certificates: CertificateCare
+) -> _MonitoringPort:
+    """Opens the monitoring port. `/metrics` answers "starting" until the replica has started."""
     health = Health(replica, config.monitoring.stall_limit_secs)
     place = place_of_monitoring(config)
     pages = HttpPort({"/metrics": probe(lambda: "starting"), **probes(health)})
-    start = partial(pages.start, context=care.for_anyone if config.monitoring.enable_tls else None)
-    port = await _bind(place, start)
+    tls_context = certificates.for_anyone if config.monitoring.enable_tls else None
+    port = await _bind(place, partial(pages.start, context=tls_context))
     health.watch()
     return _MonitoringPort(health, pages, place.reached_at(port))
 
 
-async def _listen(
-    config: Config, replica: Replica, server: BrokerServer, care: CertificateCare
+async def _open_client_port(
+    config: Config, replica: Replica, server: BrokerServer, certificates: CertificateCare
 ) -> str:
+    """Opens the port for clients and workers, and returns its address."""
     place = place_of_clients(config)
-    port = await _bind(place, partial(server.start, context=care.for_clients))
+    port = await _bind(place, partial(server.start, context=certificates.for_clients))
     address = place.reached_at(port)
     replica.address = config.broker.advertise or address
     return address
 
 
 def _replace_keys(server: BrokerServer, gateway: Gateway | None, keys: Sequence[ApiKey]) -> int:
+    """Replaces the API keys, and returns how many sessions the server closed as a result."""
     if gateway is not None:
         gateway.replace_keys(keys)
     return server.replace_keys(keys)
@@ -356,13 +413,15 @@ async def _open_gateway(gateway: Gateway, server: BrokerServer) -> None:
 
 
 async def _bind(place: Place, start: Start) -> int:
+    """Starts a server at `place`, and returns the bound port. Raises `CannotStart`."""
     try:
         return await start(place.host, place.port)
     except OSError as error:
         raise CannotStart(place.obstacle(error)) from error
 
 
-async def _until_signal(config: Config, ready_file: ReadyFile | None) -> int:
+async def _serve_until_signal(config: Config, ready_file: ReadyFile | None) -> int:
+    """Runs `serve` with signal handlers installed, and keeps the ready file up to date."""
     stop = asyncio.Event()
 
     def ready(addresses: Addresses) -> None:
@@ -380,7 +439,7 @@ async def _until_signal(config: Config, ready_file: ReadyFile | None) -> int:
             return await serve(config, ready, stop, files, gateway)
         if ready_file.obstacle():
             raise CannotStart(f"--ready-file: {ready_file.obstacle()}")
-        # A killed node may have left one, which would say "ready" too early.
+        # A killed node may have left its file behind, which would report readiness too early.
         ready_file.remove()
         try:
             return await serve(config, ready, stop, files, gateway)
@@ -398,11 +457,11 @@ def run(config: Config, ready_file: Path | None = None) -> int:
     note_open_files(config)
     sys.setswitchinterval(SWITCH_INTERVAL_SECS)
     gc.set_threshold(*GC_THRESHOLDS)
-    gc.freeze()  # full collections then skip all that was imported
+    gc.freeze()  # full collections then skip the objects that the imports created
     try:
         with asyncio.Runner(loop_factory=loop_factory()) as runner:
             file = None if ready_file is None else ReadyFile(ready_file)
-            return runner.run(_until_signal(config, file))
+            return runner.run(_serve_until_signal(config, file))
     except CannotStart as error:
         log.error("cannot start", why=str(error))
         return FAILED
@@ -448,8 +507,10 @@ def note_new_folder(directory: DataDirectory) -> None:
 
 
 def note_gone_folder(directory: DataDirectory) -> None:
-    """The folder of a node without peers is gone. Leaves a mark beside it, so that the next start
-    does not begin with an empty folder by itself."""
+    """Logs that the data folder of a node without peers has disappeared, and writes a marker file.
+
+    The marker prevents the next start from silently creating an empty folder.
+    """
     mark = directory.put_gone_mark()
     host_log.critical(
         "the data folder is missing: restore it or mount its disk, and restart the node",
@@ -458,8 +519,8 @@ def note_gone_folder(directory: DataDirectory) -> None:
     )
 
 
-def _path(_context: click.Context, option: click.Parameter, value: str | None) -> Path | None:
-    # Path("") would be the working folder. Usually a script has used a variable that is not set.
+def _parse_path(_context: click.Context, option: click.Parameter, value: str | None) -> Path | None:
+    # Path("") would mean the working folder. An empty value usually comes from an unset variable.
     if value == "":
         raise click.BadParameter("is empty", param=option)
     return None if value is None else Path(value)
@@ -473,9 +534,10 @@ def _show_version(context: click.Context, _option: click.Parameter, wanted: bool
         context.exit()
 
 
-def _pairs(given: Sequence[str]) -> dict[str, Any]:
-    overrides: dict[str, Any] = {}
-    for pair in given:
+def _parse_overrides(assignments: Sequence[str]) -> dict[str, str]:
+    """Parses the KEY=VALUE arguments of `--set`."""
+    overrides: dict[str, str] = {}
+    for pair in assignments:
         key, equals, value = pair.partition("=")
         if not (equals and key.strip()):
             raise click.UsageError(f"--set {pair}: expected KEY=VALUE, such as broker.port=6379")
@@ -485,7 +547,12 @@ def _pairs(given: Sequence[str]) -> dict[str, Any]:
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
 @click.option(
-    "--config", "-c", "path", metavar="FILE", callback=_path, help="Configuration file (YAML)."
+    "--config",
+    "-c",
+    "path",
+    metavar="FILE",
+    callback=_parse_path,
+    help="Configuration file (YAML).",
 )
 @click.option(
     "--set",
@@ -498,7 +565,7 @@ def _pairs(given: Sequence[str]) -> dict[str, Any]:
 @click.option(
     "--ready-file",
     metavar="FILE",
-    callback=_path,
+    callback=_parse_path,
     help="Write the addresses and the process id to this JSON file. It exists while the node is"
     " serving.",
 )
@@ -523,7 +590,7 @@ def main(path: Path | None, given: tuple[str, ...], ready_file: Path | None) -> 
       2   invalid command line
       70  stopped by a bug, a damaged disk or a missing data folder
     """
-    overrides = _pairs(given)
+    overrides = _parse_overrides(given)
     try:
         config = load_config(path, os.environ, overrides)
     except ConfigError as error:

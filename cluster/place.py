@@ -1,4 +1,8 @@
-"""Where a port of the node listens, by which settings, and why it cannot listen there."""
+"""Finds the host and port on which each of a node's servers listens.
+
+A `Place` also remembers which settings chose the host and the port. If listening fails, the error
+can then tell the operator which setting to change.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,9 @@ class Place(NamedTuple):
     host_key: str = "broker.host"
 
     def obstacle(self, error: OSError) -> str:
-        """Why the node cannot listen there, with the setting to change."""
+        """Returns a message that explains why listening failed, and names the setting to change."""
         host, port, port_key, host_key = self
-        # This comes first: the numbers of a resolver's errors have other meanings.
+        # Check for resolver errors first, because their `errno` values have other meanings.
         if isinstance(error, socket.gaierror):
             return f"cannot resolve {host} ({error.strerror}): change {host_key}"
         if error.errno == errno.EADDRINUSE:
@@ -33,36 +37,37 @@ class Place(NamedTuple):
         return f"cannot listen on {host} port {port}: {reason} ({host_key}, {port_key})"
 
     def reached_at(self, port: int) -> str:
-        """The address that a client on this machine connects to."""
+        """Returns the address for clients on this machine, given the port that was bound."""
         host = "127.0.0.1" if self.host in ("0.0.0.0", "::", "") else self.host
         return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def place_of_clients(config: Config) -> Place:
-    """The port for clients and workers."""
+    """Returns where the node listens for clients and workers."""
     return Place(config.broker.host, config.broker.port, "broker.port")
 
 
 def place_of_raft(config: Config) -> Place:
-    """The port for the other members."""
+    """Returns where the node listens for the other members of its cluster."""
     return Place(config.broker.host, config.raft.port, "raft.port")
 
 
 def place_of_monitoring(config: Config) -> Place:
-    """The port for metrics and probes."""
-    port, port_key = config.monitoring.prometheus_port, "monitoring.prometheus_port"
+    """Returns where the node serves metrics and health probes."""
+    port = config.monitoring.prometheus_port
+    port_key = "monitoring.prometheus_port"
     if config.monitoring.host is None:
         return Place(config.broker.host, port, port_key)
     return Place(config.monitoring.host, port, port_key, "monitoring.host")
 
 
 def place_of_rest(config: Config) -> Place:
-    """Of the REST port."""
+    """Returns where the REST API listens."""
     return _place_of_gateway(config, config.api.rest_port, "api.rest_port")
 
 
 def place_of_grpc(config: Config) -> Place:
-    """Of the gRPC port."""
+    """Returns where the gRPC API listens."""
     return _place_of_gateway(config, config.api.grpc_port, "api.grpc_port")
 
 

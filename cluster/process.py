@@ -1,7 +1,7 @@
-"""The process of a node: standard streams, memory, open files, signals, and the ready file.
+"""Sets up a node's process: standard streams, memory, open files, signals and the ready file.
 
-Knows nothing of queues or disks. `cluster/node.py` uses it once per process; the gateway uses the
-same kind of event loop.
+`cluster/node.py` calls these functions once per process. The gateway process, which serves REST and
+gRPC, also uses `loop_factory`.
 """
 
 from __future__ import annotations
@@ -16,25 +16,26 @@ import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Any
 
 from cluster.early_signals import has_terminal
 from taskq.limits import MIB
 
 OPEN_FILES_MAX = 65_536
-# Parameters of glibc's mallopt(3), from malloc.h, and their values. By default glibc soon takes
-# even batches of the state from the heap, where they leave holes that are never given back to the
-# system: a third of a loaded node's memory. Frames and entries of some hundred KiB do come from the
-# heap: with payloads of 1 KiB, fresh pages for each would cost almost a tenth of the rate.
+# Settings for glibc's mallopt(3). The keys are constants from malloc.h.
+#
+# By default, glibc soon allocates even large write batches on the heap. They leave holes that are
+# never returned to the system, and that take a third of a busy node's memory. So large buffers use
+# mmap. Buffers of a few hundred KiB stay on the heap: mapping new pages for each would cost almost
+# a tenth of the throughput with 1 KiB payloads.
 _MALLOPT = {
-    -8: 2,  # M_ARENA_MAX: the loop, and the threads that write
+    -8: 2,  # M_ARENA_MAX: arenas for the event loop and for the writer threads
     -3: 2 * MIB,  # M_MMAP_THRESHOLD
     -1: 4 * MIB,  # M_TRIM_THRESHOLD
 }
 
 
 def bound_memory() -> None:
-    """Makes glibc give memory back after a burst. Called before threads start."""
+    """Makes glibc return freed memory to the system. Call this before starting threads."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
     except AttributeError:
@@ -44,19 +45,21 @@ def bound_memory() -> None:
 
 
 def allow_open_files(needed: int) -> int:
-    """Raises the soft limit of open files to `OPEN_FILES_MAX`, or to `needed` if that is more, as
-    far as the hard limit allows. Returns the new limit."""
+    """Raises the soft limit of open files, and returns the new limit.
+
+    The target is the larger of `needed` and `OPEN_FILES_MAX`, but at most the hard limit.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = max(OPEN_FILES_MAX, needed)
-    most = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
-    if soft != resource.RLIM_INFINITY and soft < most:
+    target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
+    if soft != resource.RLIM_INFINITY and soft < target:
         with contextlib.suppress(OSError, ValueError):  # then the limit stays
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
     return open_files_max()
 
 
 def open_files_max() -> int:
-    """The limit of open files of this process."""
+    """Returns how many files this process may have open."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return sys.maxsize if soft == resource.RLIM_INFINITY else soft
 
@@ -64,27 +67,27 @@ def open_files_max() -> int:
 def fill_standard_streams() -> None:
     """Opens the null device for each of stdin, stdout and stderr that is closed.
 
-    Otherwise a socket or a data file gets the number 1 or 2, and printed text goes into it. Also,
-    libuv ends the process when it closes such a socket.
+    Otherwise a socket or a data file could get descriptor 1 or 2, and receive printed text. Also,
+    libuv ends the process when it closes a socket with such a descriptor.
     """
-    for number in (0, 1, 2):
+    for descriptor in (0, 1, 2):
         try:
-            os.fstat(number)
+            os.fstat(descriptor)
         except OSError:
-            # The system takes the lowest free number, which is this one.
+            # The system assigns the lowest free descriptor, which is `descriptor`.
             os.open(os.devnull, os.O_RDWR)
-    for name, number in (("stdout", 1), ("stderr", 2)):
+    for name, descriptor in (("stdout", 1), ("stderr", 2)):
         if getattr(sys, name) is None:
-            stream = open(number, "w", encoding="utf-8", closefd=False)  # noqa: SIM115  # open until the process ends
+            stream = open(descriptor, "w", encoding="utf-8", closefd=False)  # noqa: SIM115  # open until the process ends
             setattr(sys, name, stream)
 
 
 @contextlib.contextmanager
 def signals_to(stop: asyncio.Event, reload: Callable[[], None]) -> Iterator[None]:
-    """Handles signals within the block. SIGTERM and SIGINT set `stop`. SIGHUP calls `reload`,
-    except when the terminal of this process was closed: then it sets `stop`.
+    """Handles signals while the block runs.
 
-    Under `nohup` SIGHUP stays ignored.
+    SIGTERM and SIGINT set `stop`. SIGHUP also sets `stop` if the process's terminal was closed, and
+    otherwise calls `reload`. Under `nohup`, SIGHUP stays ignored.
     """
     loop = asyncio.get_running_loop()
     had_terminal = has_terminal()
@@ -111,8 +114,11 @@ def signals_to(stop: asyncio.Event, reload: Callable[[], None]) -> Iterator[None
 
 @contextlib.contextmanager
 def stop_notice_to(announce: Callable[[], None]) -> Iterator[None]:
-    """Within the block, SIGURG calls `announce`. It is this signal because processes ignore it by
-    default, such as a node that is still starting, or one of version 0.2.0."""
+    """Calls `announce` on SIGURG while the block runs. The signal means that a stop will follow.
+
+    SIGURG was chosen because processes ignore it by default. It is therefore harmless to a node
+    that is still starting, or that runs version 0.2.0.
+    """
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGURG, announce)
     try:
@@ -122,16 +128,13 @@ def stop_notice_to(announce: Callable[[], None]) -> Iterator[None]:
 
 
 class ReadyFile:
-    """A JSON file with the addresses of the node. It exists while the node serves.
-
-    `write` raises OSError.
-    """
+    """A JSON file with the node's addresses and process id. It exists while the node serves."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     def obstacle(self) -> str:
-        """Why the file cannot be written, or empty. Checked before the node starts."""
+        """Returns why the file cannot be written, or an empty string if it can."""
         if self._path.is_dir():
             return f"{self._path} is a folder, not a file"
         folder = self._path.parent
@@ -141,11 +144,11 @@ class ReadyFile:
             return f"no permission to write in {folder}"
         return ""
 
-    def write(self, content: Mapping[str, Any]) -> None:
-        """Makes the file in one step, so that no reader sees a part of it."""
-        aside = self._path.with_name(self._path.name + ".new")
-        aside.write_text(json.dumps({**content, "pid": os.getpid()}) + "\n")
-        aside.replace(self._path)
+    def write(self, content: Mapping[str, object]) -> None:
+        """Writes the file atomically, so that readers never see a partial file. Raises OSError."""
+        temporary = self._path.with_name(self._path.name + ".new")
+        temporary.write_text(json.dumps({**content, "pid": os.getpid()}) + "\n")
+        temporary.replace(self._path)
 
     def remove(self) -> None:
         """Removes the file, if it is there."""
@@ -153,7 +156,7 @@ class ReadyFile:
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Makes uvloop's event loop. None if that is not installed."""
+    """Returns uvloop's factory of event loops, or None if uvloop is not installed."""
     try:
         import uvloop
     except ImportError:

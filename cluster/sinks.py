@@ -1,4 +1,9 @@
-"""Where the answer to a proposal goes. `replication` delivers it, and `server` waits for it."""
+"""Defines how the replication layer returns results to the server.
+
+The server makes two kinds of request. A proposal asks to add a command to the Raft log. A read
+barrier waits until the local state is up to date. Both finish later, and deliver their result to a
+`Sink`.
+"""
 
 from __future__ import annotations
 
@@ -7,22 +12,22 @@ from typing import Any, Protocol
 
 
 class Sink(Protocol):
-    """Takes what became of a proposal or a read barrier.
+    """Receives the results of proposals and read barriers.
 
-    A proposal is made with a sink and a tag, and the tag comes back with the answer. So one sink,
-    such as a session, serves all its requests without a closure or a future for each.
+    The caller passes a sink and a tag of its choice, and the tag comes back with the result. One
+    sink can thus serve all requests of a connection, without a closure or a future per request.
     """
 
     def deliver(self, tag: Any, value: Any) -> None:
-        """Called once per proposal, on the loop, in log order."""
+        """Receives a result. Called once per proposal, on the event loop, in log order."""
 
 
 class CallbackSink:
-    """Calls `done(value)` with the answer. For proposals that are too rare to need a tag."""
+    """A sink that calls `done(value)`. It suits rare proposals, where speed does not matter."""
 
     def __init__(self, done: Callable[[Any], None]) -> None:
         self._done = done
 
     def deliver(self, tag: Any, value: Any) -> None:
-        """Ignores the tag."""
+        """Passes the result to the callback, and ignores the tag."""
         self._done(value)

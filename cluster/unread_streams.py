@@ -1,7 +1,7 @@
-"""Standard output and error that never wait for their readers.
+"""Replaces standard output and standard error with streams that never block.
 
-For `taskq up`: it must be able to stop its nodes even if nobody reads its output and a pipe is
-full.
+`taskq up` uses them. It must be able to stop its nodes even if its output goes to a full pipe that
+nobody reads.
 """
 
 from __future__ import annotations
@@ -14,13 +14,15 @@ from typing import TextIO
 
 from cluster.line_writer import LineWriter
 
-# How long to wait for the last lines. Seconds.
+# How long `finish` waits for queued text to be written.
 FLUSH_SECS = 1.0
 
 
 class UnreadStream(io.TextIOBase):
-    """Replaces `stream`, which must have a file descriptor. Text is written soon. If nobody reads
-    it, it is dropped."""
+    """A text stream that writes to the file descriptor of `stream` from a background thread.
+
+    If the reader falls too far behind, text is dropped.
+    """
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -47,15 +49,15 @@ def _dropped(count: int) -> bytes:
 
 @contextlib.contextmanager
 def unread_streams() -> Iterator[None]:
-    """Within the block writes to `sys.stdout` and `sys.stderr` never block."""
-    before = sys.stdout, sys.stderr
-    for stream in before:
+    """Makes `sys.stdout` and `sys.stderr` non-blocking while the block runs."""
+    originals = (sys.stdout, sys.stderr)
+    for stream in originals:
         stream.flush()
-    ours = UnreadStream(sys.stdout), UnreadStream(sys.stderr)
-    sys.stdout, sys.stderr = ours
+    replacements = (UnreadStream(sys.stdout), UnreadStream(sys.stderr))
+    sys.stdout, sys.stderr = replacements
     try:
         yield
     finally:
-        for one in ours:
-            one.finish()
-        sys.stdout, sys.stderr = before
+        for replacement in replacements:
+            replacement.finish()
+        sys.stdout, sys.stderr = originals

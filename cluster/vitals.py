@@ -1,4 +1,8 @@
-"""The progress of a node at one moment. `replication` reports it, `server` judges it for probes."""
+"""Defines the progress report on which a node's health probes are based.
+
+`cluster.replication` fills in the report. `cluster.server` compares successive reports to decide
+whether the node is ready, and whether it has stalled.
+"""
 
 from __future__ import annotations
 
@@ -6,28 +10,30 @@ from typing import NamedTuple
 
 
 class Vitals(NamedTuple):
-    """What one look at the node shows. Indices are those of the log."""
+    """A node's progress at one moment. All indexes are positions in the Raft log."""
 
-    # Why the node has not started yet; empty once its log is replayed.
+    # Why the node has not started yet. Empty once the log has been replayed.
     recovery: str = ""
-    # Why the state cannot be read now (founding, a failed disk, removed from the cluster), or
-    # empty. If it is set, the other fields mean nothing.
+    # Why the state cannot be read, or empty. For example, the cluster is still being formed, the
+    # disk has failed, or the node was removed. If this is set, ignore the other fields.
     obstacle: str = ""
-    # Node id of the leader, or empty if none is known.
+    # The leader's node id, or empty if no leader is known.
     leader: str = ""
-    # Whether this node leads.
+    # Whether this node is the leader.
     leads: bool = False
-    # How often the driver has run.
+    # How many times the replication driver's loop has run.
     rounds: int = 0
-    # For the log and the state: (a write is under way, how many writes have ended).
+    # One pair for the log and one for the state: (a write is in progress, finished writes).
     writes: tuple[tuple[bool, int], tuple[bool, int]] = ((False, 0), (False, 0))
+    # The index of the last entry that was applied to the state.
     applied: int = 0
     # The leader's commit index, as far as this node knows.
     target: int = 0
-    # The node has no vote: it lost its log (A8), or is not a member yet (A10).
+    # Whether the node may not vote, because it lost its log or is not a member yet (rules A8 and
+    # A10 in `cluster/DESIGN.md`).
     lost_log: bool = False
-    # Entries wait that could be applied: committed ones, and proposed ones on a leader with a
-    # majority.
+    # Whether committed entries are waiting to be applied. On a leader that is connected to a
+    # majority, proposed entries also count.
     owed: bool = False
-    # Numbers that change while entries make progress.
+    # Progress counters. If they differ between two reports, the node has made progress.
     moved: tuple[int, ...] = ()

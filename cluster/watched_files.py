@@ -1,11 +1,11 @@
-"""Watches files that are loaded again while the node runs, such as configuration and certificates.
+"""Watches the files that a running node reloads, such as its configuration and certificates.
 
-Files are checked every few seconds, by name, because Kubernetes swaps a link in the path and
-editors rename. On SIGHUP all are loaded at once.
+The files are polled by path every few seconds. This also works when Kubernetes swaps a symbolic
+link, or an editor replaces a file by renaming. SIGHUP reloads all files immediately.
 
-A change is reported when two checks in a row saw the same. So a file is rarely read half-written,
-and a certificate rarely without its new key. It can still happen, so the user of a file checks what
-it reads, and keeps the old content if the new one is invalid.
+A change is reported only when two consecutive polls give the same result. This makes it unlikely,
+but not impossible, to read a half-written file, or a new certificate with its old key. Callbacks
+must therefore validate the new content, and keep the old content if that fails.
 """
 
 from __future__ import annotations
@@ -19,26 +19,25 @@ import structlog
 
 log = structlog.get_logger(__name__)
 
-# How often files are checked, and how soon again if one has changed. Seconds.
-LOOK_SECS = 2.0
-SETTLE_SECS = 0.25
+LOOK_SECS = 2.0  # the usual time between polls
+SETTLE_SECS = 0.25  # the time until the next poll after a change was detected
 
-# For each file numbers that change with it; None if it cannot be seen.
+# The result of a poll: some `stat` fields for each file, or None for an inaccessible file.
 Look = tuple[tuple[int, ...] | None, ...]
 
 
 def look_at(paths: Iterable[Path]) -> Look:
-    """The state of the files now, without reading them."""
+    """Returns a value that changes whenever one of the files changes. Reads only metadata."""
     return tuple(_look_at(path) for path in paths)
 
 
 def _look_at(path: Path) -> tuple[int, ...] | None:
     try:
-        seen = os.stat(path)
+        stat = os.stat(path)
     except OSError:
         return None
-    # Including the last change of the inode: a copy may keep size and modification time.
-    return seen.st_dev, seen.st_ino, seen.st_size, seen.st_mtime_ns, seen.st_ctime_ns
+    # The ctime is included because a copied file may keep its size and modification time.
+    return stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
 
 
 class WatchedFiles:
@@ -60,18 +59,23 @@ class WatchedFiles:
         since: Look | None = None,
         unchanged: Callable[[], None] = lambda: None,
     ) -> None:
-        """Calls `changed` on the loop whenever one of the files has changed.
+        """Adds a group of files to watch.
 
-        `name`: for logs. `since`: their state (`look_at`) before they were read. Without it only
-        changes from now on are reported. `unchanged`: called after each check that found no change.
-        If either function raises, the error is logged.
+        - `name`: describes the files in log lines.
+        - `paths`: the files.
+        - `changed`: called on the event loop when any of the files has changed.
+        - `since`: the result of `look_at` from before the caller read the files. If it is omitted,
+          only changes after this call are reported.
+        - `unchanged`: called after each poll that found no change.
+
+        Exceptions from the callbacks are logged.
         """
         files = tuple(paths)
         self._watches.append(_Watch(name, files, changed, unchanged, since or look_at(files)))
 
     def start(self) -> None:
         """Checks the files now and every `LOOK_SECS`."""
-        self._look()
+        self._poll()
 
     def stop(self) -> None:
         """Stops checking."""
@@ -82,18 +86,18 @@ class WatchedFiles:
     def reload(self) -> None:
         """Loads all files again, changed or not. Called on SIGHUP."""
         for watch in self._watches:
-            watch.tell(look_at(watch.paths))
+            watch.report_change(look_at(watch.paths))
 
-    def _look(self) -> None:
-        settled = [watch.look() for watch in self._watches]
+    def _poll(self) -> None:
+        settled = [watch.poll() for watch in self._watches]
         secs = LOOK_SECS if all(settled) else SETTLE_SECS
-        self._timer = self._loop.call_later(secs, self._look)
+        self._timer = self._loop.call_later(secs, self._poll)
 
 
 class _Watch:
     """Some files, and the function to call when they change."""
 
-    __slots__ = ("_changed", "_name", "_seen", "_told", "_unchanged", "paths")
+    __slots__ = ("_changed", "_name", "_reported", "_seen", "_unchanged", "paths")
 
     def __init__(
         self,
@@ -107,29 +111,32 @@ class _Watch:
         self._name = name
         self._changed = changed
         self._unchanged = unchanged
-        self._told = self._seen = since
+        self._reported = since  # the files' metadata when `changed` was last called
+        self._seen = since  # the files' metadata at the last poll
 
-    def look(self) -> bool:
-        """Checks the files. False if a change has not settled yet."""
-        before, self._seen = self._seen, look_at(self.paths)
-        if self._seen == self._told:
+    def poll(self) -> bool:
+        """Checks the files. Returns False if they are still changing."""
+        before = self._seen
+        self._seen = look_at(self.paths)
+        if self._seen == self._reported:
             self._call(self._unchanged)
             return True
         if self._seen != before:
             return False
-        self.tell(self._seen)
+        self.report_change(self._seen)
         return True
 
-    def tell(self, seen: Look) -> None:
-        """Calls `changed`."""
-        self._told = self._seen = seen
+    def report_change(self, seen: Look) -> None:
+        """Records `seen` as the files' current metadata, and calls `changed`."""
+        self._reported = seen
+        self._seen = seen
         self._call(self._changed)
 
     def _call(self, function: Callable[[], None]) -> None:
         try:
             function()
         except Exception:
-            # Whatever is in the files, the node must go on with what it has.
+            # Invalid files must never stop the node.
             log.exception(
                 "changed files could not be reloaded: the node keeps using the old ones",
                 what=self._name,
