@@ -1,6 +1,8 @@
-"""The disk of one node: the Raft log, the state map, and the folder that holds them.
+"""Stores a node's Raft log and its state on disk, in two LevelDB databases.
 
-Only this package imports LevelDB. To it, entries and keys are bytes. It knows nothing of tasks, of
-Raft messages or of the event loop. Its calls block, so the replication driver makes them in
-executor threads. `docs/internals/storage.md` describes every record and every decision at opening.
+The state is the key-value map that results from applying the log's entries. This package treats
+entries, keys and values as opaque bytes. Its calls block, so the replication driver makes them in
+executor threads. No other package imports LevelDB.
+
+Start reading at `directory.py`. `docs/internals/storage.md` describes the formats and the checks.
 """

@@ -1,10 +1,18 @@
-"""The data folder of one node: its lock, its identity, and the paths of log, state and witness.
+"""Opens and guards a node's data folder.
 
-    lock  node.json  log/  state/  witness  set-aside/
+The folder's main contents are:
 
-`open` checks that the folder belongs to this node. It is called once for each start. `open_stores`
-(single broker) and `open_member_stores` (member of a cluster) check that log and state are complete
-and fit together. One of them is called each time the core is built.
+    lock         keeps other processes out
+    node.json    the identity: the node and the cluster to which the folder belongs
+    log/         the Raft log, a LevelDB database
+    state/       the result of applying the log, also a LevelDB database
+    witness      the number of the log's last synced batch, which reveals a truncated log
+    set-aside/   damaged or replaced data, which is moved here instead of being deleted
+
+A node calls `DataDirectory.open` once, and then opens the two stores (the log and the state). A
+single broker calls `open_stores`, which refuses damaged data. A member of a cluster calls
+`open_member_stores`, which replaces damaged data, because the other members have copies. The stores
+may be closed and reopened while the node runs.
 """
 
 from __future__ import annotations
@@ -54,36 +62,34 @@ HISTORY_NAME = "history"
 
 
 class DataDirectory:
-    """An open, locked data folder. As a context manager it unlocks the folder at the end.
-
-    `log`, `state`, `witness`: their paths.
-    `recovery`: the progress of the opening.
-    `is_new`: the folder was empty when it was opened.
-    """
+    """An open, locked data folder. Used as a context manager, it unlocks the folder on exit."""
 
     def __init__(self, path: Path, identity: Identity, lock: FolderLock, *, is_new: bool) -> None:
         self.path = path
         self.identity = identity
-        self.is_new = is_new
+        self.is_new = is_new  # whether the folder was empty when it was opened
         self._lock = lock
-        self._held = HeldFolder(path)
+        self._held = HeldFolder(path)  # detects that the folder was deleted or replaced
         self._mount_point = mount_point_of(path)
-        self._last_log: LogStore | None = None  # the last open log; it may be closed now
-        # If another folder replaced the first one, its log must have at least this batch.
-        self._expected: Attestation | None = None
+        self._last_log: LogStore | None = None  # the most recently opened log, maybe closed now
+        # Set if the folder was replaced while the node ran. The log in the new folder must
+        # include this batch, or it is an outdated copy.
+        self._required_batch: Attestation | None = None
         self.log = path / "log"
         self.state = path / "state"
         self.witness = path / "witness"
-        self.recovery = Recovery()
-        self._incoming: IncomingState | None = None
+        self.recovery = Recovery()  # the progress of the start, for health probes
+        self._incoming: IncomingState | None = None  # a snapshot that is being received
 
     @classmethod
     def open(cls, path: Path, node_id: str) -> DataDirectory:
-        """Lock `path` for this process and check that it belongs to `node_id`.
+        """Locks the folder at `path`, and checks that it belongs to `node_id`.
 
-        A missing or empty folder becomes the node's. Raises FolderInUse, OtherNode, NoIdentity,
-        DataMissing, Unfinished, NewerFormat, DataDamaged (for the identity file) and StorageFailed.
-        After an error only the lock file has changed.
+        A missing or empty folder is initialized for this node.
+
+        Raises FolderInUse, OtherNode, NoIdentity, DataMissing, Unfinished, NewerFormat, DataDamaged
+        (for the identity file) or StorageFailed. In a refused folder, only the lock file has
+        changed.
         """
         if path.exists() and not path.is_dir():
             raise StorageFailed(f"the data folder {path} is a file, not a folder")
@@ -97,7 +103,7 @@ class DataDirectory:
             raise StorageFailed(f"the data folder {path} cannot be used: {error}") from error
         try:
             is_new = not (path / IDENTITY_NAME).exists()
-            directory = cls(path, _claim(path, node_id), lock, is_new=is_new)
+            directory = cls(path, _load_or_create_identity(path, node_id), lock, is_new=is_new)
             finish_swap(directory.log)
             finish_swap(directory.state)
             return directory
@@ -109,75 +115,82 @@ class DataDirectory:
             raise
 
     def open_stores(self) -> tuple[LogStore, StateStore]:
-        """For a single broker: open log and state, and check that they fit together. In a new
-        folder both are created.
+        """Opens a single broker's log and state. In a new folder, creates them.
 
-        Raises DataDamaged if one is missing or damaged, or if entries between state and log are
-        missing. Raises NewerFormat and StorageFailed. Both are checked before either is opened,
-        because opening changes files. So a refused folder is unchanged.
+        Opening a database changes its files, so both are checked before either is opened. A refused
+        folder therefore stays unchanged.
+
+        Raises DataDamaged if data is missing or damaged, or if there is a gap between the state and
+        the log. May also raise NewerFormat or StorageFailed.
         """
-        checked, state = self.check_stores()
-        log = self.open_log(checked)
+        checked_log, checked_state = self.check_stores()
+        log = self.open_log(checked_log)
         try:
-            if state is None:
+            if checked_state is None:
                 return log, StateStore.open(self.state)
-            return log, StateStore.open_checked(state)
+            return log, StateStore.open_checked(checked_state)
         except BaseException:
             log.close()
             raise
 
     def check_stores(self) -> tuple[CheckedLog, CheckedState | None]:
-        """The checks of `open_stores`, without the opening."""
-        self._regain()
-        self._put_received()
-        state = None if is_missing_or_empty(self.state) else StateStore.check(self.state)
-        checked = self._check_log()
-        self._check_fit(state, checked.head.first)
-        return checked, state
+        """Runs the checks of `open_stores`. The returned state is None if none exists yet."""
+        self._ensure_usable()
+        self._install_snapshot()
+        checked_state = None if is_missing_or_empty(self.state) else StateStore.check(self.state)
+        checked_log = self._create_and_check_log()
+        self._check_no_gap(checked_state, checked_log.head.first)
+        return checked_log, checked_state
 
     def open_member_stores(self, *, listed: bool) -> MemberStores:
-        """For a member of a cluster: open log and state. Both must be closed. Damaged data is set
-        aside and reported, never refused. `member_policy` has the table, and rules A8 and L3-L5 the
-        reasons.
+        """Opens a cluster member's log and state, which must not be open already.
 
-        `listed`: the founding record has this folder's disk id. A finished `IncomingState` is
-        installed first. Raises NewerFormat and StorageFailed, and then sets nothing aside.
+        A completely received snapshot is installed first. Damaged data is moved to `set-aside/` and
+        reported in the result. `member_policy.py` lists the cases.
+
+        `listed` tells whether this disk is one of those with which the cluster was founded.
+
+        Raises NewerFormat or StorageFailed. Neither error counts as damage.
         """
-        self._regain()
-        self._put_received()
+        self._ensure_usable()
+        self._install_snapshot()
         return open_members(self, listed=listed)
 
     def open_log(self, checked: CheckedLog | None = None) -> LogStore:
-        """Open the log, and check it first if it was not `checked`. It is created only if this
-        folder never had one. Raises like `open_stores`."""
-        log = LogStore.open_checked(checked or self._check_log(), self)
+        """Opens the log, and checks it first unless `checked` is given.
+
+        A log is created only if the folder never had one. Raises the errors of `open_stores`.
+        """
+        log = LogStore.open_checked(checked or self._create_and_check_log(), self)
         if not self.identity.log_created:
             try:
                 self.update_identity(self.identity.with_log())
             except BaseException:
                 log.close()
                 raise
-        self._last_log, self._expected = log, None
+        self._last_log = log
+        self._required_batch = None
         return log
 
     def check_log(self) -> CheckedLog:
-        """Check the present log, and change nothing. Raises like `LogStore.check`."""
+        """Checks the existing log without changing it. Raises the errors of `LogStore.check`."""
         checked = LogStore.check(self.log, self.witness, self.recovery)
-        expected = self._expected
-        if expected is not None and (
-            checked.head.log_id != expected.log_id or checked.number < expected.number
-        ):
+        expected = self._required_batch
+        if expected is None:
+            return checked
+        if checked.head.log_id != expected.log_id or checked.number < expected.number:
             raise DataDamaged(self.log, "this is an older copy of the log that was in use")
         return checked
 
-    def _check_log(self) -> CheckedLog:
+    def _create_and_check_log(self) -> CheckedLog:
         if not self.identity.log_created and is_missing_or_empty(self.log):
             if not is_missing_or_empty(self.state):
                 raise DataDamaged(self.log, "the log is missing, but there is a state")
             LogStore.create(self.log, self.witness)
         return self.check_log()
 
-    def _check_fit(self, state: CheckedState | None, first_index: int) -> None:
+    def _check_no_gap(self, state: CheckedState | None, first_index: int) -> None:
+        """Raises DataDamaged if entries are missing between the state and the log's first entry."""
         if state is None:
             if first_index > 1:
                 problem = f"the state is missing, and the log starts at entry {first_index}"
@@ -190,48 +203,56 @@ class DataDirectory:
             )
 
     def set_log_aside(self) -> list[Path]:
-        """Set log and witness aside, and return their new paths. Raises StorageFailed.
+        """Moves the log and the witness to `set-aside/`, and returns their new paths.
 
-        From now on the folder counts as one that had a log, even after a crash.
+        Raises StorageFailed.
         """
         self._remember_log()
-        self._last_log = self._expected = None
+        self._last_log = None
+        self._required_batch = None
         return [self.set_aside(path.name) for path in (self.log, self.witness) if path.exists()]
 
     def _remember_log(self) -> None:
+        """Records that the folder has had a log, so that it never looks new after a crash."""
         if not self.identity.log_created:
             self.update_identity(self.identity.with_log())
 
     def mark_log_lost(self) -> Path | None:
-        """The log was found damaged while the node ran, and is closed now: set it aside, so that
-        the next `open_member_stores` makes a new one. Returns its new path; None if it is missing.
-        Raises StorageFailed.
+        """Moves a damaged log to `set-aside/`, so that `open_member_stores` creates a new log.
+
+        The log must be closed. Returns its new path, or None if it is missing. Raises
+        StorageFailed.
         """
         self._remember_log()
         return self.set_aside(self.log.name) if self.log.exists() else None
 
     def mark_state_lost(self) -> Path | None:
-        """The same for the state."""
+        """Moves a damaged state to `set-aside/`, as `mark_log_lost` does for the log."""
         self._remember_log()
         return self.set_aside(self.state.name) if self.state.exists() else None
 
     def begin_state(self, index: int, terms: tuple[int, int], digest: int) -> IncomingState:
-        """Begin to receive a state that includes the entries up to `index`. `terms`: those of the
-        last two entries. An unfinished earlier one is deleted. It blocks. Raises ValueError and
-        StorageFailed."""
+        """Starts receiving a snapshot of the state, and deletes any unfinished earlier snapshot.
+
+        - `index`: the last log entry that the snapshot includes.
+        - `terms`: the terms of the entries `index - 1` and `index`.
+        - `digest`: the checksum with which nodes compare their states.
+
+        This call blocks. Raises ValueError or StorageFailed.
+        """
         if self._incoming is not None and self._incoming.open:
             self._incoming.discard()
         self._incoming = IncomingState(self.state, index, terms, digest)
         return self._incoming
 
-    def _put_received(self) -> None:
+    def _install_snapshot(self) -> None:
         try:
             put_received(self.state)
         except OSError as error:
             raise StorageFailed(f"installing {self.state} failed: {error}") from error
 
     def update_identity(self, identity: Identity) -> None:
-        """Replace the identity file, durably. Raises StorageFailed."""
+        """Replaces the identity file durably. Raises StorageFailed."""
         try:
             write_identity(self.path / IDENTITY_NAME, identity)
         except OSError as error:
@@ -240,31 +261,33 @@ class DataDirectory:
 
     @property
     def members(self) -> tuple[int, int]:
-        """Index and term of the newest set of members that was going to be written to the log."""
+        """The index and term that were last passed to `note_members`."""
         return self.identity.members
 
     def note_members(self, members: tuple[int, int]) -> None:
-        """Note a set of members, durably, before it is written to the log. So a node notices if its
-        log lost its end with that set (L4). Only the log's executor calls this: nothing else
-        changes the identity while the node is open. Raises StorageFailed."""
+        """Durably records the index and term of a membership entry before the log stores it.
+
+        The node can then notice if its log loses that entry. Only the log's writer thread calls
+        this, and nothing else changes the identity while the stores are open. Raises StorageFailed.
+        """
         self.update_identity(replace(self.identity, members=members))
 
     def set_aside(self, name: str) -> Path:
-        """Move `name` (such as "log") to set-aside/<utc time>-<name>. Raises StorageFailed."""
+        """Moves `name`, such as "log", to set-aside/<utc time>-<name>. Raises StorageFailed."""
         try:
             return set_aside(self.path / name)
         except OSError as error:
             raise StorageFailed(f"setting {self.path / name} aside failed: {error}") from error
 
     def skips(self) -> dict[int, int]:
-        """Index -> checksum of entries that an operator told this node to skip. Raises DataDamaged
-        and NewerFormat."""
+        """Returns the log entries that an operator told this node to skip, as {index: checksum}.
+
+        Raises DataDamaged or NewerFormat.
+        """
         return read_skips(self.path)
 
-    # --- a folder that disappears -----------------------------------------------------------------
-
     def check(self) -> None:
-        """Check that the next start would find this folder and its files. Raises StorageFailed."""
+        """Raises StorageFailed if the folder or one of its essential files has disappeared."""
         self._held.check()
         try:
             for needed in (self.path / IDENTITY_NAME, self.witness, self.log, self.state):
@@ -276,9 +299,11 @@ class DataDirectory:
             raise StorageFailed(f"accessing {self.path} failed: {error}") from error
 
     def put_gone_mark(self) -> Path | None:
-        """The folder is gone, and no other node has its data: the next start must not begin with an
-        empty folder. Returns the mark's path; None if there was no data, or if the mark cannot be
-        written."""
+        """Writes a marker that prevents the next start from using an empty folder.
+
+        Call this if the folder has disappeared and no other node has its data. Returns the marker's
+        path, or None if there was no data or the marker cannot be written.
+        """
         last = self._last_synced()
         try:
             return None if last is None else put_gone_mark(self.path, last)
@@ -289,20 +314,23 @@ class DataDirectory:
         log = self._last_log
         return None if log is None else Attestation(log.log_id, log.batch_number)
 
-    def _regain(self) -> None:
-        """Before each opening of the stores: make sure that the folder exists and belongs to this
-        node. Raises StorageFailed if not."""
+    def _ensure_usable(self) -> None:
+        """Checks that the folder is still usable, before the stores are opened or reopened.
+
+        Recreates the lock, the identity file and the witness if they were deleted. Raises
+        StorageFailed if the folder is missing or belongs to another node.
+        """
         try:
             try:
                 self._held.check()
             except FolderGone as gone:
-                self._move(gone)
+                self._switch_folder(gone)
             if not self._lock.is_at(self.path):
                 self._replace_lock(FolderLock(self.path))
             if not (self.path / IDENTITY_NAME).exists():
                 self.update_identity(self.identity)
             last = self._last_synced()
-            if last is not None and self._expected is None and not self.witness.exists():
+            if last is not None and self._required_batch is None and not self.witness.exists():
                 create_witness(self.witness, last.log_id, last.number)
         except (OSError, FolderRefused) as error:
             raise StorageFailed(f"the data folder {self.path} cannot be used: {error}") from error
@@ -311,27 +339,31 @@ class DataDirectory:
         self._lock.release()
         self._lock = lock
 
-    def _move(self, gone: FolderGone) -> None:
-        """Uses the folder that is now at the path instead of the one that is gone. It may be the
-        same one, mounted again, a copy, or an empty one. Only a member may do this, because the
-        other members send the missing data. Raises `gone` for a single broker, and if there is no
-        folder."""
-        if not self.identity.founding or not self.path.is_dir():
+    def _switch_folder(self, gone: FolderGone) -> None:
+        """Switches to the folder that is now at `self.path`, after the original disappeared.
+
+        The new folder may be the remounted original, a copy, or empty. Only a member of a cluster
+        may switch, because the other members can send it the missing data. Raises `gone` for a
+        single broker, or if there is no folder.
+        """
+        is_member = bool(self.identity.founding)
+        if not is_member or not self.path.is_dir():
             raise gone
         if mount_point_of(self.path) != self._mount_point:
             raise FolderGone(self.path, f"no disk is mounted at {self._mount_point}")
-        lock = FolderLock(self.path)  # no other process may use it meanwhile
+        lock = FolderLock(self.path)
         held = HeldFolder(self.path)
         try:
             found = read_identity(self.path / IDENTITY_NAME)
             if found is None:
                 _refuse_without_identity(self.path)
-            elif (found.node_id, found.cluster_id) != (
-                self.identity.node_id,
-                self.identity.cluster_id,
+            elif (
+                found.node_id != self.identity.node_id
+                or found.cluster_id != self.identity.cluster_id
             ):
                 raise OtherNode(f"it belongs to {found.node_id} of cluster {found.cluster_id}")
-            # This node had a log. If it is missing now, it was lost (rule A8).
+            # If the new folder has no log, the log must count as lost rather than new. A node
+            # that lost its log may not vote (rule A8 in `cluster/DESIGN.md`).
             self.update_identity(self.identity.with_log())
         except BaseException:
             lock.release()
@@ -340,32 +372,32 @@ class DataDirectory:
         self._replace_lock(lock)
         self._held.release()
         self._held = held
-        self._expected = self._last_synced()
+        self._required_batch = self._last_synced()
 
     def read_history(self) -> bytes:
-        """The file with the last hours of the queues; nothing if it is missing or unreadable."""
+        """Returns the file of recent queue statistics, or b"" if it is missing or unreadable."""
         try:
             return (self.path / HISTORY_NAME).read_bytes()
         except OSError:
             return b""
 
     def write_history(self, content: bytes) -> None:
-        """Replaces that file, if the folder is still the one that the node opened.
+        """Replaces the file of recent queue statistics. Raises StorageFailed or OSError.
 
-        Nothing depends on the file, so it is not synced. After a power cut it may be older or
-        damaged, and then the node begins anew. Raises StorageFailed and OSError.
+        The file is not essential, so it is not synced. If a power cut damages it, the node starts
+        with an empty history.
         """
         self.check()
-        beside = self.path / f"{HISTORY_NAME}.new"
-        beside.write_bytes(content)
-        beside.replace(self.path / HISTORY_NAME)
+        temporary = self.path / f"{HISTORY_NAME}.new"
+        temporary.write_bytes(content)
+        temporary.replace(self.path / HISTORY_NAME)
 
     def free_bytes(self) -> int:
-        """Bytes that this process can still write to the folder's file system."""
+        """Returns how many bytes this process can still write to the folder's file system."""
         return shutil.disk_usage(self.path).free
 
     def close(self) -> None:
-        """Unlock the folder. A second call does nothing."""
+        """Unlocks the folder. A second call does nothing."""
         self._lock.release()
         self._held.release()
 
@@ -381,15 +413,15 @@ class DataDirectory:
         self.close()
 
 
-def _claim(path: Path, node_id: str) -> Identity:
-    """The folder's identity; a new one for an empty folder. Raises like `DataDirectory.open`."""
+def _load_or_create_identity(path: Path, node_id: str) -> Identity:
+    """Returns the folder's identity, after checking that it has `node_id`."""
     refuse_unfinished(path)
-    place = path / IDENTITY_NAME
-    identity = read_identity(place)
+    identity_path = path / IDENTITY_NAME
+    identity = read_identity(identity_path)
     if identity is None:
         _refuse_without_identity(path)
         identity = new_identity(node_id)
-        write_identity(place, identity)
+        write_identity(identity_path, identity)
     if identity.node_id != node_id:
         raise OtherNode(
             f"{path} belongs to node {identity.node_id}, and this node is {node_id}: correct"
@@ -402,10 +434,10 @@ def _claim(path: Path, node_id: str) -> Identity:
 def _refuse_without_identity(path: Path) -> None:
     """Raises NoIdentity if a folder without an identity file has data."""
     for name in ("log", "state", SET_ASIDE, "witness"):
-        held = path / name
-        for found in (held, ready_name(held), received_name(held), replaced_name(held)):
-            if found.is_file() or not (found.is_file() or is_missing_or_empty(found)):
+        base = path / name
+        for candidate in (base, ready_name(base), received_name(base), replaced_name(base)):
+            if candidate.is_file() or not is_missing_or_empty(candidate):
                 raise NoIdentity(
-                    f"{path} has {found.name} but no {IDENTITY_NAME}. Restore that file, or use "
+                    f"{path} has {candidate.name} but no {IDENTITY_NAME}. Restore that file, or use "
                     "another folder"
                 )

@@ -1,4 +1,4 @@
-"""The errors of the storage.
+"""The exceptions that the storage package raises. "Folder" means a node's data folder.
 
     StorageError
     |-- StorageFailed      a write or an opening failed (full disk, input/output error)
@@ -8,13 +8,13 @@
         |-- FolderInUse    another process holds it
         |-- OtherNode      it belongs to another node
         |-- NoIdentity     it has data but no identity file
-        |-- DataMissing    its data disappeared while the node ran, and is not back
-        |-- Unfinished     a command that made or changed it was interrupted
-        |-- NotEmpty       a new folder was to be made there, and it is not empty
-        |-- NewerFormat    a later version of this software wrote it
-        `-- OlderFormat    an earlier version wrote it, in a format that is not read any more
+        |-- DataMissing    its data disappeared while the node ran, and is still missing
+        |-- Unfinished     a restore or a recovery of the folder was interrupted
+        |-- NotEmpty       it must be empty for a restore, but is not
+        |-- NewerFormat    a later version of taskq wrote it
+        `-- OlderFormat    an earlier version wrote it, in a format that is no longer supported
 
-No error makes this package delete data.
+The package never deletes data in response to an error.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ class StorageError(Exception):
 
 
 class StorageFailed(StorageError):
-    """A write failed, or a handle was used after a failed write.
+    """A disk operation failed, or a database was used after a failed write.
 
-    Messages and answers that waited for that write must not be sent: their data is not durable.
+    The data of a failed write is not durable, so the caller must not acknowledge it.
     """
 
 
 class FolderGone(StorageFailed):
-    """A folder that was in use is not at its path any more. `path`: that path."""
+    """A folder that was in use is no longer at `path`."""
 
     def __init__(self, path: Path, why: str) -> None:
         super().__init__(f"the folder {path} is missing: {why}")
@@ -44,8 +44,8 @@ class FolderGone(StorageFailed):
 class DataDamaged(StorageError):
     """Stored data is missing or altered.
 
-    `path`: the damaged file, or the folder if no single file is the cause.
-    `offset`: the first bad byte in the file; None if it is not known.
+    - `path`: the damaged file, or the folder if no single file is the cause.
+    - `offset`: the position of the first bad byte in the file, or None if it is unknown.
     """
 
     def __init__(self, path: Path, problem: str, *, offset: int | None = None) -> None:
@@ -61,7 +61,7 @@ class FolderRefused(StorageError):
 
 
 class FolderInUse(FolderRefused):
-    """Another process has the folder open. `pid`: that process; None if it is not known."""
+    """Another process has locked the folder. `pid` is its process id, or None if unknown."""
 
     def __init__(self, path: Path, pid: int | None) -> None:
         holder = "another process" if pid is None else f"process {pid}"
@@ -78,8 +78,10 @@ class NoIdentity(FolderRefused):
 
 
 class DataMissing(FolderRefused):
-    """The data disappeared while the node ran, and is not back. `mark`: the file that tells
-    this."""
+    """The data disappeared while the node ran, and is still missing.
+
+    `mark` is the path of the marker file in which the node recorded the loss.
+    """
 
     def __init__(self, path: Path, moment: str, mark: Path) -> None:
         super().__init__(
@@ -91,11 +93,11 @@ class DataMissing(FolderRefused):
 
 
 class Unfinished(FolderRefused):
-    """A command that made or changed the folder was interrupted."""
+    """A command that was creating or rewriting the folder, such as a restore, was interrupted."""
 
 
 class NotEmpty(FolderRefused):
-    """A new folder was to be made at a path that is not empty."""
+    """A new data folder cannot be created, because its path already has content."""
 
 
 class NewerFormat(FolderRefused):

@@ -1,24 +1,24 @@
-"""Decides what a member does with its log and its state, if they are new, whole, lost or damaged.
-Pure.
+"""Decides how a cluster member recovers if its Raft log or its state is missing or damaged.
 
-A member never refuses to start because of damage. It sets damaged data aside, has no vote until it
-has caught up (rule A8), and gets the missing data from the other members. `member_stores.py`
-carries out the plan. A simulated disk uses the same table.
+The state is the database that results from applying the log. A member never refuses to start
+because of damage, since the other members can send it the missing data. This module only makes the
+plan. `member_stores.py` carries it out, and so does the simulated disk in tests.
 
-| log | state | log becomes | state becomes |
-|---|---|---|---|
-| new | missing | created; non-voting unless the node is listed | created |
-| new | there | renewed: there was a log | kept, or renewed if damaged |
-| lost or damaged | whole | renewed | kept |
-| lost or damaged | missing or damaged | renewed | renewed |
-| whole, from its beginning | missing or damaged | kept | renewed: the log replays it |
-| whole, from later on | missing or damaged | renewed | renewed |
-| whole | ends before the log starts | renewed | renewed |
-| whole, voting | written further than the log goes | renewed: it lost its end | kept |
-| whole | whole | kept | kept |
+To "renew" a database is to move it to `set-aside/` and create an empty one. A node with a renewed
+log may not vote until it has caught up (rule A8 in `cluster/DESIGN.md`).
 
-"Renewed": the old one is set aside, and a new one is made. A renewed log has the non-voting flag
-with a new id.
+| log                        | state                      | log action | state action |
+|----------------------------|----------------------------|------------|--------------|
+| never existed              | missing                    | create     | create       |
+| never existed              | intact                     | renew      | keep         |
+| never existed              | damaged                    | renew      | renew        |
+| lost or damaged            | intact                     | renew      | keep         |
+| lost or damaged            | missing or damaged         | renew      | renew        |
+| intact, starts at entry 1  | missing or damaged         | keep       | renew        |
+| intact, starts later       | missing or damaged         | renew      | renew        |
+| intact                     | ends before the log starts | renew      | renew        |
+| intact, and the node votes | ahead of the log           | renew      | keep         |
+| intact                     | intact                     | keep       | keep         |
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from dataclasses import dataclass
 
 
 class LogFound(enum.Enum):
-    """How the log was found."""
+    """The condition of the log on disk."""
 
-    NEW = "new"  # this folder never had one
-    WHOLE = "whole"
-    LOST = "lost"  # damaged, or missing although there was one
+    NEW = "new"  # the folder has never had a log
+    WHOLE = "whole"  # intact
+    LOST = "lost"  # damaged, or missing although it once existed
 
 
 class StateFound(enum.Enum):
-    """How the state was found."""
+    """The condition of the state on disk."""
 
     MISSING = "missing"
     WHOLE = "whole"
@@ -47,34 +47,39 @@ class Step(enum.Enum):
     """The action for the log or the state."""
 
     KEEP = "keep"
-    CREATE = "create"  # nothing was there
-    RENEW = "renew"
+    CREATE = "create"  # create a database where none exists
+    RENEW = "renew"  # move the old database away, and create an empty one
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """Log and state, as they were found."""
+    """The facts about the log and the state on which the plan is based."""
 
     log: LogFound
     state: StateFound
-    # The log's first and last entry; 0 and 0 if it is empty.
+    # The indexes of the log's first and last entries. Both are 0 if the log is empty.
     first: int = 0
     last: int = 0
-    # Whether the log has the flag.
+    # Whether the log is already marked as non-voting.
     non_voting: bool = False
     # The last entry that the state includes.
     index: int = 0
-    # The state was received as a snapshot and not written since. So it may be ahead of the log,
-    # which rule A12 then rebases.
+    # Whether the state is a received snapshot that has not been written to since. Such a state may
+    # be ahead of the log. The log then restarts from the state (rule A12 in `cluster/DESIGN.md`).
     as_received: bool = False
 
     @property
     def lost_end(self) -> bool:
-        """Whether the log lost its end: the state includes entries that the log must have had. The
-        witness did not show it, because it was older. Entry 1 does not count, because every log
-        begins with it."""
-        ahead = self.state is StateFound.WHOLE and self.index > max(self.last, 1)
-        return self.log is LogFound.WHOLE and ahead and not (self.as_received or self.non_voting)
+        """Whether the log has lost its last entries, although it looks intact.
+
+        A state that includes entries beyond the log's end proves the loss. Entry 1 proves nothing,
+        because it is the same in every log.
+        """
+        if self.log is not LogFound.WHOLE or self.state is not StateFound.WHOLE:
+            return False
+        if self.as_received or self.non_voting:
+            return False
+        return self.index > max(self.last, 1)
 
     @property
     def gap(self) -> bool:
@@ -85,22 +90,27 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class MemberPlan:
-    """The actions. The log comes first. `non_voting`: a new log gets the flag."""
+    """The actions to take. The log's action must be carried out first."""
 
     log: Step
     state: Step
-    non_voting: bool = False
+    non_voting: bool = False  # whether the new log is marked as non-voting
 
 
 def plan_member(found: Found, *, listed: bool) -> MemberPlan:
-    """The plan, by the table above. `listed`: the founding record has this disk's id. Then an empty
-    log has lost nothing (rule A9)."""
-    whole = found.state is StateFound.WHOLE
-    made = Step.CREATE if found.state is StateFound.MISSING else Step.RENEW
+    """Returns the plan according to the table in the module's docstring.
+
+    `listed` tells whether this disk is one of those with which the cluster was founded. Only then
+    may a node with a new log vote immediately (rule A9 in `cluster/DESIGN.md`).
+    """
     if found.log is LogFound.NEW and found.state is StateFound.MISSING:
         return MemberPlan(Step.CREATE, Step.CREATE, non_voting=not listed)
-    if found.gap:
-        return MemberPlan(Step.RENEW, Step.RENEW if whole else made, non_voting=True)
-    if found.log is not LogFound.WHOLE or found.lost_end:
-        return MemberPlan(Step.RENEW, Step.KEEP if whole else made, non_voting=True)
-    return MemberPlan(Step.KEEP, Step.KEEP if whole else made)
+    if found.state is StateFound.MISSING:
+        state_step = Step.CREATE
+    elif found.state is StateFound.DAMAGED or found.gap:
+        state_step = Step.RENEW
+    else:
+        state_step = Step.KEEP
+    if found.log is not LogFound.WHOLE or found.gap or found.lost_end:
+        return MemberPlan(Step.RENEW, state_step, non_voting=True)
+    return MemberPlan(Step.KEEP, state_step)

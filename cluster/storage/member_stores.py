@@ -1,8 +1,12 @@
-"""Opens log and state of a member of a cluster, also if they are damaged or missing.
+"""Opens a cluster member's Raft log and state, and replaces them if they are damaged or missing.
 
-It checks both before it changes anything, and carries out the plan of `member_policy`, the log
-first. After a crash between two steps the next opening can go on. A lost log is never replaced by
-an empty one without the flag. Call it through `DataDirectory.open_member_stores`.
+Both databases are checked before anything changes. `member_policy.py` then decides whether to keep,
+create or renew each of them. Renewing moves the old database to `set-aside/`.
+
+The steps are ordered so that the next start can continue after a crash. In particular, a lost log
+is replaced first, and its replacement is marked as non-voting from its first write.
+
+Call this module through `DataDirectory.open_member_stores`.
 """
 
 from __future__ import annotations
@@ -23,26 +27,28 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MemberStores:
-    """The open log and state. `loss`: what was lost and where it is kept, in one sentence; empty if
-    nothing was lost."""
+    """A member's open log and state."""
 
     log: LogStore
     state: StateStore
-    loss: str
+    loss: str  # says what was lost and where the old files are, or is empty if nothing was lost
 
 
 @dataclass(frozen=True, slots=True)
-class _Look:
-    """Log and state before they are opened: checked, damaged, or None if there never was one."""
+class _CheckResults:
+    """The results of checking the log and the state. None stands for a missing database."""
 
     log: CheckedLog | DataDamaged | None
     state: CheckedState | DataDamaged | None
 
     def found(self) -> Found:
-        """The values that the policy needs."""
-        state, index, as_received = StateFound.MISSING, 0, False
+        """Returns the facts that `plan_member` needs."""
+        state = StateFound.MISSING
+        index = 0
+        as_received = False
         if isinstance(self.state, CheckedState):
-            state, index = StateFound.WHOLE, self.state.index
+            state = StateFound.WHOLE
+            index = self.state.index
             as_received = self.state.as_received
         elif self.state is not None:
             state = StateFound.DAMAGED
@@ -50,28 +56,28 @@ class _Look:
             log = LogFound.NEW if self.log is None else LogFound.LOST
             return Found(log, state, index=index, as_received=as_received)
         head = self.log.head
-        flagged = NON_VOTING_FLAG in head.flags
-        return Found(LogFound.WHOLE, state, head.first, head.last, flagged, index, as_received)
+        non_voting = NON_VOTING_FLAG in head.flags
+        return Found(LogFound.WHOLE, state, head.first, head.last, non_voting, index, as_received)
 
 
 def open_members(directory: DataDirectory, *, listed: bool) -> MemberStores:
-    """See `DataDirectory.open_member_stores`."""
-    look = _look(directory)
-    found = look.found()
+    """Checks the log and the state, replaces them if necessary, and opens them."""
+    checks = _check_stores(directory)
+    found = checks.found()
     plan = plan_member(found, listed=listed)
-    kept = []
+    set_aside_paths = []
     if plan.log is not Step.KEEP:
         flags = {NON_VOTING_FLAG: new_flag_id()} if plan.non_voting else {}
         if plan.log is Step.RENEW:
-            kept += directory.set_log_aside()
+            set_aside_paths += directory.set_log_aside()
         LogStore.create(directory.log, directory.witness, flags)
     if plan.state is not Step.KEEP:
         if plan.state is Step.RENEW:
-            kept.append(directory.set_aside(directory.state.name))
+            set_aside_paths.append(directory.set_aside(directory.state.name))
         StateStore.create(directory.state)
     # A log or state that is kept was checked a moment ago, and is not checked again.
-    kept_log = look.log if plan.log is Step.KEEP else None
-    kept_state = look.state if plan.state is Step.KEEP else None
+    kept_log = checks.log if plan.log is Step.KEEP else None
+    kept_state = checks.state if plan.state is Step.KEEP else None
     assert not isinstance(kept_log, DataDamaged)
     assert not isinstance(kept_state, DataDamaged)
     log = directory.open_log(kept_log)
@@ -80,18 +86,19 @@ def open_members(directory: DataDirectory, *, listed: bool) -> MemberStores:
     except BaseException:
         log.close()
         raise
-    losses = _losses(directory, look, found, plan.log)
-    places = f" (kept: {', '.join(map(str, kept))})" if kept else ""
-    follows = (
-        "the node has no vote until it has caught up"
-        if plan.log is Step.RENEW
-        else "the state is rebuilt from the log"
-    )
-    return MemberStores(log, state, f"{'; '.join(losses)}{places}; {follows}" if losses else "")
+    loss = "; ".join(_describe_losses(directory, checks, found))
+    if loss:
+        if set_aside_paths:
+            loss += f" (kept: {', '.join(map(str, set_aside_paths))})"
+        if plan.log is Step.RENEW:
+            loss += "; the node has no vote until it has caught up"
+        else:
+            loss += "; the state is rebuilt from the log"
+    return MemberStores(log, state, loss)
 
 
-def _look(directory: DataDirectory) -> _Look:
-    """Check both, and change nothing. Raises NewerFormat and StorageFailed."""
+def _check_stores(directory: DataDirectory) -> _CheckResults:
+    """Checks the log and the state without changing them. Raises NewerFormat or StorageFailed."""
     log: CheckedLog | DataDamaged | None = None
     state: CheckedState | DataDamaged | None = None
     try:
@@ -102,7 +109,7 @@ def _look(directory: DataDirectory) -> _Look:
             log = _check_log(directory)
     except OSError as error:
         raise StorageFailed(f"accessing {directory.path} failed: {error}") from error
-    return _Look(log, state)
+    return _CheckResults(log, state)
 
 
 def _check_state(directory: DataDirectory) -> CheckedState | DataDamaged:
@@ -119,24 +126,27 @@ def _check_log(directory: DataDirectory) -> CheckedLog | DataDamaged:
         return damage
 
 
-def _losses(directory: DataDirectory, look: _Look, found: Found, log: Step) -> list[str]:
-    """The losses, in a few words each. If the state is missing and the log is empty, there never
-    was a state, or its loss was reported with the log's."""
+def _describe_losses(directory: DataDirectory, checks: _CheckResults, found: Found) -> list[str]:
+    """Returns a short description of each loss.
+
+    A missing state is not reported if the log is empty. In that case the state never existed, or
+    its loss was already reported together with the loss of the log.
+    """
     losses = []
-    if isinstance(look.log, DataDamaged):
-        losses.append(str(look.log))
-    elif look.log is None and look.state is not None:
+    if isinstance(checks.log, DataDamaged):
+        losses.append(str(checks.log))
+    elif checks.log is None and checks.state is not None:
         losses.append(f"the log {directory.log} is missing, but there is a state")
-    if isinstance(look.state, DataDamaged):
-        losses.append(str(look.state))
-    elif look.state is None and found.last:
+    if isinstance(checks.state, DataDamaged):
+        losses.append(str(checks.state))
+    elif checks.state is None and found.last:
         losses.append(f"the state {directory.state} is missing")
     if found.lost_end:
         losses.append(
             f"the log {directory.log} ends at entry {found.last}, but the state includes entries"
             f" up to {found.index}"
         )
-    if found.gap and not isinstance(look.state, DataDamaged):
+    if found.gap and not isinstance(checks.state, DataDamaged):
         losses.append(
             f"the state {directory.state} ends at entry {found.index}, and the log starts at "
             f"{found.first}"

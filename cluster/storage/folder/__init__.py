@@ -1,1 +1,1 @@
-"""The small files of a data folder: its lock, identity and marks."""
+"""Manages the small files in a node's data folder, such as its lock, identity and markers."""

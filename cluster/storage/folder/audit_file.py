@@ -1,5 +1,7 @@
-"""Records what operators did to a data folder: one JSON line for each act, in a file that only
-grows."""
+"""Records operators' manual changes to a data folder, such as a restore.
+
+Each change appends one line of JSON to the file `audit.log` in the folder.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +10,17 @@ import json
 import os
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from cluster.storage.folder.files import sync_directory
 
 AUDIT_NAME = "audit.log"
 
 
-def note_act(path: Path, act: str, **facts: Any) -> None:
-    """Adds a line to the folder's file, durably: the time, the act and the user. Raises OSError."""
+def note_act(path: Path, act: str, **facts: object) -> None:
+    """Appends a line to the audit file of the folder at `path`, and syncs it.
+
+    The line has the time, the action `act`, the current user, and `facts`. Raises OSError.
+    """
     line = {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "act": act,
@@ -33,5 +37,5 @@ def note_act(path: Path, act: str, **facts: Any) -> None:
 def _user() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # a container without the user's name
+    except (KeyError, OSError):  # in a container, the user id may have no name
         return str(os.getuid())

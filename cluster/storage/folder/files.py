@@ -1,7 +1,7 @@
-"""Durable operations on files: replacing a whole file, synced copies, synced folders.
+"""File operations that survive a power cut, for use throughout the storage package.
 
-A rename or a new name is durable only after its folder was synced. Every function here does that.
-So a power cut leaves either the old state or the new one.
+A new or renamed file is durable only once its folder has been synced. The functions that create or
+rename files here include that sync.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ from pathlib import Path
 
 from cluster.storage.errors import StorageFailed
 
-SET_ASIDE = "set-aside"  # folder beside log/ and state/ for replaced data, which is never deleted
+# The subfolder of a data folder that receives damaged or replaced data. taskq never deletes it.
+SET_ASIDE = "set-aside"
 
 
 def sync_directory(directory: Path) -> None:
-    """Make the names in `directory` durable. Raises OSError."""
+    """Makes the file names in `directory` durable. Raises OSError."""
     fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(fd)
@@ -26,7 +27,7 @@ def sync_directory(directory: Path) -> None:
 
 
 def sync_file(path: Path) -> None:
-    """Make the content of `path` durable. Raises OSError."""
+    """Makes the content of `path` durable. Raises OSError."""
     fd = os.open(path, os.O_RDONLY)
     try:
         os.fsync(fd)
@@ -35,19 +36,21 @@ def sync_file(path: Path) -> None:
 
 
 def write_whole(path: Path, content: bytes) -> None:
-    """Replace `path` by `content`, durably and in one step. Raises OSError."""
-    beside = path.with_name(path.name + ".new")
-    with open(beside, "wb") as file:
+    """Replaces the content of `path` atomically and durably. Raises OSError."""
+    temporary = path.with_name(path.name + ".new")
+    with open(temporary, "wb") as file:
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
-    os.replace(beside, path)
+    os.replace(temporary, path)
     sync_directory(path.parent)
 
 
 def is_there(path: Path) -> bool:
-    """Whether `path` exists. Raises OSError if that cannot be checked. Some versions of Python's
-    `Path.exists` return False then."""
+    """Returns whether `path` exists, and raises OSError if that cannot be determined.
+
+    In some versions of Python, `Path.exists` would hide such an error and return False.
+    """
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -56,14 +59,14 @@ def is_there(path: Path) -> bool:
 
 
 def make_directory(path: Path) -> None:
-    """Create `path` (its parent exists) if it is missing, durably. Raises OSError."""
+    """Durably creates the folder `path` if it is missing. Its parent must exist. Raises OSError."""
     if not path.is_dir():
         path.mkdir()
         sync_directory(path.parent)
 
 
 def free_name(folder: Path, name: str) -> Path:
-    """An unused path in `folder` of the form <utc time>-<name>."""
+    """Returns an unused path in `folder` of the form <utc time>-<name>."""
     stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%S.%fZ")
     path = folder / f"{stamp}-{name}"
     count = 1
@@ -74,9 +77,9 @@ def free_name(folder: Path, name: str) -> Path:
 
 
 def set_aside(path: Path) -> Path:
-    """Move `path` (file or folder) to set-aside/<utc time>-<its name> beside it, durably.
+    """Durably moves a file or folder into the `set-aside` folder next to it.
 
-    Returns the new path. Raises OSError.
+    Returns the new path, whose name starts with the current time. Raises OSError.
     """
     folder = path.parent / SET_ASIDE
     make_directory(folder)
@@ -88,7 +91,7 @@ def set_aside(path: Path) -> Path:
 
 
 def sync_tree(directory: Path) -> None:
-    """Make every file of a flat folder and the folder itself durable. Raises OSError."""
+    """Syncs a folder and its files, but not its subfolders. Raises OSError."""
     for path in sorted(directory.iterdir()):
         if path.is_file():
             sync_file(path)
@@ -96,8 +99,10 @@ def sync_tree(directory: Path) -> None:
 
 
 def is_missing_or_empty(directory: Path) -> bool:
-    """Whether `directory` is missing or empty, so that nothing there could be lost. Raises
-    StorageFailed if that cannot be checked, for instance because no file descriptor is free."""
+    """Returns whether `directory` is missing or empty.
+
+    Raises StorageFailed if that cannot be checked, for example because no file descriptor is free.
+    """
     try:
         return not any(directory.iterdir())
     except FileNotFoundError:
@@ -107,10 +112,10 @@ def is_missing_or_empty(directory: Path) -> bool:
 
 
 def discard_unfinished(directory: Path) -> None:
-    """Delete a folder that was being built, or that was replaced.
+    """Deletes a temporary folder, if it exists.
 
-    Only for names that this package reserves (`*.building`, `*.checking`, those of `swap.py`).
-    Their content is a copy of the data, was never part of it, or was replaced.
+    Use this only for the package's temporary names, such as `*.building` and `*.checking` (see
+    `swap.py`). Those folders never hold the only copy of current data.
     """
     if directory.is_symlink() or not directory.is_dir():
         return

@@ -1,7 +1,7 @@
-"""Makes Git ignore a data folder.
+"""Makes Git ignore a node's data folder.
 
-By default the folder is in the working folder, which is often a repository. There `git add .` would
-commit the tasks, and `git clean` would delete them.
+By default, the data folder is inside the working folder, which is often a Git repository. Without a
+`.gitignore`, `git add .` would commit the tasks, and `git clean` would delete them.
 """
 
 from __future__ import annotations
@@ -14,8 +14,7 @@ from pathlib import Path
 from cluster.storage.folder.files import write_whole
 
 GIT_IGNORE_NAME = ".gitignore"
-# What nodes and the offline tools keep in a data folder. Files that are being replaced have
-# a suffix.
+# The files that taskq creates in a data folder. The wildcards match their temporary versions.
 NODE_PATTERNS = (
     *("log", "log.*", "state", "state.*", "witness", "witness.*", "history", "history.*"),
     *("node.json*", "peers.json*", "skip.json*", "audit.log*", "lock", "set-aside"),

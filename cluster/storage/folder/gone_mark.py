@@ -1,12 +1,12 @@
-"""Marks a data folder that disappeared while its node ran, if no other node has the data.
+"""Prevents a node from silently starting empty after its data folder has disappeared.
 
-    the node ends and writes the mark --> the folder is back: the next start deletes the mark
-                                      --> a backup is restored there: deletes the mark
-                                      --> anything else: the next start is refused
+If the folder disappears and no other node has the data, the node writes a marker file and exits.
+Later starts are refused until the original folder is back, a backup is restored, or an operator
+deletes the marker. Otherwise an automatic restart would hide the loss.
 
-Without the mark a node that is restarted automatically would begin with an empty folder, as if it
-never had data. If there is an empty folder at the path (a mount point without its disk), the mark
-is in it. If there is no folder, the mark is beside the path.
+The marker names the last batch that was synced to the log. It is written inside the data folder if
+that path still exists, as a mount point does without its disk. Otherwise it is written next to the
+missing folder.
 """
 
 from __future__ import annotations
@@ -22,44 +22,48 @@ from cluster.storage.folder.witness import Attestation, read_witness
 MARK_NAME = "gone"
 
 
-def _beside(path: Path) -> Path:
+def _sibling_mark(path: Path) -> Path:
     return path.with_name(f"{path.name}.{MARK_NAME}")
 
 
 def put_gone_mark(path: Path, synced: Attestation) -> Path:
-    """Writes the mark and returns its path. `synced`: the last batch of the log that was at `path`.
-    Raises OSError."""
-    mark = path / MARK_NAME if path.is_dir() else _beside(path)
+    """Writes the marker for the folder at `path`, and returns the marker's path.
+
+    `synced` identifies the lost log and its last synced batch. Raises OSError.
+    """
+    mark = path / MARK_NAME if path.is_dir() else _sibling_mark(path)
     moment = datetime.now(UTC).isoformat(timespec="seconds")
     write_whole(mark, f"{synced.log_id} {synced.number}\n{moment}\n".encode())
     return mark
 
 
 def refuse_gone(path: Path) -> None:
-    """Raises DataMissing if there is a mark and its data is not at `path`. If the data is there,
-    deletes the mark. Raises NewerFormat and OSError."""
+    """Raises DataMissing if there is a marker and the data is still missing.
+
+    If the data is back, deletes the marker. May also raise NewerFormat or OSError.
+    """
     for mark in _marks(path):
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             numbers, moment = mark.read_text("utf-8").splitlines()
-            if not _is_there(path / "witness", *map(int, numbers.split())):
+            if not _has_batch(path / "witness", *map(int, numbers.split())):
                 raise DataMissing(path, moment, mark)
             _remove(mark)
 
 
 def has_gone_mark(path: Path) -> bool:
-    """Whether there is a mark for `path`. Raises OSError."""
+    """Returns whether there is a marker for the folder at `path`. Raises OSError."""
     return any(map(is_there, _marks(path)))
 
 
 def remove_gone_marks(path: Path) -> None:
-    """An operator put new data at `path`: deletes the marks. Raises OSError."""
+    """Deletes the markers, after an operator has put new data at `path`. Raises OSError."""
     for mark in _marks(path):
         if mark.exists():
             _remove(mark)
 
 
 def _marks(path: Path) -> tuple[Path, Path]:
-    return path / MARK_NAME, _beside(path)
+    return path / MARK_NAME, _sibling_mark(path)
 
 
 def _remove(mark: Path) -> None:
@@ -67,6 +71,7 @@ def _remove(mark: Path) -> None:
     sync_directory(mark.parent)
 
 
-def _is_there(witness: Path, log_id: int, number: int) -> bool:
+def _has_batch(witness: Path, log_id: int, number: int) -> bool:
+    """Returns whether the log has batch `number`, going by the witness file's last synced batch."""
     found = read_witness(witness)
     return found is not None and found.log_id == log_id and found.number >= number

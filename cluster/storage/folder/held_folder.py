@@ -1,11 +1,11 @@
-"""Checks that a folder with open files is still at its path.
+"""Detects that a folder, or a database file in it, has disappeared while in use.
 
-An open file accepts writes and syncs, even after its folder was deleted, moved, unmounted or hidden
-by another mount. The next start would not find that data. So the path is checked after each synced
-write, before any answer that waited for it goes out.
+Writes and syncs to an open file still succeed after its folder was deleted, moved, unmounted or
+hidden by another mount. The next start would not find that data. So the folder's path is checked
+after each synced write, before the write is acknowledged.
 
-That costs one `stat`. Adding or deleting a file changes the time of its folder, and only then the
-names in the folder are read.
+The check normally costs one `stat`. The folder is listed only when its modification time shows that
+a file was added or deleted.
 """
 
 from __future__ import annotations
@@ -18,80 +18,88 @@ from pathlib import Path
 
 from cluster.storage.errors import FolderGone, StorageFailed
 
-# The kernel's clock for folder times ticks every 1 to 10 ms, so two changes may have the same time.
-# After each noticed change the names are read for this long. Seconds.
+# The kernel's clock for modification times ticks only every 1 to 10 ms, so a second change may go
+# unnoticed. After a change, every check therefore lists the folder for this long.
 SETTLE_SECS = 0.05
-# Opens the folder only by its name, without reading or locking it. macOS does not have this flag.
+# O_PATH opens a folder without reading or locking it. macOS does not have this flag.
 _NAME_ONLY = getattr(os, "O_PATH", os.O_RDONLY)
-# How often the tables are checked. It is less often, because a large database has thousands.
-# Seconds.
+# The minimum time between checks of LevelDB's table files. A large database has thousands.
 TABLES_SECS = 10.0
 _WRITE_AHEAD = re.compile(r"^(\d+)\.log$")
 _TABLE = re.compile(r"^(\d+)\.(?:ldb|sst)$")
 
 
 class HeldFolder:
-    """Keeps `directory` open until `release`. So no other folder gets its inode number meanwhile.
-    Raises OSError."""
+    """Remembers a folder's inode, to check later that the same folder is still at its path.
+
+    The folder is kept open until `release`, so that its inode number cannot be reused. The
+    constructor raises OSError if the folder cannot be opened.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._path = os.fsencode(directory)  # converted once, not for each write
         self._fd = os.open(directory, _NAME_ONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        held = os.fstat(self._fd)
-        self._identity = held.st_dev, held.st_ino
+        stat = os.fstat(self._fd)
+        self._identity = stat.st_dev, stat.st_ino
 
     def check(self) -> os.stat_result:
-        """Raises FolderGone if the folder is not at its path, and StorageFailed if that cannot be
-        checked."""
+        """Checks that the folder is still at its path, and returns the result of `stat`.
+
+        Raises FolderGone if it is not, and StorageFailed if the check itself fails.
+        """
         try:
-            found = os.stat(self._path)
+            stat = os.stat(self._path)
         except (FileNotFoundError, NotADirectoryError):
             raise FolderGone(self.directory, "it was deleted, moved or unmounted") from None
         except OSError as error:
             raise StorageFailed(f"accessing {self.directory} failed: {error}") from error
-        if (found.st_dev, found.st_ino) != self._identity:
+        if (stat.st_dev, stat.st_ino) != self._identity:
             raise FolderGone(self.directory, "it was replaced by another folder")
-        return found
+        return stat
 
     def release(self) -> None:
         """Closes the folder. A second call does nothing."""
         if self._fd >= 0:
-            fd, self._fd = self._fd, -1
+            fd = self._fd
+            self._fd = -1
             os.close(fd)
 
 
 class HeldDatabase(HeldFolder):
-    """The folder of an open LevelDB. Also checks the files that the next opening needs. `tables()`:
-    the numbers of the tables in use. Raises OSError."""
+    """The folder of an open LevelDB database. Also checks the files needed to reopen it.
+
+    `tables` is a function that returns the numbers of the table files in use.
+    """
 
     def __init__(self, directory: Path, tables: Callable[[], set[int]]) -> None:
         super().__init__(directory)
         self._tables = tables
-        self._tables_at = 0.0  # when the tables are checked next, if the folder has changed
-        self._tables_looked_ns = 0  # the folder's time at the last check
-        # LevelDB writes both once, while it opens the folder.
-        self._fixed = ("CURRENT", (directory / "CURRENT").read_text("ascii").strip())
-        self._changed_ns = 0
-        self._settled_at = 0.0
-        self._write_ahead = 0
+        self._next_table_check_at = 0.0  # the earliest time for the next check of the tables
+        self._table_check_mtime_ns = 0  # the folder's modification time at the last such check
+        # The file CURRENT, and the manifest that it names. LevelDB creates both while opening.
+        self._required_names = ("CURRENT", (directory / "CURRENT").read_text("ascii").strip())
+        self._mtime_ns = 0  # the folder's last known modification time
+        self._settled_at = 0.0  # until this time, every check lists the folder
+        self._write_ahead = 0  # the number of the newest write-ahead file seen so far
 
     def check(self) -> os.stat_result:
         """Like `HeldFolder.check`. Also raises StorageFailed if a file is missing."""
-        found = super().check()
+        stat = super().check()
         now = time.monotonic()
-        if found.st_mtime_ns != self._changed_ns:
-            self._changed_ns = found.st_mtime_ns
+        if stat.st_mtime_ns != self._mtime_ns:
+            self._mtime_ns = stat.st_mtime_ns
             self._settled_at = now + SETTLE_SECS
         if now < self._settled_at:
             self._check_names()
-        elif self._tables_looked_ns != self._changed_ns and now >= self._tables_at:
-            self._tables_looked_ns, self._tables_at = self._changed_ns, now + TABLES_SECS
+        elif self._table_check_mtime_ns != self._mtime_ns and now >= self._next_table_check_at:
+            self._table_check_mtime_ns = self._mtime_ns
+            self._next_table_check_at = now + TABLES_SECS
             self._check_tables()
-        return found
+        return stat
 
     def tables_on_disk(self) -> set[int]:
-        """The numbers of all table files, in use or not. Raises like `HeldFolder.check`."""
+        """Returns the numbers of all table files, including unused ones. Raises StorageFailed."""
         super().check()
         return _numbers(_TABLE, self._names())
 
@@ -104,8 +112,9 @@ class HeldDatabase(HeldFolder):
     def _check_tables(self) -> None:
         used = self._tables()
         missing = used - _numbers(_TABLE, self._names())
-        # A compaction may have replaced some meanwhile.
-        missing = missing and missing & self._tables()
+        if missing:
+            # Ignore tables that a compaction has replaced in the meantime.
+            missing = missing & self._tables()
         if missing:
             raise StorageFailed(
                 f"{len(missing)} of {len(used)} tables of {self.directory} were deleted while they"
@@ -114,10 +123,11 @@ class HeldDatabase(HeldFolder):
 
     def _check_names(self) -> None:
         names = self._names()
-        for name in self._fixed:
+        for name in self._required_names:
             if name not in names:
                 raise StorageFailed(f"{self.directory / name} was deleted while it was in use")
-        # LevelDB replaces the write-ahead file by a newer one, and deletes the old one later.
+        # LevelDB deletes a write-ahead file only after creating a newer one, so the highest
+        # number never decreases.
         newest = max(_numbers(_WRITE_AHEAD, names), default=0)
         if newest < self._write_ahead or not newest:
             raise StorageFailed(

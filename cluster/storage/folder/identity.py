@@ -1,8 +1,8 @@
-"""The identity file of a data folder: its node, cluster and disk.
+"""Reads and writes `node.json`, which says to which node and cluster a data folder belongs.
 
-`node.json` is the first file that is written into a new folder, and it is always replaced as a
-whole. A folder that has data but no `node.json` is refused: a new log there would forget votes and
-entries.
+This identity file is the first file in a new folder, and is always replaced atomically. A folder
+that has data but no identity file is refused. Treating it as new would make the node forget its
+Raft votes and log entries.
 """
 
 from __future__ import annotations
@@ -28,27 +28,29 @@ class Identity:
     node_id: str
     # Empty until the member's cluster is founded.
     cluster_id: str
+    # A random id that distinguishes this folder from other folders that the node has had.
     disk_id: str
-    # The folder has had a log. So a missing log is damage.
+    # Whether the folder has ever had a log. If so, a missing log means that data was lost.
     log_created: bool = False
-    # The founding record of a member: text, and maps of text. Empty for a single broker.
+    # How the cluster was founded, including its first members. The values are strings, or
+    # dictionaries of strings. Empty for a single broker.
     founding: dict[str, Any] = field(default_factory=dict)
-    # Index and term of the newest set of members that was going to be written to the log; 0 and 0
-    # if there was none.
+    # The index and term of the newest membership entry, or (0, 0). They are recorded here before
+    # the entry is written to the log, so that the node can notice if the log loses the entry.
     members: tuple[int, int] = (0, 0)
 
     def with_log(self) -> Identity:
-        """The identity after the log was created."""
+        """Returns a copy with `log_created` set."""
         return replace(self, log_created=True)
 
 
 def new_identity(node_id: str) -> Identity:
-    """A fresh identity with random cluster and disk ids."""
-    return Identity(node_id, uuid.uuid4().hex, uuid.uuid4().hex)
+    """Returns an identity with random cluster and disk ids."""
+    return Identity(node_id, cluster_id=uuid.uuid4().hex, disk_id=uuid.uuid4().hex)
 
 
 def encode_identity(identity: Identity) -> bytes:
-    """The file's content: readable JSON, with a checksum that shows damage."""
+    """Returns the file's content: readable JSON, with a checksum to detect damage."""
     body: dict[str, Any] = {
         "format": IDENTITY_FORMAT,
         "node_id": identity.node_id,
@@ -69,7 +71,7 @@ def _checksum(body: dict[str, Any]) -> str:
 
 
 def decode_identity(path: Path, content: bytes) -> Identity:
-    """The identity in a file's content. Raises DataDamaged, NewerFormat."""
+    """Parses the content of the identity file at `path`. Raises DataDamaged or NewerFormat."""
     try:
         body = json.loads(content)
         version = body["format"]
@@ -91,7 +93,10 @@ def decode_identity(path: Path, content: bytes) -> Identity:
 
 
 def read_identity(path: Path) -> Identity | None:
-    """The identity in `path`, None if the file is missing. Raises DataDamaged, NewerFormat."""
+    """Reads an identity file, or returns None if it is missing.
+
+    Raises DataDamaged or NewerFormat.
+    """
     try:
         return decode_identity(path, path.read_bytes())
     except FileNotFoundError:
@@ -99,7 +104,7 @@ def read_identity(path: Path) -> Identity | None:
 
 
 def require_identity(folder: Path) -> Identity:
-    """The identity of a data folder. Raises NoIdentity, DataDamaged, NewerFormat."""
+    """Returns a data folder's identity. Raises NoIdentity, DataDamaged or NewerFormat."""
     identity = read_identity(folder / IDENTITY_NAME)
     if identity is None:
         raise NoIdentity(f"{folder} has no {IDENTITY_NAME}; it is not a node's data folder")
@@ -107,5 +112,5 @@ def require_identity(folder: Path) -> Identity:
 
 
 def write_identity(path: Path, identity: Identity) -> None:
-    """Write the file whole, durably, in one step. Raises OSError."""
+    """Replaces the identity file atomically and durably. Raises OSError."""
     write_whole(path, encode_identity(identity))

@@ -1,5 +1,8 @@
-"""The lock of a data folder: one process at a time. The kernel releases it when the process
-ends."""
+"""Locks a data folder, so that only one process uses it at a time.
+
+The lock is an `flock` on a file that contains the holder's process id. The kernel releases the lock
+when the process ends.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,14 @@ from pathlib import Path
 from cluster.storage.errors import FolderInUse
 
 LOCK_NAME = "lock"
+_PID_SIZE_MAX = 20  # bytes; enough for any process id as text
 
 
 class FolderLock:
-    """Holds `directory`/lock until `release`.
+    """Locks `directory` until `release` is called.
 
-    Raises FolderInUse with the holder's process id, and OSError if the file cannot be made.
+    Raises FolderInUse if the folder is already locked, and OSError if the lock file cannot be
+    created.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -23,23 +28,27 @@ class FolderLock:
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            holder = os.pread(self._fd, 20, 0).strip()
+            content = os.pread(self._fd, _PID_SIZE_MAX, 0).strip()
             os.close(self._fd)
-            raise FolderInUse(directory, int(holder) if holder.isdigit() else None) from None
+            holder_pid = int(content) if content.isdigit() else None
+            raise FolderInUse(directory, holder_pid) from None
         os.truncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
     def is_at(self, directory: Path) -> bool:
-        """Whether `directory`/lock is the file that this process holds. If it was replaced, another
-        process could lock the new file."""
+        """Returns whether the lock file in `directory` is still the file that was locked.
+
+        If the file was deleted or replaced, another process could lock the folder.
+        """
         try:
             return os.path.samestat(os.fstat(self._fd), os.stat(directory / LOCK_NAME))
         except FileNotFoundError:
             return False
 
     def release(self) -> None:
-        """Release the lock. A second call does nothing."""
+        """Releases the lock. A second call does nothing."""
         if self._fd >= 0:
-            fd, self._fd = self._fd, -1
+            fd = self._fd
+            self._fd = -1
             os.truncate(fd, 0)
             os.close(fd)

@@ -1,4 +1,7 @@
-"""The mount points that this process sees (`/proc/self/mountinfo`, see proc(5))."""
+"""Finds mount points, so that a node can notice that its data disk is not mounted.
+
+The mount table is read from `/proc/self/mountinfo`, which proc(5) describes.
+"""
 
 from __future__ import annotations
 
@@ -8,19 +11,25 @@ from pathlib import Path
 from cluster.storage.errors import StorageFailed
 
 MOUNT_TABLE = Path("/proc/self/mountinfo")
+_MOUNT_POINT_FIELD = 4  # the position of the mount point in a line of the table
+# The table writes special characters as octal escapes, such as \040 for a space.
 _ESCAPED = re.compile(r"\\([0-7]{3})")
 
 
 def _mount_points_among(paths: set[Path]) -> set[Path]:
-    """Raises OSError. On a system without /proc, such as macOS, bind mounts are not found."""
+    """Returns the members of `paths` that are mount points. Raises OSError.
+
+    On a system without /proc, such as macOS, bind mounts are not found.
+    """
     try:
         lines = MOUNT_TABLE.read_text("utf-8", "surrogateescape").splitlines()
     except FileNotFoundError:
         return {path for path in paths if path.is_mount()}
-    return paths & {Path(_ESCAPED.sub(_character, line.split(" ")[4])) for line in lines}
+    escaped_points = [line.split(" ")[_MOUNT_POINT_FIELD] for line in lines]
+    return paths & {Path(_ESCAPED.sub(_unescape, point)) for point in escaped_points}
 
 
-def _character(escaped: re.Match[str]) -> str:
+def _unescape(escaped: re.Match[str]) -> str:
     return chr(int(escaped[1], 8))
 
 
@@ -31,7 +40,7 @@ def require_mount(point: Path | None) -> None:
 
 
 def mount_point_of(path: Path) -> Path:
-    """The mount point of the file system for `path`, which need not exist. Raises OSError."""
+    """Returns the nearest mount point at or above `path`, which need not exist. Raises OSError."""
     real = path.resolve()
     found = _mount_points_among({real, *real.parents})
     return max(found, key=lambda point: len(point.parts), default=Path("/"))

@@ -1,37 +1,43 @@
-"""The progress of a starting node, until it serves.
+"""Tracks the progress of a starting node, which must check and replay its log before it serves.
 
-Each step writes it, in its own thread. The probe that tells an operator reads it.
+Each step of the start updates the progress from its own thread. The health probes report it.
 """
 
 from __future__ import annotations
 
 
 class Recovery:
-    """`step`: the present step, in words. `done`, `total`: entries; `total` is 0 if they are not
-    counted. After the start it stays empty, also if the folder is opened again later."""
+    """The current step of the start, and how many log entries that step has processed."""
 
     def __init__(self) -> None:
         self.step = "opening the data folder"
-        self.done = self.total = 0
-        self._base: int | None = None
-        self._over = False
+        self.done = 0  # entries that the step has processed
+        self.total = 0  # entries that the step must process, or 0 if it does not count entries
+        self._replay_start: int | None = None  # the applied index when the replay began
+        self._finished = False  # stays true even if the node later reopens its databases
 
     def begin(self, step: str, total: int = 0) -> None:
         """Begins the next step."""
-        self.done, self.total = 0, total
+        self.done = 0
+        self.total = total
         self.step = step
 
     def replayed(self, applied: int, committed: int) -> None:
-        """The folder is open, and the log is applied up to `applied`. The first call sets the goal:
-        the entries that are committed then."""
-        if self._base is None:
-            self._base = applied
+        """Records that the log has been applied up to the index `applied`.
+
+        The start is finished when `applied` reaches the `committed` index of the first call.
+        """
+        if self._replay_start is None:
+            self._replay_start = applied
             self.begin("replaying the log", committed - applied)
-        self.done = applied - self._base
-        self._over = self._over or self.done >= self.total
+        self.done = applied - self._replay_start
+        if self.done >= self.total:
+            self._finished = True
 
     def __str__(self) -> str:
-        """The progress in words; empty after the start."""
-        if self._over or not self.total:
-            return "" if self._over else self.step
+        """Describes the progress, or returns an empty string once the start has finished."""
+        if self._finished:
+            return ""
+        if not self.total:
+            return self.step
         return f"{self.step}: {min(self.done, self.total)} of {self.total} entries"

@@ -1,7 +1,8 @@
-"""The file `skip.json`: entries that this node skips, because an operator ordered it (A14).
+"""Reads and writes `skip.json`, which lists log entries that an operator told the node to skip.
 
-This is the last resort if an entry stops every node and no version can apply it. Each entry is
-named by index and checksum, so that no other entry is ever skipped. `skipping.py` adds entries.
+Skipping is the last resort if applying an entry crashes every node, and no version of taskq fixes
+the crash (rule A14 in `cluster/DESIGN.md`). An entry is identified by both its index and its
+checksum, so that the wrong entry is never skipped. `offline/skipping.py` adds entries to the file.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ SKIPS_NAME = "skip.json"
 
 
 def read_skips(path: Path) -> dict[int, int]:
-    """Index -> checksum of the entries that the node with this folder skips. Raises DataDamaged and
-    NewerFormat."""
+    """Returns the entries to skip for the data folder at `path`, as {index: checksum}.
+
+    Raises DataDamaged or NewerFormat.
+    """
     file = path / SKIPS_NAME
     try:
         body = json.loads(file.read_bytes())

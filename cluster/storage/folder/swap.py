@@ -1,20 +1,23 @@
-"""Replaces a database by another one, so that a crash at any step loses neither.
+"""Replaces a database folder so that a crash leaves either the old or the new database.
 
-    X.building     being built; deleted at the next start
-    X.ready        complete, checked and synced; about to become X
-    X              in use
-    set-aside/     has the earlier X; never deleted
+The progress is recorded in the folders' names. Below, X is the database's name, such as `state`.
 
-The swap is decided when X is moved away. If the next start finds X.ready and no X, it finishes the
-swap. If X is still there, X.ready is only a copy, and is deleted.
+A repair builds its replacement locally:
 
-A state that came from another node replaces X while X is complete and in use. So its name alone
-decides the swap.
+    X.building     is being built. The next start deletes it.
+    X.ready        is complete, checked and synced.
+    set-aside/     receives the old X, and keeps it permanently.
 
-    X.incoming     being received; deleted at the next start
-    X.received     complete and synced; becomes X at the next opening, even if X exists
-    X.replaced     the earlier X; deleted when the new X is in its place
-    X.dropped      an X.received that was given up or replaced by a newer one; deleted
+Moving X away commits this swap. If the next start finds X.ready but no X, it finishes the swap. If
+X still exists, the start deletes X.ready.
+
+A snapshot from another node arrives while X is still in use, so X cannot be moved yet. Instead,
+renaming the snapshot to X.received commits the swap:
+
+    X.incoming     is being received. The next start deletes it.
+    X.received     is complete and synced. It replaces X when the database is next opened.
+    X.replaced     is the old X. It is deleted once the new X is in place.
+    X.dropped      is a former X.received that is being deleted.
 """
 
 from __future__ import annotations
@@ -26,37 +29,39 @@ from cluster.storage.folder.files import discard_unfinished, is_there, set_aside
 
 
 def ready_name(directory: Path) -> Path:
-    """The path of a finished replacement for `directory`."""
+    """Returns the path of a complete, locally built replacement for `directory`."""
     return directory.with_name(directory.name + ".ready")
 
 
 def incoming_name(directory: Path) -> Path:
-    """The path of a replacement for `directory` that is being received."""
+    """Returns the path of a snapshot that is being received to replace `directory`."""
     return directory.with_name(directory.name + ".incoming")
 
 
 def received_name(directory: Path) -> Path:
-    """The path of a received replacement for `directory` that is complete."""
+    """Returns the path of a completely received snapshot that will replace `directory`."""
     return directory.with_name(directory.name + ".received")
 
 
 def replaced_name(directory: Path) -> Path:
-    """The path to which `directory` is moved when a received replacement takes its place."""
+    """Returns the path to which `directory` is moved when a snapshot replaces it."""
     return directory.with_name(directory.name + ".replaced")
 
 
 def decide_received(directory: Path) -> None:
-    """Decide that the synced database at the incoming path is the next `directory`. Raises
-    OSError."""
+    """Commits the incoming snapshot, which must be synced, as the next `directory`.
+
+    Raises OSError.
+    """
     drop_received(directory)
     os.rename(incoming_name(directory), received_name(directory))
     sync_directory(directory.parent)
 
 
 def drop_received(directory: Path) -> None:
-    """Delete a received replacement that was not installed. Raises OSError.
+    """Deletes a received snapshot that has not been installed. Raises OSError.
 
-    A rename decides it, so that after a crash all of it exists, or nothing.
+    The snapshot is renamed first, so that a crash cannot leave a half-deleted X.received.
     """
     received = received_name(directory)
     dropped = directory.with_name(directory.name + ".dropped")
@@ -68,11 +73,12 @@ def drop_received(directory: Path) -> None:
 
 
 def put_received(directory: Path) -> None:
-    """Install a received replacement, or finish an installation that a crash interrupted.
+    """Installs a received snapshot, or finishes an installation that a crash interrupted.
 
-    `directory` must not be open. Raises OSError.
+    The database in `directory` must be closed. Raises OSError.
     """
-    received, replaced = received_name(directory), replaced_name(directory)
+    received = received_name(directory)
+    replaced = replaced_name(directory)
     if is_there(received):
         if is_there(directory):
             discard_unfinished(replaced)
@@ -85,9 +91,9 @@ def put_received(directory: Path) -> None:
 
 
 def swap_in(directory: Path) -> Path | None:
-    """Set `directory` aside if it exists, and put its finished replacement in its place.
+    """Moves `directory` to `set-aside/`, and puts its `.ready` replacement in its place.
 
-    Returns the new path of the original. Raises OSError.
+    Returns the original's new path, or None if there was no original. Raises OSError.
     """
     original = set_aside(directory) if is_there(directory) else None
     os.rename(ready_name(directory), directory)
@@ -96,7 +102,7 @@ def swap_in(directory: Path) -> Path | None:
 
 
 def finish_swap(directory: Path) -> None:
-    """Finish or undo a swap that a crash interrupted. Raises OSError."""
+    """Finishes or undoes an interrupted swap, and deletes temporary folders. Raises OSError."""
     ready = ready_name(directory)
     if is_there(ready):
         if is_there(directory):
@@ -104,5 +110,5 @@ def finish_swap(directory: Path) -> None:
         else:
             os.rename(ready, directory)
             sync_directory(directory.parent)
-    for unfinished in (".building", ".checking", ".ready.building", ".incoming", ".dropped"):
-        discard_unfinished(directory.with_name(directory.name + unfinished))
+    for suffix in (".building", ".checking", ".ready.building", ".incoming", ".dropped"):
+        discard_unfinished(directory.with_name(directory.name + suffix))

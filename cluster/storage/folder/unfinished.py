@@ -1,10 +1,8 @@
-"""Marks a folder while a command makes it or changes all of it. No node opens it meanwhile.
+"""Keeps nodes from opening a data folder while a restore or a recovery is rewriting it.
 
-    put --> steps, in any order --> remove
-                `--> killed in between: `refuse_unfinished` tells what to do
-
-The mark is written first and deleted last, and both are synced. So after a crash the folder is
-either complete, or no node opens it.
+Such a command calls `put_mark` before its first change, and `remove_mark` after its last. Both
+calls are durable. If the command is killed, the marker file remains. `refuse_unfinished` then stops
+the node from starting, and tells the operator what to do.
 """
 
 from __future__ import annotations
@@ -18,19 +16,22 @@ MARK_NAME = "unfinished"
 
 
 def put_mark(path: Path, act: str, remedy: str) -> None:
-    """From now on no node opens the folder at `path`. `act`: what is done, such as "the restore".
-    `remedy`: what to do after an interruption. Raises OSError."""
+    """Writes the marker into the folder at `path`. Raises OSError.
+
+    `act` names the operation, such as "the restore". `remedy` tells the operator what to do if the
+    operation is interrupted.
+    """
     write_whole(path / MARK_NAME, f"{act}\n{remedy}\n".encode())
 
 
 def remove_mark(path: Path) -> None:
-    """The command is done, and all its changes are synced. Raises OSError."""
+    """Deletes the marker. Call this once all changes are synced. Raises OSError."""
     (path / MARK_NAME).unlink()
     sync_directory(path)
 
 
 def marked(path: Path) -> str:
-    """The act that was interrupted; empty if there is no mark. Raises OSError."""
+    """Returns the operation that the marker names, or "" if there is no marker. Raises OSError."""
     try:
         return (path / MARK_NAME).read_text("utf-8").partition("\n")[0]
     except FileNotFoundError:
@@ -38,7 +39,7 @@ def marked(path: Path) -> str:
 
 
 def refuse_unfinished(path: Path) -> None:
-    """Raises Unfinished if the folder has a mark, and OSError."""
+    """Raises Unfinished if the folder has a marker, and OSError if the marker is unreadable."""
     act = marked(path)
     if act:
         remedy = (path / MARK_NAME).read_text("utf-8").splitlines()[1:]

@@ -1,10 +1,11 @@
-"""Marks a member's log while its end may be acknowledged and not synced: durability `interval`.
+"""Detects that a cluster member may have lost acknowledged log entries in a crash.
 
-    absent --opened with `interval`--> present --closed, all of it synced--> absent
+With `persistence.durability: interval`, a node acknowledges entries before it syncs them. Such a
+node writes a marker file when it opens its log, and deletes the marker after its final sync.
 
-If a node finds the mark when it opens the folder, it has crashed. Then acknowledged entries may be
-missing, and the other members count on them. The node must tell them (rule A8, flag `uncertain`),
-or the leader would never send these entries again.
+A marker that exists at the start therefore means that the node crashed. The node must then tell the
+leader that its log is uncertain (rule A8 in `cluster/DESIGN.md`). Otherwise the leader would never
+resend the missing entries.
 """
 
 from __future__ import annotations
@@ -18,21 +19,21 @@ MARK_NAME = "unsynced"
 
 
 class UnsyncedMark:
-    """The mark in the data folder at `path`. Every method raises StorageFailed."""
+    """The marker file in the data folder at `path`. Every method may raise StorageFailed."""
 
     def __init__(self, path: Path) -> None:
         self._mark = path / MARK_NAME
 
     @property
     def is_there(self) -> bool:
-        """Whether the last process ended before everything was synced."""
+        """Whether the marker exists."""
         try:
             return is_there(self._mark)
         except OSError as error:
             raise StorageFailed(f"checking for {self._mark} failed: {error}") from error
 
     def put(self) -> None:
-        """Writes the mark. Call it before any entry is acknowledged."""
+        """Writes the marker. Call this before any entry is acknowledged."""
         try:
             if not is_there(self._mark):
                 write_whole(self._mark, b"durability: interval\n")
@@ -40,7 +41,7 @@ class UnsyncedMark:
             raise StorageFailed(f"writing {self._mark} failed: {error}") from error
 
     def remove(self) -> None:
-        """Deletes the mark. Call it when everything is synced."""
+        """Deletes the marker. Call this once the whole log is synced."""
         try:
             if is_there(self._mark):
                 self._mark.unlink()

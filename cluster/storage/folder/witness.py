@@ -1,10 +1,14 @@
-"""The witness: a small file with the number of the last synced log batch.
+"""Maintains the witness, a small file with the number of the Raft log's last synced write batch.
 
-The log alone cannot show that its end is missing. The witness is written when a sync has returned,
-before any message or answer that waited for it goes out. It is not synced itself. After a power cut
-it may be older, which is harmless: its number is then only too low. For damage at rest it is exact.
-It has two slots, each with a checksum and on its own page. They are written in turn, so that a torn
-write damages only one.
+A log that has lost its end looks like a valid, shorter log. Comparing it with the witness reveals
+the loss.
+
+The witness is updated after each sync of the log, before the batch is acknowledged. That update is
+not synced. After a power cut the number may therefore be too low, which raises no false alarm.
+After a clean stop the number is exact.
+
+The file has two checksummed slots on separate disk pages. Writes alternate between them, so an
+interrupted write damages only one slot.
 """
 
 from __future__ import annotations
@@ -20,10 +24,10 @@ from cluster.storage.errors import NewerFormat
 from cluster.storage.folder.files import write_whole
 
 WITNESS_FORMAT = 1
-SLOT_SPACING = 4096  # bytes; a page of its own per slot
+SLOT_SPACING = 4096  # bytes; gives each slot its own page
 _SLOT = struct.Struct(">4sBQQ")  # magic, format, log id, batch number
-_CHECK = struct.Struct(">I")
-SLOT_SIZE = _SLOT.size + _CHECK.size
+_CHECKSUM = struct.Struct(">I")
+SLOT_SIZE = _SLOT.size + _CHECKSUM.size
 _MAGIC = b"tqwt"
 
 
@@ -36,17 +40,17 @@ class Attestation:
 
 
 def encode_slot(log_id: int, number: int) -> bytes:
-    """One slot's bytes."""
+    """Returns the bytes of one slot, including its checksum."""
     body = _SLOT.pack(_MAGIC, WITNESS_FORMAT, log_id, number)
-    return body + _CHECK.pack(zlib.crc32(body))
+    return body + _CHECKSUM.pack(zlib.crc32(body))
 
 
 def decode_slot(path: Path, slot: bytes) -> Attestation | None:
-    """The attestation in one slot; None if it is unreadable. Raises NewerFormat."""
+    """Parses one slot, or returns None if it is damaged. Raises NewerFormat."""
     if len(slot) < SLOT_SIZE:
         return None
     body = slot[: _SLOT.size]
-    if zlib.crc32(body) != _CHECK.unpack_from(slot, _SLOT.size)[0]:
+    if zlib.crc32(body) != _CHECKSUM.unpack_from(slot, _SLOT.size)[0]:
         return None
     magic, version, log_id, number = _SLOT.unpack(body)
     if magic != _MAGIC:
@@ -57,38 +61,39 @@ def decode_slot(path: Path, slot: bytes) -> Attestation | None:
 
 
 def read_witness(path: Path) -> Attestation | None:
-    """The newer readable slot of `path`; None if the file is missing or neither slot is readable.
+    """Returns the newest intact slot, or None if the file is missing or both slots are damaged.
 
-    Raises NewerFormat, and OSError if the file cannot be read.
+    Raises NewerFormat, or OSError if the file cannot be read.
     """
     try:
         data = path.read_bytes()
     except FileNotFoundError:
         return None
-    return max(_readable(path, data), key=lambda slot: slot.number, default=None)
+    return max(_intact_slots(path, data), key=lambda slot: slot.number, default=None)
 
 
-def _readable(path: Path, data: bytes) -> list[Attestation]:
+def _intact_slots(path: Path, data: bytes) -> list[Attestation]:
     slots = [decode_slot(path, data[start : start + SLOT_SIZE]) for start in (0, SLOT_SPACING)]
     return [slot for slot in slots if slot]
 
 
 def lacks_slot(path: Path) -> bool:
-    """Whether a power cut damaged a slot of `path`. Another power cut could damage the other slot
-    before the system has written this one again. So both are written again, durably, before the log
-    is used. Raises OSError.
+    """Returns whether at least one slot is damaged. Raises OSError.
+
+    The caller should then recreate the witness before using the log. Otherwise a second power cut
+    could damage the only remaining slot.
     """
-    return len(_readable(path, path.read_bytes())) < 2
+    return len(_intact_slots(path, path.read_bytes())) < 2
 
 
 def create_witness(path: Path, log_id: int, number: int) -> None:
-    """Write a new witness, durably, with `number` in both slots. Raises OSError."""
+    """Durably writes a new witness with `number` in both slots. Raises OSError."""
     slot = encode_slot(log_id, number)
     write_whole(path, slot.ljust(SLOT_SPACING, b"\0") + slot)
 
 
 class WitnessFile(Protocol):
-    """The part of the witness that a log store uses. A simulated disk has its own."""
+    """The interface of `Witness`, which the simulated disk in tests also implements."""
 
     def write(self, number: int) -> None: ...
     def close(self) -> None: ...
@@ -102,14 +107,15 @@ class Witness:
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
 
     def write(self, number: int) -> None:
-        """Write that batch `number` is synced. Raises OSError."""
+        """Records that batch `number` has been synced. Raises OSError."""
         os.pwrite(self._fd, encode_slot(self._log_id, number), SLOT_SPACING * (number & 1))
 
     def close(self) -> None:
-        """Sync and close. So after a clean stop the witness is exact, even after a power cut."""
+        """Syncs and closes the file. A second call does nothing."""
         if self._fd < 0:
             return
-        fd, self._fd = self._fd, -1
+        fd = self._fd
+        self._fd = -1
         try:
             os.fsync(fd)
         finally:

@@ -1,1 +1,1 @@
-"""LevelDB's handles and files, opened and read strictly."""
+"""Wraps LevelDB and checks its files, so that damaged or missing data is reported as an error."""

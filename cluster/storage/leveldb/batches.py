@@ -1,9 +1,12 @@
-"""Numbers every write batch of a database, so that the next opening notices any missing batch.
+"""Numbers a database's write batches, so that a missing batch is noticed when it is reopened.
 
-Each batch writes one record with its number. The record of the newest batch is also the head of the
-database. Old records are deleted only after several memtables of data were written. By then they
-are in checksummed tables. Only the write-ahead file can lose data unnoticed, and it begins later.
-The head has the floor, which is the oldest number that is kept.
+Each batch includes a "batch record", whose key contains the batch's number. A gap in the numbers
+reveals a lost batch. The newest batch record also holds the database's metadata. That includes the
+"floor": the number of the oldest batch record that is still kept.
+
+LevelDB can lose data unnoticed only from its write-ahead file. Once several memtables (LevelDB's
+write buffers) have been filled after a batch, the batch is in a checksummed table. Its record is
+then deleted.
 """
 
 from __future__ import annotations
@@ -14,50 +17,50 @@ from collections import deque
 from cluster.storage.errors import DataDamaged, NewerFormat, OlderFormat
 from cluster.storage.leveldb.database import OrderedStore
 
-# Version byte at the start of every record. 1 was never released: its states have no digest.
+# The version byte that starts every record. Format 1 was never released.
 FORMAT = 2
+# The keys of batch records lie in the range PREFIX <= key < STOP.
 PREFIX = b"b"
 STOP = b"c"
-# A key that always exists, right after the batches. To find the last batch, LevelDB first searches
-# for the next existing key. Without this one it would pass all deleted keys after the batches: that
-# took 4 s in a log of 700 MiB.
+# An empty record that always exists right after the batch records. To find the last batch, LevelDB
+# seeks the next existing key and steps back. Without the fence, that seek would have to skip many
+# deleted keys, which took 4 s in a log of 700 MiB.
 FENCE = (STOP, b"")
-MARK_SIZE = 4 * 1024 * 1024  # bytes; one memtable of LevelDB's default
-MARKS_KEPT = 4  # memtables of batch records that are always kept
-# Each batch adds one record. So two deletions in each are enough, and cost 3 microseconds.
+MARK_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default size of a memtable
+MARKS_KEPT = 4  # a batch record is kept until this many memtables were filled after it
+# Each batch adds one record, so deleting two is enough to catch up. That costs 3 microseconds.
 DROPS_PER_BATCH = 2
 _KEY = struct.Struct(">cQ")
 
 
 def batch_key(number: int) -> bytes:
-    """The key of batch `number`, counted from 1."""
+    """Returns the key of a batch record. Batches are numbered from 1."""
     return _KEY.pack(PREFIX, number)
 
 
 def batch_number(key: bytes) -> int:
-    """The number in a batch key."""
+    """Returns the number in the key of a batch record."""
     number: int = _KEY.unpack(key)[1]
     return number
 
 
 class Batches:
-    """The numbers in use, and the old records that may be deleted. `number`: the last synced batch;
-    0 before the first. `floor`: the oldest batch whose record is kept."""
+    """Counts a database's batches, and decides which old batch records can be deleted."""
 
     def __init__(self, number: int, floor: int) -> None:
-        self.number = number
-        self.floor = floor
-        self._target = floor  # records below may be deleted
-        self._marks: deque[int] = deque()  # numbers at which a new memtable of data began
-        self._since_mark = 0
+        self.number = number  # the last synced batch, or 0 if there is none
+        self.floor = floor  # the oldest batch whose record still exists
+        self._target = floor  # records with lower numbers can be deleted
+        self._marks: deque[int] = deque()  # the batch number after every `MARK_SIZE` bytes
+        self._since_mark = 0  # bytes written since the last mark
 
     def next_drops(self) -> list[bytes]:
-        """Keys of the old batch records that the next batch may delete."""
+        """Returns the keys of the old batch records that the next batch should delete."""
         stop = min(self._target, self.floor + DROPS_PER_BATCH)
         return [batch_key(number) for number in range(self.floor, stop)]
 
     def written(self, drops: int, size: int) -> None:
-        """The next batch is synced; it deleted `drops` records and held about `size` bytes."""
+        """Counts a synced batch of about `size` bytes, which deleted `drops` batch records."""
         self.number += 1
         self.floor += drops
         self._since_mark += size
@@ -69,17 +72,20 @@ class Batches:
 
 
 def newest_batch(database: OrderedStore) -> tuple[int, bytes]:
-    """Number and record of the newest batch. Raises like `check_format`, and StorageFailed."""
+    """Returns the number and the record of the newest batch.
+
+    Raises StorageFailed, or the errors of `check_format`.
+    """
     found = database.last(PREFIX, STOP)
     if found is None:
         raise DataDamaged(database.directory, "it has no batches")
-    check_format(database, found[1])
-    return batch_number(found[0]), found[1]
+    key, record = found
+    check_format(database, record)
+    return batch_number(key), record
 
 
 def check_format(database: OrderedStore, record: bytes) -> None:
-    """Raises NewerFormat, OlderFormat or DataDamaged unless the record begins with the version that
-    this software reads."""
+    """Raises NewerFormat, OlderFormat or DataDamaged unless the record starts with `FORMAT`."""
     if not record or record[0] == 0:
         raise DataDamaged(database.directory, "a record has no format version")
     if record[0] > FORMAT:
@@ -89,9 +95,9 @@ def check_format(database: OrderedStore, record: bytes) -> None:
 
 
 def check_batches(database: OrderedStore, floor: int, number: int) -> None:
-    """Checks that every batch from `floor` to `number` exists.
+    """Raises DataDamaged unless every batch from `floor` to `number` has its record.
 
-    Raises DataDamaged with the first missing one, the errors of `check_format`, and StorageFailed.
+    May also raise StorageFailed, or the errors of `check_format`.
     """
     expected = floor
     for key, record in database.iterate(batch_key(floor), STOP, fill_cache=False):

@@ -1,9 +1,10 @@
-"""LevelDB's binding: plyvel, or its fork plyvel-next, which has wheels for more platforms.
+"""Imports the Python binding for LevelDB, which is either plyvel or its fork plyvel-next.
 
-pyproject.toml chooses one of them. They have the same interface, and read each other's files.
+The fork has wheels for more platforms, and `pyproject.toml` chooses which package is installed.
+Both have the same interface and the same file format.
 """
 
-# The fork comes first: an upgraded environment may still have a plyvel that was compiled there.
+# Prefer the fork, because an upgraded environment may still contain an old build of plyvel.
 try:
     import plyvel_next as plyvel
 except ModuleNotFoundError:

@@ -1,11 +1,12 @@
-"""Gives back the space of deleted and overwritten records (L7). It knows nothing of their meaning.
+"""Reclaims the disk space of deleted and overwritten records in a LevelDB database.
 
-A pass reads all live records, and cuts the keys into slices with about a MiB of them. A slice is
-compacted if its tables are more than a quarter larger than its records. Nothing is remembered about
-deletions, so it does not matter which process or version made them.
+A pass reads all live records, and divides the keys into slices that hold about 1 MiB each. A slice
+is compacted if its share of LevelDB's table files is over 25 % larger than its live records (rule
+L7 in `cluster/DESIGN.md`). Deletions are not tracked, so this also works for data that an earlier
+process deleted.
 
-LevelDB cannot interrupt a compaction, and a database cannot be closed during one. So a pass has
-short steps.
+LevelDB cannot interrupt a compaction, or close a database during one. A pass is therefore a
+generator of short steps, and the caller can pause or stop between them.
 """
 
 from __future__ import annotations
@@ -19,22 +20,26 @@ from cluster.storage.leveldb.batches import FENCE
 from cluster.storage.leveldb.database import OrderedStore
 from taskq.limits import MIB
 
-# Bytes of live records in a slice. LevelDB tells sizes only to within 4 KiB for each level.
+# Bytes of live records in a slice. LevelDB's size estimates are only accurate to 4 KiB per level.
 SLICE_SIZE = MIB
-# Bytes that a table adds to a record: three lengths, a sequence number, and its part of the filter.
+# Bytes that a table adds to each record, for lengths, a sequence number and the Bloom filter.
 RECORD_OVERHEAD = 12
-# Records that one step reads: about a millisecond.
+# How many records one step reads. That takes about a millisecond.
 STEP_COUNT_MAX = 1_000
-# Bytes of tables that one step compacts. Each step also rewrites the upper levels, which are tens
-# of megabytes on a busy node, however little its range holds.
+# How many bytes of tables one step compacts. Small steps would be wasteful, because every step
+# also rewrites LevelDB's upper levels, which hold tens of megabytes on a busy node.
 STEP_SIZE_MAX = 64 * MIB
-# Bytes that may stay in write-ahead files and replaced tables.
+# If write-ahead files and obsolete tables take more bytes than this, the write buffer is flushed.
 LOOSE_SIZE_MAX = MIB // 2
 # A merge writes its tables before it deletes the old ones. Most merges write fewer bytes than this.
 MERGE_SIZE = 8 * MIB
 # With fewer free bytes, a disk counts as completely full.
 FREE_SIZE_MIN = MIB // 4
-_FIRST, _LAST = b"\x00", b"\xff"
+# Bounds that enclose all keys.
+_FIRST = b"\x00"
+_LAST = b"\xff"
+_FENCE_KEY, _ = FENCE  # a key that always exists, right after the records that number the batches
+_SEARCH_KEY_SIZE_MIN = 32  # bytes; the precision with which `_end_of_step` splits a range
 
 
 class _Range(NamedTuple):
@@ -42,72 +47,91 @@ class _Range(NamedTuple):
 
     start: bytes
     stop: bytes
-    live_size: int
+    live_size: int  # bytes of the live records in the range
 
 
 class Compactor:
-    """Measures and compacts one database. `is_pinned()`: whether a long read keeps all present
-    tables on disk, so that a compaction would only take more space."""
+    """Measures and compacts one database.
 
-    def __init__(self, database: OrderedStore, is_pinned: Callable[[], bool] = bool) -> None:
+    `is_pinned` returns whether a long read, such as a backup, keeps the current tables on disk.
+    Compacting would then use more space instead of less, so the pass stops.
+    """
+
+    def __init__(
+        self, database: OrderedStore, is_pinned: Callable[[], bool] = lambda: False
+    ) -> None:
         self._db = database
         self._is_pinned = is_pinned
-        self._passed_at = -1  # the database's `write_count` when the last complete pass began
+        self._write_count_at_last_pass = (
+            -1
+        )  # the database's `write_count` when the last complete pass began
         self.live_size = 0  # bytes of live records at the last pass
 
     def disk_size(self) -> int:
-        """Bytes of the tables in use and of the write-ahead files."""
+        """Returns the size of the tables in use and of the write-ahead files."""
         return self._db.approximate_size(_FIRST, _LAST) + self._db.file_size(".log")
 
     def merge_size(self) -> int:
-        """About how many free bytes LevelDB needs for its next merge."""
+        """Estimates how many free bytes LevelDB needs for its next merge of tables."""
         return self._db.merge_size()
 
     def steps(self, free: Callable[[], int]) -> Iterator[None]:
-        """One pass; each step blocks. `free()`: the free bytes of the disk.
+        """Runs one pass, and yields after each blocking step.
 
-        Raises DataDamaged, and StorageFailed, also if there is too little room to compact.
+        `free` returns the number of free bytes on the disk. Raises DataDamaged or StorageFailed.
+        The latter also means that there is too little free space to compact.
         """
-        database, write_count = self._db, self._db.write_count
+        write_count = self._db.write_count
         self._flush(free)
-        if write_count == self._passed_at:
+        if write_count == self._write_count_at_last_pass:
             return
-        for one in (yield from self._measure()):
-            start = one.start if self._is_wasteful(one) else one.stop
-            while start < one.stop:
+        wasteful_ranges = yield from self._measure()
+        for key_range in wasteful_ranges:
+            if not self._is_wasteful(key_range):
+                continue  # the space was reclaimed after the range was measured
+            start = key_range.start
+            while start < key_range.stop:
                 if self._is_pinned():
                     return
-                end = _end_of_step(database, start, one.stop)
-                # LevelDB does not rewrite the deepest table of a range, which may be a buffer that
-                # was written with all its outdated records. Every such table spans the fence.
-                for first, last in (FENCE[0], FENCE[0]), (start, end):
+                end = _end_of_step(self._db, start, key_range.stop)
+                # LevelDB does not rewrite the deepest table of a range. That table may be a
+                # flushed write buffer, full of outdated records. Every flushed buffer spans the
+                # fence key, so compacting that key first gets such tables rewritten.
+                for first, last in [(_FENCE_KEY, _FENCE_KEY), (start, end)]:
                     self._compact(first, last, min(self.live_size, MERGE_SIZE), free)
                     yield
                 start = end
-        self._passed_at = write_count
+        self._write_count_at_last_pass = write_count
         self._flush(free)
 
     def _flush(self, free: Callable[[], int]) -> None:
-        """Writes the buffer to a table, where it can be measured. LevelDB then also deletes the
-        tables that a reader was using when they were replaced."""
+        """Flushes LevelDB's write buffer if too much data lies outside the tables in use.
+
+        Only data in tables can be measured. The flush also makes LevelDB delete obsolete tables
+        that it had kept for a reader.
+        """
         in_use = self._db.approximate_size(_FIRST, _LAST)
         if self._db.file_size(".log", ".ldb") - in_use > LOOSE_SIZE_MAX:
-            self._compact(_FIRST, _FIRST, 0, free)
+            self._compact(_FIRST, _FIRST, size=0, free=free)
 
     def _measure(self) -> Generator[None, None, list[_Range]]:
-        """Sets `live_size`. Returns the wasteful slices, with neighbours joined."""
+        """Reads all records and sets `live_size`. Returns the ranges that are worth compacting."""
         wasteful: list[_Range] = []
-        stop, total = _FIRST, 0
+        stop = _FIRST
+        total = 0
         while stop < _LAST:
-            start, size = stop, 0
+            start = stop
+            size = 0
             while stop < _LAST and size < SLICE_SIZE:
                 stop, size = self._read(stop, size)
                 yield
             total += size
             if self._is_wasteful(_Range(start, stop, size)):
                 if wasteful and wasteful[-1].stop == start:
-                    start, _, before = wasteful.pop()
-                    size += before
+                    # Join this slice with the adjacent range.
+                    previous = wasteful.pop()
+                    start = previous.start
+                    size += previous.live_size
                 wasteful.append(_Range(start, stop, size))
         self.live_size = total
         return wasteful
@@ -121,12 +145,15 @@ class Compactor:
                 size += len(key) + len(value) + RECORD_OVERHEAD
         return _LAST, size
 
-    def _is_wasteful(self, one: _Range) -> bool:
-        waste = self._db.approximate_size(one.start, one.stop) - one.live_size
-        return waste > max(one.live_size, SLICE_SIZE) // 4
+    def _is_wasteful(self, key_range: _Range) -> bool:
+        waste = self._db.approximate_size(key_range.start, key_range.stop) - key_range.live_size
+        return waste > max(key_range.live_size, SLICE_SIZE) // 4
 
     def _compact(self, start: bytes, stop: bytes, size: int, free: Callable[[], int]) -> None:
-        """`size`: about how many bytes it writes, besides the buffer."""
+        """Compacts a range of keys, or raises StorageFailed if the disk is too full.
+
+        `size` estimates how many bytes this writes, in addition to flushing the write buffer.
+        """
         database = self._db
         needed = database.file_size(".log") + size + 2 * FREE_SIZE_MIN
         if free() < needed:
@@ -139,15 +166,18 @@ class Compactor:
 
 
 def _end_of_step(database: OrderedStore, start: bytes, stop: bytes) -> bytes:
-    """The key above `start` at which the tables reach `STEP_SIZE_MAX` bytes, or `stop`."""
+    """Returns the key that is `STEP_SIZE_MAX` bytes of tables after `start`, but at most `stop`."""
     if database.approximate_size(start, stop) <= STEP_SIZE_MAX:
         return stop
-    length = max(len(start), len(stop), 32)
-    low, high = (int.from_bytes(key.ljust(length, b"\x00")) for key in (start, stop))
+    # Do a binary search, treating the keys as big-endian integers of equal length.
+    length = max(len(start), len(stop), _SEARCH_KEY_SIZE_MIN)
+    low = int.from_bytes(start.ljust(length, b"\x00"))
+    high = int.from_bytes(stop.ljust(length, b"\x00"))
     while high - low > 1:
         middle = (low + high) // 2
         if database.approximate_size(start, middle.to_bytes(length)) <= STEP_SIZE_MAX:
             low = middle
         else:
             high = middle
-    return min(max(high.to_bytes(length), start + b"\x00"), stop)
+    end = max(high.to_bytes(length), start + b"\x00")  # always advance beyond `start`
+    return min(end, stop)

@@ -1,8 +1,12 @@
-"""One LevelDB handle: opened strictly, read with checksums, and unusable after a failed write.
+"""Wraps an open LevelDB database, and guards against the ways in which it loses data silently.
 
-If LevelDB is written to after a failed write, it loses later synced writes. If its file CURRENT is
-missing, it opens a new empty database over the old one. This wrapper prevents both. Only the log
-store and the state store use it, and no other module uses LevelDB.
+- After a failed write, LevelDB accepts later writes but loses them. `Database` refuses them.
+- If the file CURRENT is missing, LevelDB creates an empty database over the old data. `Database`
+  reports damage instead.
+- By default, LevelDB does not verify checksums when it reads. `Database` always does.
+
+`LogStore` and `StateStore` are built on this class. A "table" is one of LevelDB's sorted data
+files, and a "merge" is LevelDB's background compaction of tables.
 """
 
 from __future__ import annotations
@@ -24,24 +28,27 @@ from cluster.storage.leveldb.binding import plyvel
 from cluster.storage.leveldb.manifest import read_manifest, table_path
 from cluster.storage.leveldb.side_files import DiskSideFiles, SideFiles
 from cluster.storage.leveldb.table import check_table
+from taskq.limits import MIB
 
-# The number of open tables, and ten other files. Each table costs about 30 KiB for its index and
-# filter. It is mapped, too: 2 MiB that count as resident memory, although the system can take them
-# back. With 64 tables, LevelDB's minimum, claims from a thousand queues cost half as much again.
+# LevelDB keeps 256 tables and ten other files open. Each open table costs about 30 KiB for its
+# index and filter, and maps 2 MiB that count as resident memory but are reclaimable. With LevelDB's
+# minimum of 64 tables, claiming tasks from a thousand queues takes 50 % longer.
 MAX_OPEN_FILES = 266
 WRITE_BUFFER_SIZE = 4 * 1024 * 1024  # bytes; LevelDB's default
-# A table in LevelDB's list: its number, its size, and its first and last key with escapes.
+# Captures a table's number from a line of the property `leveldb.sstables`.
 _TABLE_LINE = re.compile(rb"^ (\d+):\d+\[", re.MULTILINE)
-# A level in LevelDB's statistics: its number, its tables, and their MiB.
+# Captures a level's number and its size in MiB from a line of the property `leveldb.stats`.
 _LEVEL_LINE = re.compile(rb"^ +(\d) +\d+ +(\d+) ", re.MULTILINE)
-# A table overlaps about this much of the next level, and LevelDB widens a merge up to that much.
-OVERLAP_MIB, WIDENED_MIB = 20, 50
-BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; the page cache does the rest
+OVERLAP_MIB = 20  # roughly how much of the next level one table overlaps
+WIDENED_MIB = 50  # LevelDB may add tables to a merge until it has this size
+BLOCK_CACHE_SIZE = 2 * 1024 * 1024  # bytes; small, because the system also caches the files
 
 
 class OrderedStore(Protocol):
-    """The interface that `LogStore` and `StateStore` use. `Database` describes each call. A
-    simulated disk has this interface, too."""
+    """The interface of `Database`, which documents each method.
+
+    The simulated disk in tests also implements this interface.
+    """
 
     @property
     def directory(self) -> Path: ...
@@ -71,30 +78,34 @@ class OrderedStore(Protocol):
 
 
 def _text(error: BaseException) -> str:
-    """LevelDB's error message, which may be bytes."""
+    """Returns an error's message as a string. plyvel may provide it as bytes."""
     first = error.args[0] if error.args else ""
     return first.decode(errors="replace") if isinstance(first, bytes) else str(error)
 
 
-def _translate(error: Exception, directory: Path, doing: str) -> Exception:
-    """Our exception for one of LevelDB. A damaged table may also cause an input/output error,
-    because a broken block handle points past the end of its file. So every failed read checks the
-    tables.
+def _translate(error: Exception, directory: Path, action: str) -> Exception:
+    """Converts a plyvel error into a `StorageError`. `action` names the failed operation.
+
+    A damaged table can look like an input/output error, if it points past the end of its file. So
+    the tables are checked for damage whatever the error is.
     """
     text = _text(error)
     if not directory.exists():
-        return FolderGone(directory, f"{doing}: {text}")
+        return FolderGone(directory, f"{action}: {text}")
     damage = find_damage(directory)
     if damage is not None:
         return damage
     if isinstance(error, plyvel.CorruptionError):
-        return DataDamaged(directory, f"{doing}: {text}")
-    return StorageFailed(f"{doing} in {directory} failed: {text}")
+        return DataDamaged(directory, f"{action}: {text}")
+    return StorageFailed(f"{action} in {directory} failed: {text}")
 
 
 def error_of_unreadable(path: Path, error: OSError) -> Exception:
-    """Our exception for a file that cannot be read. It is damage only if the disk reports an error.
-    A missing permission or file handle is temporary, and no data may be given up for it."""
+    """Returns the `StorageError` for a file that cannot be read.
+
+    Only a missing file or a disk error counts as damage. Other causes, such as a lack of
+    permissions or file descriptors, are temporary, and must not make the node discard data.
+    """
     if error.errno == errno.ENOENT:
         return DataDamaged(path, "the file is missing")
     if error.errno == errno.EIO:
@@ -103,18 +114,18 @@ def error_of_unreadable(path: Path, error: OSError) -> Exception:
 
 
 def find_damage(directory: Path) -> DataDamaged | None:
-    """The first damaged or missing table of the database in `directory`; None if all are intact.
+    """Checks all tables in `directory`, and returns the first damage found, or None.
 
-    Raises StorageFailed if that cannot be checked.
+    Raises StorageFailed if the tables cannot be checked.
     """
     path = directory
     try:
         for number, size in sorted(read_manifest(directory).tables.items()):
             path = table_path(directory, number)
-            found = path.stat().st_size
-            if found < size:
-                problem = f"the file ends after {found} of {size} bytes"
-                return DataDamaged(path, problem, offset=found)
+            actual_size = path.stat().st_size
+            if actual_size < size:
+                problem = f"the file ends after {actual_size} of {size} bytes"
+                return DataDamaged(path, problem, offset=actual_size)
             check_table(path)
     except DataDamaged as damage:
         return damage
@@ -129,25 +140,25 @@ def find_damage(directory: Path) -> DataDamaged | None:
 
 
 def _tables_of(handle: Any) -> set[int]:
-    """The numbers of the tables that an open LevelDB uses now."""
+    """Returns the numbers of the tables that an open database currently uses."""
     return set(map(int, _TABLE_LINE.findall(handle.get_property(b"leveldb.sstables"))))
 
 
 class Database:
-    """An open LevelDB. Reads may come from any thread, writes from one at a time."""
+    """An open LevelDB database. Any thread may read, but only one thread at a time may write."""
 
-    # Seconds, to tell how slow a read is: those that pass, and those that the thread works.
+    # Clocks for detecting slow reads, in seconds: elapsed time, and the thread's processor time.
     clock = staticmethod(time.perf_counter)
     work_clock = staticmethod(time.thread_time)
 
     def __init__(self, handle: Any, directory: Path, folder: HeldDatabase | None = None) -> None:
-        """`folder` is checked after each write. A simulated disk has none."""
+        """Wraps a plyvel handle. `folder` checks after each write that the files still exist."""
         self._handle = handle
         self._folder = folder
-        self._failure: str | None = None
+        self._failure: str | None = None  # why writes are refused, or None
         self.directory = directory
         self.side_files: SideFiles = DiskSideFiles(directory)
-        self.write_count = 0  # batches since it was opened
+        self.write_count = 0  # batches written since the database was opened
 
     @classmethod
     def open(
@@ -158,18 +169,19 @@ class Database:
         bloom_filter_bits: int = 0,
         write_buffer_size: int = WRITE_BUFFER_SIZE,
     ) -> Database:
-        """Open `directory`. With `create`, a missing or empty folder becomes a new database.
+        """Opens the database in `directory`. With `create`, initializes a missing or empty folder.
 
-        The newest data, up to twice `write_buffer_size` bytes, is in memory.
+        LevelDB keeps the newest data in memory, up to twice `write_buffer_size` bytes.
 
-        Raises DataDamaged (no data, CURRENT missing, strict checks failed) and StorageFailed (in
-        use, no space, no permission). A folder that cannot be read is never written to.
+        Raises DataDamaged if the data is missing or fails LevelDB's checks. Raises StorageFailed if
+        the database is in use, or if space or permissions are lacking. An unreadable folder is
+        never written to.
         """
         empty = is_missing_or_empty(directory)
         if empty and not create:
             raise DataDamaged(directory, "the folder is missing or empty")
         if not empty:
-            read_manifest(directory)
+            read_manifest(directory)  # raises if CURRENT or the manifest is missing or damaged
         try:
             handle = plyvel.DB(
                 str(directory),
@@ -191,20 +203,19 @@ class Database:
 
     @property
     def failed(self) -> bool:
-        """Whether a write failed: this handle accepts no more writes."""
+        """Whether a write has failed, so that further writes are refused."""
         return self._failure is not None
 
     def fail(self, reason: str) -> None:
-        """Accept no more writes, as after a failed one: another part of a batch failed."""
+        """Refuses all further writes. Call this if a related write outside LevelDB has failed."""
         self._failure = self._failure or reason
 
     def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes] = ()) -> None:
-        """Apply all deletes, then all puts, in one synced batch that the next opening will find.
+        """Applies all deletes and then all puts, in one atomic, synced batch.
 
-        Raises StorageFailed, also if the folder is not at its path any more. Raises DataDamaged if
-        LevelDB found damage while it merged tables: opening the database again does not help then.
-        After an error every write raises StorageFailed at once, because data that LevelDB accepts
-        after a failed write is missing at the next opening.
+        Raises StorageFailed if the write fails or the folder has disappeared. Raises DataDamaged if
+        LevelDB found damage while merging tables, which reopening will not fix. After any error,
+        all further writes raise StorageFailed.
         """
         if self._failure is not None:
             raise StorageFailed(
@@ -236,7 +247,7 @@ class Database:
             raise
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`; None if it is absent. Raises DataDamaged and StorageFailed."""
+        """Returns the value of `key`, or None. Raises DataDamaged or StorageFailed."""
         try:
             value: bytes | None = self._handle.get(key, verify_checksums=True)
         except plyvel.Error as error:
@@ -246,16 +257,20 @@ class Database:
     def iterate(
         self, start: bytes | None = None, stop: bytes | None = None, *, fill_cache: bool = True
     ) -> Generator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < stop in ascending order, as they are at the first step.
+        """Yields the (key, value) pairs with start <= key < stop, in ascending order.
 
-        Raises DataDamaged and StorageFailed while iterating.
+        Writes made after the iteration has started are not visible to it. Raises DataDamaged or
+        StorageFailed.
         """
-        with self.reading(fill_cache=fill_cache) as pairs:
+        with self.reading(fill_cache=fill_cache) as iterator:
             if start is None:
-                pairs.seek_to_first()
+                iterator.seek_to_first()
             else:
-                pairs.seek(start)
-            valid, item, step = pairs.valid, pairs.item, pairs.next
+                iterator.seek(start)
+            # Look the methods up once, because the loop is hot.
+            valid = iterator.valid
+            item = iterator.item
+            step = iterator.next
             while valid():
                 pair: tuple[bytes, bytes] = item()
                 if stop is not None and pair[0] >= stop:
@@ -264,61 +279,67 @@ class Database:
                 step()
 
     def iterate_back(self, start: bytes, stop: bytes) -> Generator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < stop in descending order. Raises like `iterate`."""
-        with self.reading() as pairs:
-            pairs.seek(stop)
-            if pairs.valid():
-                pairs.prev()
+        """Works like `iterate`, but in descending order."""
+        with self.reading() as iterator:
+            iterator.seek(stop)
+            if iterator.valid():
+                iterator.prev()
             else:
-                pairs.seek_to_last()
-            while pairs.valid():
-                pair: tuple[bytes, bytes] = pairs.item()
+                iterator.seek_to_last()
+            while iterator.valid():
+                pair: tuple[bytes, bytes] = iterator.item()
                 if pair[0] < start:
                     return
                 yield pair
-                pairs.prev()
+                iterator.prev()
 
     def last(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        """The pair with the greatest key in start <= key < stop. Raises like `iterate`."""
-        with closing(self.iterate_back(start, stop)) as pairs:
-            return next(pairs, None)
+        """Returns the last pair that `iterate(start, stop)` would yield, or None."""
+        with closing(self.iterate_back(start, stop)) as iterator:
+            return next(iterator, None)
 
     @contextmanager
     def reading(self, *, fill_cache: bool = True) -> Iterator[Any]:
-        """A raw iterator: each move raises if LevelDB could not read a pair on the way.
+        """Provides plyvel's raw iterator, which raises an error if it meets unreadable data.
 
-        plyvel's other iterator must not be used. If it cannot read a pair, it ends without an
-        error, as if there were no further pairs.
+        Never use plyvel's ordinary iterator. It stops silently at unreadable data, as if it had
+        reached the end.
         """
         try:
-            with self._handle.raw_iterator(verify_checksums=True, fill_cache=fill_cache) as pairs:
-                yield pairs
+            with self._handle.raw_iterator(
+                verify_checksums=True, fill_cache=fill_cache
+            ) as iterator:
+                yield iterator
         except plyvel.Error as error:
             raise _translate(error, self.directory, "reading") from error
 
     def compact_range(self, start: bytes | None, stop: bytes | None) -> None:
-        """Remove deleted keys in the range from the disk. It blocks for long. Raises
-        StorageFailed."""
+        """Frees the disk space of deleted keys in a range. This is slow. Raises StorageFailed."""
         try:
             self._handle.compact_range(start=start, stop=stop)
         except plyvel.Error as error:
             raise _translate(error, self.directory, "compacting") from error
 
     def approximate_size(self, start: bytes, stop: bytes) -> int:
-        """Bytes in table files for start <= key < stop, without data that is only in memory."""
+        """Estimates the size of a key range in the tables, ignoring data that is only in memory."""
         size: int = self._handle.approximate_size(start, stop)
         return size
 
     def merge_size(self) -> int:
-        """About how many free bytes LevelDB needs for its next merge, if all records are live: the
-        buffers, the two upper levels, and what they overlap below."""
+        """Estimates how many free bytes LevelDB needs for its next merge.
+
+        The estimate assumes that no records are deleted. It covers the write buffers, levels 0 and
+        1, and the tables of the next level that overlap them.
+        """
         levels = _LEVEL_LINE.findall(self._handle.get_property(b"leveldb.stats"))
-        upper = sum(int(mib) for level, mib in levels if int(level) < 2)
-        merged = min(max(upper + OVERLAP_MIB, WIDENED_MIB), sum(int(mib) for _, mib in levels))
-        return (merged << 20) + int(self._handle.get_property(b"leveldb.approximate-memory-usage"))
+        total_mib = sum(int(mib) for _, mib in levels)
+        upper_mib = sum(int(mib) for level, mib in levels if int(level) < 2)
+        merge_mib = max(upper_mib + OVERLAP_MIB, WIDENED_MIB)
+        buffer_size = int(self._handle.get_property(b"leveldb.approximate-memory-usage"))
+        return min(merge_mib, total_mib) * MIB + buffer_size
 
     def file_size(self, *suffixes: str) -> int:
-        """Bytes of the files with these suffixes, as far as they can be read."""
+        """Returns the total size of the database's files with these suffixes. Ignores errors."""
         size = 0
         with suppress(OSError):
             for name in os.listdir(self.directory):
@@ -328,10 +349,10 @@ class Database:
         return size
 
     def scrub(self) -> Iterator[Path]:
-        """Check every table that is now in use, one per step, so that the caller sets the pace.
+        """Verifies the checksums of all tables, and yields after each table.
 
-        Raises DataDamaged with the file and the byte. Tables that a compaction deleted meanwhile
-        are skipped.
+        Raises DataDamaged with the file and the offset. Tables that a merge has deleted in the
+        meantime are skipped.
         """
         if self._folder is not None:
             self._folder.check()  # a missing folder is not damage
@@ -345,15 +366,16 @@ class Database:
             yield path
 
     def close(self) -> None:
-        """Close the database. A second call does nothing.
+        """Closes the database. A second call does nothing.
 
-        A merge that fills the disk leaves its unfinished tables there. They are deleted now,
-        because the next opening needs room before LevelDB would delete them.
+        Also deletes the unfinished tables that a merge leaves behind if it fills the disk. LevelDB
+        would delete them after reopening, but reopening itself needs free space.
         """
-        folder, self._folder = self._folder, None
+        folder = self._folder
+        self._folder = None
         used = set() if folder is None else _tables_of(self._handle)
         self._handle.close()
-        with suppress(OSError):  # every write to it was synced or reported
+        with suppress(OSError):  # no data is at risk: each write was synced or has already raised
             self.side_files.close()
         if folder is None:
             return

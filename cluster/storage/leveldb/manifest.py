@@ -1,7 +1,8 @@
-"""Reads which files a LevelDB database consists of: CURRENT names the manifest, and that the files.
+"""Finds the files that make up a LevelDB database, without opening the database.
 
-It does not open the database, because that would change the folder. A manifest is a file of records
-(see `wal`). Each is a list of tagged fields, which are applied in order. Source: LevelDB's
+Opening would change the folder, so this module parses LevelDB's files itself. The file CURRENT
+contains the name of the manifest. The manifest is a sequence of records (see `wal.py`), which add
+and remove files. Each record is a list of tagged fields, as defined in LevelDB's
 `db/version_edit.cc`.
 """
 
@@ -15,22 +16,30 @@ from pathlib import Path
 from cluster.storage.errors import DataDamaged, StorageFailed
 from cluster.storage.leveldb.wal import WalReader
 
-_COMPARATOR, _LOG_NUMBER, _NEXT_FILE, _LAST_SEQUENCE = 1, 2, 3, 4
-_COMPACT_POINTER, _DELETED_FILE, _NEW_FILE, _PREVIOUS_LOG = 5, 6, 7, 9
+# The tags of the fields in a manifest record.
+_COMPARATOR = 1
+_LOG_NUMBER = 2
+_NEXT_FILE = 3
+_LAST_SEQUENCE = 4
+_COMPACT_POINTER = 5
+_DELETED_FILE = 6
+_NEW_FILE = 7
+_PREVIOUS_LOG = 9
+
 _LOG_NAME = re.compile(r"^(\d+)\.log$")
 _CURRENT = re.compile(rb"^MANIFEST-\d+\n$")
 
 
 @dataclass(slots=True)
 class Manifest:
-    """The files in use."""
+    """The result of reading a manifest: the files that the database uses."""
 
     path: Path
     tables: dict[int, int] = field(default_factory=dict)  # file number -> size in bytes
     log_number: int = 0  # write-ahead files with a smaller number are obsolete
-    previous_log: int = 0
-    end: int = 0  # the number of good bytes
-    bad: int | None = None  # offset of a torn or damaged end; None if there is none
+    previous_log: int = 0  # an older write-ahead file that is still needed, or 0
+    end: int = 0  # the offset at which the manifest's valid records end
+    bad: int | None = None  # the offset of an incomplete or damaged last record, if any
 
 
 class _Fields:
@@ -41,7 +50,9 @@ class _Fields:
         self._offset = 0
 
     def number(self) -> int:
-        value = shift = 0
+        """Reads a varint: 7 bits per byte, with the top bit set on all bytes but the last."""
+        value = 0
+        shift = 0
         while True:
             if self._offset >= len(self._data) or shift > 63:
                 raise ValueError("truncated number")
@@ -53,6 +64,7 @@ class _Fields:
             shift += 7
 
     def skip_bytes(self) -> None:
+        """Skips a length-prefixed string."""
         size = self.number()
         if self._offset + size > len(self._data):
             raise ValueError("truncated bytes")
@@ -63,6 +75,7 @@ class _Fields:
 
 
 def _apply(manifest: Manifest, data: bytes) -> None:
+    """Updates `manifest` with the changes in one record. Raises ValueError if it is invalid."""
     fields = _Fields(data)
     while fields.more():
         tag = fields.number()
@@ -75,34 +88,36 @@ def _apply(manifest: Manifest, data: bytes) -> None:
         elif tag in (_NEXT_FILE, _LAST_SEQUENCE):
             fields.number()
         elif tag == _COMPACT_POINTER:
-            fields.number()
-            fields.skip_bytes()
+            fields.number()  # the level
+            fields.skip_bytes()  # a key
         elif tag == _DELETED_FILE:
-            fields.number()
-            manifest.tables.pop(fields.number(), None)
+            fields.number()  # the level
+            file_number = fields.number()
+            manifest.tables.pop(file_number, None)
         elif tag == _NEW_FILE:
-            fields.number()
-            number = fields.number()
-            manifest.tables[number] = fields.number()
-            fields.skip_bytes()
-            fields.skip_bytes()
+            fields.number()  # the level
+            file_number = fields.number()
+            file_size = fields.number()
+            manifest.tables[file_number] = file_size
+            fields.skip_bytes()  # the smallest key
+            fields.skip_bytes()  # the largest key
         else:
             raise ValueError(f"unknown field {tag}")
 
 
 def read_manifest(directory: Path) -> Manifest:
-    """The manifest that `directory`/CURRENT names.
+    """Reads the current manifest of the database in `directory`.
 
-    Raises DataDamaged if CURRENT or the manifest is missing or unreadable, except for a torn end.
-    Raises StorageFailed if they cannot be read now, for instance because no file descriptor is
-    free.
+    An incomplete last record is tolerated, because a power cut can cause it. For other damage, or a
+    missing file, this raises DataDamaged. It raises StorageFailed for temporary errors, such as a
+    lack of file descriptors.
     """
     current = directory / "CURRENT"
-    name = _content(current, "the file is missing, though its folder is not empty")
+    name = _read_file(current, "the file is missing, though its folder is not empty")
     if not _CURRENT.match(name):
         raise DataDamaged(current, "it does not name a manifest", offset=0)
     path = directory / name.decode().strip()
-    data = _content(path, "the file is missing")
+    data = _read_file(path, "the file is missing")
     manifest = Manifest(path)
     reader = WalReader(data)
     for record in reader.records():
@@ -112,14 +127,14 @@ def read_manifest(directory: Path) -> Manifest:
             raise DataDamaged(path, str(error), offset=record.offset) from error
         manifest.end = reader.end
     manifest.bad = reader.bad
-    if manifest.bad is not None and _start_survives(data, manifest.bad):
+    if manifest.bad is not None and _has_later_record(data, manifest.bad):
         raise DataDamaged(path, "a record in the middle is unreadable", offset=manifest.bad)
     if manifest.end == 0:
         raise DataDamaged(path, "no record is readable", offset=0)
     return manifest
 
 
-def _content(path: Path, if_missing: str) -> bytes:
+def _read_file(path: Path, if_missing: str) -> bytes:
     try:
         return path.read_bytes()
     except FileNotFoundError:
@@ -128,25 +143,24 @@ def _content(path: Path, if_missing: str) -> bytes:
         raise StorageFailed(f"reading {path} failed: {error}") from error
 
 
-def _start_survives(data: bytes, bad: int) -> bool:
-    """Whether a later manifest record is readable (records here carry no sequence number)."""
+def _has_later_record(data: bytes, bad: int) -> bool:
+    """Returns whether a readable record starts after the offset `bad`."""
     reader = WalReader(data)
     reader.bad = bad
-    return reader.later_survives(None)
+    return reader.later_survives(sequence=None)
 
 
 def table_path(directory: Path, number: int) -> Path:
-    """The table's file: `.ldb`, or `.sst` as very old versions named it."""
+    """Returns a table's path. Its suffix is `.ldb`, or `.sst` in very old versions of LevelDB."""
     path = directory / f"{number:06d}.ldb"
     old = directory / f"{number:06d}.sst"
     return old if not path.exists() and old.exists() else path
 
 
 def live_logs(directory: Path, manifest: Manifest) -> Iterator[Path]:
-    """The write-ahead files that LevelDB would replay, oldest first."""
-    numbers = sorted(
-        int(match.group(1)) for match in map(_LOG_NAME.match, _names(directory)) if match
-    )
+    """Yields the write-ahead files that LevelDB would replay, oldest first."""
+    matches = map(_LOG_NAME.match, _names(directory))
+    numbers = sorted(int(match[1]) for match in matches if match)
     for number in numbers:
         if number >= manifest.log_number or number == manifest.previous_log:
             yield directory / f"{number:06d}.log"

@@ -1,10 +1,12 @@
-"""Opens a LevelDB folder only after a copy of it passed every check. Creates new databases in one
-step.
+"""Checks a LevelDB database before it is opened, and creates new databases atomically.
 
-Opening changes a folder: LevelDB turns write-ahead files into tables and deletes them. But a folder
-that is refused must stay unchanged. So the checks run on a copy beside it, without unreadable ends.
-Tables are hard links there, because LevelDB never writes to them. If all checks pass, torn ends are
-cut off in the folder itself, and their bytes are kept in set-aside/.
+A damaged database must stay unchanged, so that it can be repaired. But LevelDB rewrites files when
+it opens a database. `check_folder` therefore opens and checks a temporary copy. If the checks pass,
+`open_folder` opens the original.
+
+A power cut can leave a "torn end": an incomplete last record in a write-ahead file or in the
+manifest. That is not damage, because the record was never acknowledged. Torn ends are left out of
+the copy. Later they are cut off the original, and their bytes are saved in `set-aside/`.
 """
 
 from __future__ import annotations
@@ -35,70 +37,73 @@ from cluster.storage.leveldb.wal import Scan, scan
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A folder before it is opened. `cuts`: files with a torn end -> the number of their good
-    bytes."""
+    """The result of examining the files of a closed database."""
 
     directory: Path
     manifest: Manifest
-    logs: list[Scan]
-    cuts: dict[Path, int]
+    logs: list[Scan]  # the write-ahead files, oldest first
+    cuts: dict[Path, int]  # for each file with a torn end, the size to which it must be truncated
 
     def end(self) -> tuple[Path, int]:
-        """File and offset at which the readable data ends, for messages about missing data."""
+        """Returns the file and the offset at which the readable data ends, for error messages."""
         if self.logs:
             return self.logs[-1].path, self.logs[-1].end
         return self.manifest.path, self.manifest.end
 
 
+# A function that checks the content of the open copy, and raises an error to refuse it.
 Verify = Callable[[Database, Condition], None]
 
 
 def examine_folder(directory: Path) -> Condition:
-    """Read the folder's manifest and write-ahead files, without opening or changing anything.
+    """Reads a database's manifest and write-ahead files, without changing anything.
 
-    Raises DataDamaged for all damage that a power cut during the last write cannot have caused: a
-    missing or short table, or an unreadable record with readable later ones. Raises OSError.
+    Raises DataDamaged for damage that a power cut cannot explain: a missing or truncated table, or
+    an unreadable record that is followed by readable records. May also raise OSError.
     """
     manifest = read_manifest(directory)
     for number, size in sorted(manifest.tables.items()):
         path = table_path(directory, number)
         if not is_there(path):
             raise DataDamaged(path, "the file is missing")
-        found = path.stat().st_size
-        if found < size:
-            raise DataDamaged(path, f"the file ends after {found} of {size} bytes", offset=found)
+        actual_size = path.stat().st_size
+        if actual_size < size:
+            raise DataDamaged(
+                path, f"the file ends after {actual_size} of {size} bytes", offset=actual_size
+            )
     cuts: dict[Path, int] = {}
     if manifest.bad is not None:
         cuts[manifest.path] = manifest.end
     logs: list[Scan] = []
-    following: int | None = None
-    broken: Scan | None = None
+    next_sequence: int | None = None
+    torn_log: Scan | None = None
     for path in live_logs(directory, manifest):
-        found_log = scan(path, following)
-        if broken is not None and found_log.count:
-            raise _later_batches(broken)
-        if found_log.bad is not None:
-            if found_log.later_survives:
-                raise _later_batches(found_log)
-            cuts[path] = found_log.end
-            broken = broken or found_log
-        following = found_log.next_sequence or following
-        logs.append(found_log)
+        log = scan(path, next_sequence)
+        if torn_log is not None and log.count:
+            raise _damage_in_the_middle(torn_log)
+        if log.bad is not None:
+            if log.later_survives:
+                raise _damage_in_the_middle(log)
+            cuts[path] = log.end
+            torn_log = torn_log or log
+        next_sequence = log.next_sequence or next_sequence
+        logs.append(log)
     return Condition(directory, manifest, logs, cuts)
 
 
-def _later_batches(broken: Scan) -> DataDamaged:
+def _damage_in_the_middle(torn_log: Scan) -> DataDamaged:
     return DataDamaged(
-        broken.path,
+        torn_log.path,
         "a batch is unreadable or missing here, but later batches are readable",
-        offset=broken.bad,
+        offset=torn_log.bad,
     )
 
 
 def copy_folder(condition: Condition, target: Path) -> None:
-    """Make a copy of the examined folder at `target`, without torn ends. `target` must be missing.
+    """Copies an examined database to the new folder `target`, leaving out torn ends.
 
-    Tables and side files are hard links if the file system supports them. Raises OSError.
+    LevelDB never modifies tables, or taskq's own files in its folder ("side files"). Those files
+    are hard-linked if the file system allows it. Raises OSError.
     """
     target.mkdir()
     source = condition.directory
@@ -109,14 +114,17 @@ def copy_folder(condition: Condition, target: Path) -> None:
         except OSError:
             shutil.copyfile(path, target / path.name)
     shutil.copyfile(source / "CURRENT", target / "CURRENT")
-    for path in [condition.manifest.path, *(found.path for found in condition.logs)]:
+    for path in [condition.manifest.path, *(log.path for log in condition.logs)]:
         content = path.read_bytes()
-        (target / path.name).write_bytes(content[: condition.cuts.get(path, len(content))])
+        valid_size = condition.cuts.get(path, len(content))
+        (target / path.name).write_bytes(content[:valid_size])
 
 
 def relocated(damage: DataDamaged, directory: Path) -> DataDamaged:
-    """The damage that was found in a copy, with the path of the original file. If only the copy has
-    the file, the folder is named."""
+    """Rewrites an error about the copy so that it names the original file in `directory`.
+
+    If the file exists only in the copy, the new error names `directory` itself.
+    """
     if damage.path.parent == directory or damage.path == directory:
         return damage
     original = directory / damage.path.name
@@ -126,13 +134,13 @@ def relocated(damage: DataDamaged, directory: Path) -> DataDamaged:
 
 
 def check_copy(condition: Condition, verify: Verify) -> None:
-    """Run `verify` on a copy of the examined folder. Raises its errors, and OSError."""
+    """Runs `verify` on a temporary copy of the database. Raises its errors, or OSError."""
     directory = condition.directory
-    checking = directory.with_name(directory.name + ".checking")
-    discard_unfinished(checking)
+    copy = directory.with_name(directory.name + ".checking")
+    discard_unfinished(copy)
     try:
-        copy_folder(condition, checking)
-        database = Database.open(checking, create=False)
+        copy_folder(condition, copy)
+        database = Database.open(copy, create=False)
         try:
             verify(database, condition)
         finally:
@@ -142,13 +150,13 @@ def check_copy(condition: Condition, verify: Verify) -> None:
     except (NewerFormat, OlderFormat) as error:
         raise type(error)(directory, error.found, error.known) from error
     finally:
-        discard_unfinished(checking)
+        discard_unfinished(copy)
 
 
 def cut_torn_ends(condition: Condition) -> None:
-    """Cut the torn end off each file, after its bytes were copied to set-aside/. Raises OSError.
+    """Saves each torn end in `set-aside/`, and then truncates its file. Raises OSError.
 
-    After a crash each file is either unchanged or cut.
+    A crash leaves each file either unchanged or fully truncated.
     """
     folder = condition.directory.parent / SET_ASIDE
     make_directory(folder)
@@ -156,19 +164,19 @@ def cut_torn_ends(condition: Condition) -> None:
         with open(path, "rb") as file:
             file.seek(end)
             tail = file.read()
-        kept = free_name(folder, f"{condition.directory.name}-{path.name}-from-{end}")
-        kept.write_bytes(tail)
-        sync_file(kept)
+        saved_tail = free_name(folder, f"{condition.directory.name}-{path.name}-from-{end}")
+        saved_tail.write_bytes(tail)
+        sync_file(saved_tail)
         sync_directory(folder)
         os.truncate(path, end)
         sync_file(path)
 
 
 def check_folder(directory: Path, verify: Verify) -> Condition:
-    """Examine an existing database and run `verify` on a copy of it. Changes nothing.
+    """Examines a database and runs `verify` on a copy of it, without changing the original.
 
-    `verify` gets the open copy, and raises DataDamaged or FolderRefused to refuse the folder.
-    Returns the condition for `open_folder`. Also raises StorageFailed.
+    Returns the argument for `open_folder`. Raises DataDamaged or FolderRefused if the database is
+    refused, and StorageFailed if it cannot be checked.
     """
     try:
         condition = examine_folder(directory)
@@ -179,8 +187,10 @@ def check_folder(directory: Path, verify: Verify) -> Condition:
 
 
 def open_folder(condition: Condition, **options: int) -> Database:
-    """Cut off torn ends, and open a folder that `check_folder` accepted. `options`: those of
-    `Database.open`. Raises StorageFailed."""
+    """Cuts off torn ends, and opens a database that `check_folder` has accepted.
+
+    `options` are passed to `Database.open`. Raises StorageFailed.
+    """
     directory = condition.directory
     if condition.cuts:
         try:
@@ -193,11 +203,10 @@ def open_folder(condition: Condition, **options: int) -> Database:
 def create_whole(
     directory: Path, fill: Callable[[Database], None], *, bloom_filter_bits: int = 0
 ) -> None:
-    """Create a database at `directory`, which must be missing or empty. `fill` writes its first
-    data.
+    """Creates a database in `directory`, and calls `fill` to write its initial data.
 
-    It is built under another name and then renamed. So after a crash there is no database, or a
-    complete one. Raises StorageFailed, and DataDamaged if there is data.
+    The database is built under another name and then renamed, so a crash never leaves a partial
+    database. Raises DataDamaged if `directory` is not empty, and StorageFailed if writing fails.
     """
     if not is_missing_or_empty(directory):
         raise DataDamaged(directory, "there is data where a new database was to be created")

@@ -1,13 +1,15 @@
-"""Reads LevelDB's record format (write-ahead files and manifests) to check it.
+"""Parses LevelDB's write-ahead files and manifests, in order to find damage in them.
 
-A file is a sequence of 32 KiB blocks. A record is one FULL fragment, or FIRST, MIDDLE..., LAST. A
-fragment is crc32c (masked, 4 bytes), length (2 bytes), type (1 byte), data. Source: LevelDB's
-`doc/log_format.md`. Every record of a write-ahead file is one write batch: sequence number (8
-bytes), count (4 bytes), then the changes. Sequence numbers have no gaps: every batch begins where
-the one before it ended.
+LevelDB's own reader skips unreadable records, or mistakes them for the end of the file. This reader
+stops at the first bad record, reports its offset, and checks for readable later records.
 
-LevelDB's own reader skips unreadable records, or takes them for the end of the file. This reader
-stops at the first bad byte, tells its offset, and checks whether any later record is readable.
+The format is defined in LevelDB's `doc/log_format.md`:
+
+- A file is a sequence of 32 KiB blocks.
+- A record is one FULL fragment, or is split across blocks into FIRST, MIDDLE and LAST fragments.
+- A fragment has a checksum (4 bytes), a length (2 bytes), a type (1 byte), and then its data.
+- In a write-ahead file, each record is a write batch. It starts with a sequence number (8 bytes)
+  and a count of changes (4 bytes). Their sum is the sequence number of the next batch.
 """
 
 from __future__ import annotations
@@ -21,12 +23,17 @@ from pathlib import Path
 import google_crc32c
 
 BLOCK_SIZE = 32 * 1024
-HEAD_SIZE = 7
-BATCH_HEAD_SIZE = 12
-FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
+HEAD_SIZE = 7  # the size of a fragment's header
+BATCH_HEAD_SIZE = 12  # the size of a batch's header
+# The types of fragment.
+FULL = 1
+FIRST = 2
+MIDDLE = 3
+LAST = 4
 _HEAD = struct.Struct("<IHB")
+_TYPE_OFFSET = 6  # the position of the type in a fragment's header
 _BATCH_HEAD = struct.Struct("<QI")
-_START = re.compile(rb"[\x01\x02]")
+_START = re.compile(rb"[\x01\x02]")  # the types that start a record: FULL and FIRST
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,199 +46,216 @@ class Record:
 
 @dataclass(frozen=True, slots=True)
 class Scan:
-    """The result for one write-ahead file."""
+    """The result of checking one write-ahead file."""
 
     path: Path
     size: int
-    # Whole records before the first bad one.
+    # The number of valid records before the first bad record.
     count: int
-    # The sequence numbers of these records, without `next_sequence`. None without records.
+    # The sequence number of the first record, and the number expected after the last valid record.
+    # Both are None if there are no valid records.
     first_sequence: int | None
     next_sequence: int | None
-    # The number of good bytes.
+    # The offset at which the valid records end.
     end: int
-    # Offset of the first bad record; None if all are good.
+    # The offset of the first bad record, or None if all are valid.
     bad: int | None
-    # A record that was written after the bad one is readable.
+    # Whether a record that was written after the bad record is readable.
     later_survives: bool
 
 
 def masked_crc(data: bytes) -> int:
-    """LevelDB's masked crc32c of `data`."""
+    """Returns LevelDB's checksum of `data`: its CRC-32C, rotated and offset by a constant."""
     crc: int = google_crc32c.value(data)
     return (((crc >> 15) | (crc << 17)) + 0xA282EAD8) & 0xFFFFFFFF
 
 
 class WalReader:
-    """Reads the records in one file's bytes. Afterwards `end` and `bad` have the result."""
+    """Reads the records in one file's content, and remembers where the reading stopped."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self.end = 0
-        self.bad: int | None = None
+        self.end = 0  # the offset after the last valid record
+        self.bad: int | None = None  # the offset of the first bad record, if any
 
     def _fragment(self, offset: int) -> tuple[int, bytes] | None:
-        """Type and data of the fragment at `offset`; None if it is unreadable."""
+        """Returns the type and data of the fragment at `offset`, or None if it is invalid."""
         start = offset + HEAD_SIZE
         if start > len(self._data):
             return None
-        masked, length, kind = _HEAD.unpack_from(self._data, offset)
+        checksum, length, kind = _HEAD.unpack_from(self._data, offset)
         if not FULL <= kind <= LAST or start + length > len(self._data):
             return None
         if offset % BLOCK_SIZE + HEAD_SIZE + length > BLOCK_SIZE:
             return None
-        if masked_crc(self._data[offset + 6 : start + length]) != masked:
+        if masked_crc(self._data[offset + _TYPE_OFFSET : start + length]) != checksum:
             return None
         return kind, self._data[start : start + length]
 
     def records(self, begin: int = 0) -> Iterator[Record]:
-        """Every whole record from `begin`, the start of a block, up to the first bad byte.
+        """Yields the records from the offset `begin` up to the first bad record.
 
-        The rest of a record that began before `begin` is skipped.
+        `begin` must be the start of a block. Fragments of a record that began earlier are skipped.
         """
         self.bad = None
-        offset = start = begin
-        passing = begin > 0
+        offset = begin
+        record_start = begin
+        skipping = begin > 0
         parts: list[bytes] = []
-        inside = False
+        in_record = False  # whether a record has begun and needs more fragments
         while True:
-            if BLOCK_SIZE - offset % BLOCK_SIZE < HEAD_SIZE:  # too small for a head: padding
-                offset += BLOCK_SIZE - offset % BLOCK_SIZE
+            left_in_block = BLOCK_SIZE - offset % BLOCK_SIZE
+            if left_in_block < HEAD_SIZE:  # too small for a header, so this is padding
+                offset += left_in_block
             if offset >= len(self._data):
                 break
-            found = self._fragment(offset)
-            if found is not None and passing and found[0] in (MIDDLE, LAST):
-                offset += HEAD_SIZE + len(found[1])
-                continue
-            passing = False
-            if found is None or (found[0] in (MIDDLE, LAST)) != inside:
-                self.bad = start if inside else offset
+            if not in_record:
+                record_start = offset
+                parts = []
+            fragment = self._fragment(offset)
+            if fragment is None:
+                self.bad = record_start
                 return
-            kind, part = found
-            if not inside:
-                start, parts = offset, []
-            parts.append(part)
+            kind, part = fragment
             offset += HEAD_SIZE + len(part)
-            inside = kind in (FIRST, MIDDLE)
-            if not inside:
+            is_continuation = kind in (MIDDLE, LAST)
+            if skipping and is_continuation:
+                continue
+            skipping = False
+            if is_continuation != in_record:  # the fragments are out of order
+                self.bad = record_start
+                return
+            parts.append(part)
+            in_record = kind in (FIRST, MIDDLE)
+            if not in_record:
                 self.end = offset
-                yield Record(start, parts[0] if len(parts) == 1 else b"".join(parts))
-        if inside:
-            self.bad = start
+                yield Record(record_start, b"".join(parts))
+        if in_record:
+            self.bad = record_start
 
     def later_survives(self, sequence: int | None) -> bool:
-        """Whether the start of a later batch is readable after `bad`: one with a number above
-        `sequence`. None: any start of a record, for files whose records have no number.
+        """Returns whether a later record starts after the bad record.
 
-        Each batch is synced before the next one is written. So a readable later start proves that
-        the bad record had been on disk, and was damaged there. Fragments in the middle of a record
-        prove nothing: after a power cut any pages of the last batch may be on disk.
+        Only batches with a sequence number above `sequence` count. Pass None for a manifest, whose
+        records have no numbers.
+
+        The answer distinguishes damage from an interrupted write. Each batch is synced before the
+        next is written, so a later batch proves that the bad record was once complete. MIDDLE and
+        LAST fragments prove nothing, because they may belong to the interrupted write.
         """
         assert self.bad is not None
-        for match in _START.finditer(self._data, self.bad + 6):
-            offset = match.start() - 6
+        for match in _START.finditer(self._data, self.bad + _TYPE_OFFSET):
+            offset = match.start() - _TYPE_OFFSET
             if offset == self.bad:
                 continue
-            found = self._fragment(offset)
-            if found is None:
+            fragment = self._fragment(offset)
+            if fragment is None:
                 continue
-            part = found[1]
+            kind, part = fragment
             if sequence is None:
                 return True
             if len(part) < BATCH_HEAD_SIZE:
-                if found[0] == FIRST:  # its block ends before the number
+                if kind == FIRST:  # the batch's header continues in the next block
                     return True
                 continue
-            if _BATCH_HEAD.unpack_from(part)[0] > sequence:
+            if _sequence(part) > sequence:
                 return True
         return False
 
 
 def _sequence(data: bytes) -> int:
-    """The sequence number of a batch; -1 if it is too short to have one."""
+    """Returns a batch's sequence number, or -1 if the data is too short to be a batch."""
     return int.from_bytes(data[:8], "little") if len(data) >= BATCH_HEAD_SIZE else -1
 
 
 def readable_records(data: bytes) -> list[bytes]:
-    """Every whole record in a damaged file. After a bad byte, reading continues at the next block.
+    """Returns the intact records of a damaged file.
 
-    It continues only there, because each block begins with a fragment of LevelDB. Within a block a
-    client's payload could look like a record.
+    After a bad record, reading resumes at the next block, which always starts with a real fragment.
+    Searching within the block could mistake a client's payload for a record.
     """
     reader = WalReader(data)
-    found: list[bytes] = []
-    begin: int | None = 0
-    while begin is not None:
-        found.extend(record.data for record in reader.records(begin))
-        bad = reader.bad
-        begin = None if bad is None else max(begin, bad) // BLOCK_SIZE * BLOCK_SIZE + BLOCK_SIZE
-    return found
+    records: list[bytes] = []
+    begin = 0
+    while True:
+        records.extend(record.data for record in reader.records(begin))
+        if reader.bad is None:
+            return records
+        bad_block = max(begin, reader.bad) // BLOCK_SIZE
+        begin = (bad_block + 1) * BLOCK_SIZE
 
 
 def frame_records(records: list[bytes]) -> bytes:
-    """The content of a file with these records."""
+    """Returns the content of a write-ahead file that holds `records`."""
     file = bytearray()
     for record in records:
-        left, kind = record, FULL
+        remaining = record
+        kind = FULL
         while True:
-            room = BLOCK_SIZE - len(file) % BLOCK_SIZE
-            if room < HEAD_SIZE:
-                file += bytes(room)
+            left_in_block = BLOCK_SIZE - len(file) % BLOCK_SIZE
+            if left_in_block < HEAD_SIZE:
+                file += bytes(left_in_block)  # padding
                 continue
-            part, left = left[: room - HEAD_SIZE], left[room - HEAD_SIZE :]
-            if left:
-                kind = FIRST if kind == FULL else MIDDLE
-            elif kind != FULL:
+            capacity = left_in_block - HEAD_SIZE
+            part = remaining[:capacity]
+            remaining = remaining[capacity:]
+            is_first = kind == FULL
+            if remaining:
+                kind = FIRST if is_first else MIDDLE
+            elif not is_first:
                 kind = LAST
-            typed = bytes([kind]) + part
-            file += _HEAD.pack(masked_crc(typed), len(part), kind) + part
-            if not left:
+            checksum = masked_crc(bytes([kind]) + part)
+            file += _HEAD.pack(checksum, len(part), kind) + part
+            if not remaining:
                 break
     return bytes(file)
 
 
 def scan(path: Path, expected_sequence: int | None = None) -> Scan:
-    """Examine one write-ahead file. Raises OSError if it cannot be read.
+    """Checks one write-ahead file. Raises OSError if it cannot be read.
 
-    `expected_sequence`: the number after the last batch of the file before; None for the first
-    file. A batch with another number counts as bad, because batches before it are missing.
+    `expected_sequence` is the previous file's `next_sequence`, or None for the first file. A batch
+    with an unexpected sequence number counts as bad.
     """
     return scan_data(path, path.read_bytes(), expected_sequence)
 
 
 def scan_data(path: Path, data: bytes, expected_sequence: int | None = None) -> Scan:
-    """Like `scan`, for a file whose content was read."""
+    """Works like `scan`, but takes the content of the file."""
     reader = WalReader(data)
-    count, end = 0, 0
-    first: int | None = None
-    following = expected_sequence
-    odd: Record | None = None
+    count = 0
+    end = 0
+    first_sequence: int | None = None
+    next_sequence = expected_sequence
+    unexpected: Record | None = None  # a readable record that is not the expected batch
     for record in reader.records():
         if len(record.data) < BATCH_HEAD_SIZE:
-            odd = record
+            unexpected = record
             break
-        sequence, changes = _BATCH_HEAD.unpack_from(record.data)
-        if following is not None and sequence != following:
-            odd = record
+        sequence, change_count = _BATCH_HEAD.unpack_from(record.data)
+        if next_sequence is not None and sequence != next_sequence:
+            unexpected = record
             break
-        first = sequence if first is None else first
-        following = sequence + changes
-        count, end = count + 1, reader.end
-    later = False
-    if (
-        odd is not None
-    ):  # readable, but with a wrong number: an old batch, or earlier ones are missing
-        reader.bad = odd.offset
-        later = _sequence(odd.data) >= (following or 0)
-    if reader.bad is not None:
-        later = later or reader.later_survives((following or 1) - 1)
+        if first_sequence is None:
+            first_sequence = sequence
+        next_sequence = sequence + change_count
+        count += 1
+        end = reader.end
+    later_survives = False
+    if unexpected is not None:
+        reader.bad = unexpected.offset
+        # A number that is too high means that batches are missing. A lower number is an old batch.
+        later_survives = _sequence(unexpected.data) >= (next_sequence or 0)
+    if reader.bad is not None and not later_survives:
+        last_sequence = next_sequence - 1 if next_sequence else 0
+        later_survives = reader.later_survives(last_sequence)
     return Scan(
         path=path,
         size=len(data),
         count=count,
-        first_sequence=first,
-        next_sequence=following if first is not None else None,
+        first_sequence=first_sequence,
+        next_sequence=next_sequence if first_sequence is not None else None,
         end=end,
         bad=reader.bad,
-        later_survives=later,
+        later_survives=later_survives,
     )

@@ -1,1 +1,1 @@
-"""The Raft log on disk."""
+"""Stores the Raft log on disk. Start reading at `log_store.py`."""

@@ -6,6 +6,8 @@ merges tables. For a large entry, it therefore stores only the command's locatio
 LevelDB alone decides what belongs to the log. A command is synced before the batch that refers to
 it, and a file is deleted after the batch that drops it. So a crash can leave only bytes to which no
 record refers.
+
+`LogStore` prepares each LevelDB batch as a `Plan`, to which this module adds its records.
 """
 
 from __future__ import annotations
@@ -136,7 +138,7 @@ class EntryFiles:
             raise StorageFailed(f"{path} was deleted while it was in use")
 
     def drop_unused(self, plan: Plan) -> list[int]:
-        """Makes the plan drop the oldest files, as far as all their entries are deleted.
+        """Adds deletions to the plan for the oldest files whose entries have all been deleted.
 
         Returns their numbers. Pass those to `remove` once the plan is written.
         """

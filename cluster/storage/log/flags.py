@@ -1,9 +1,11 @@
-"""The log's flags about the node's vote, and their ids, which distinguish one loss from the next
-(rule A8).
+"""Defines the flags in a Raft log that restrict a node's vote after it may have lost data.
 
-A flag is cleared by its id. So an answer to an earlier loss never clears a later one. Ids are 1 to
-2**63 - 1. Logs that were marked before there were ids have 1. The id that a node was added with is
-*kept*: it distinguishes the node's disk from other disks that had its name (A10).
+A flag's value is a random id, which is new for each loss. A message that clears a flag must name
+its id. A delayed message about an earlier loss therefore cannot clear the flag of a later loss
+(rule A8 in `cluster/DESIGN.md`). Flags that were written before ids existed have the value 1.
+
+A node that joins a cluster also starts with a flag, and keeps that flag's id permanently. The id
+distinguishes the node's disk from earlier disks with the same node name (rule A10).
 """
 
 from __future__ import annotations
@@ -11,29 +13,32 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Mapping
 
-NON_VOTING_FLAG = "non_voting"  # the log was lost: the node has no vote until it has caught up
-# No readable witness: acknowledged batches may be missing. So the node's vote counts only if all
+# The log was lost. The node may not vote until it has caught up.
+NON_VOTING_FLAG = "non_voting"
+# Acknowledged entries may be missing from the end of the log. The node's vote counts only if all
 # members vote for the same candidate.
 UNCERTAIN_FLAG = "uncertain"
-# Not a loss: the id of the flag that this disk was added with. The other members know it by that.
+# Stores the id with which the node joined the cluster. This flag does not restrict the vote.
 MEMBER_FLAG = "member"
-ID_MAX = 2**63 - 1  # the largest signed 64-bit number, as on the wire
+ID_MAX = 2**63 - 1  # messages carry ids as signed 64-bit numbers
 
-# The end of a kept id. Nodes that were added with an older kind of id did not keep it.
+# The low 32 bits of every new id spell "kept" in ASCII. They show that the id comes from a version
+# that stores `MEMBER_FLAG`. Older versions forgot the id after joining.
 _KEPT = 0x6B657074
 _KEPT_SIZE = 1 << 32
 
 
 def new_flag_id(randbelow: Callable[[int], int] = secrets.randbelow) -> int:
-    """A random id for a flag, of the kept kind."""
-    return (randbelow(ID_MAX // _KEPT_SIZE) + 1) * _KEPT_SIZE + _KEPT
+    """Returns a random id from 1 to `ID_MAX`, for which `is_kept` is true."""
+    high_bits = randbelow(ID_MAX // _KEPT_SIZE) + 1
+    return high_bits * _KEPT_SIZE + _KEPT
 
 
 def is_kept(flag_id: int) -> bool:
-    """Whether a node that was added with this id still has it."""
+    """Returns whether a node that joined with this id stores it in `MEMBER_FLAG`."""
     return flag_id % _KEPT_SIZE == _KEPT
 
 
 def loss_in(flags: Mapping[str, int]) -> int:
-    """The id of the flag about the vote; 0 if there is none."""
+    """Returns the id of the flag that restricts the node's vote, or 0 if there is none."""
     return flags.get(NON_VOTING_FLAG, 0) or flags.get(UNCERTAIN_FLAG, 0)

@@ -1,6 +1,10 @@
-"""Checks that a log database is complete: every batch, every entry, and the terms in order.
+"""Checks that a stored Raft log is complete and that its terms are in order.
 
-It reads the whole log once, on a copy, before the log is used. Checkpoints keep the log small.
+The log is written in numbered batches. Each batch stores a `Head` with the log's metadata, such as
+its first and last index. The checks compare the stored entries with the newest head.
+
+They read a copy of the whole log before it is opened. That is affordable because checkpoints keep
+the log small.
 """
 
 from __future__ import annotations
@@ -24,7 +28,10 @@ from cluster.storage.log.log_records import (
 
 
 def read_head(database: OrderedStore) -> tuple[int, Head]:
-    """Number and head of the newest batch. Raises DataDamaged, NewerFormat and StorageFailed."""
+    """Returns the newest batch's number and head.
+
+    Raises DataDamaged, NewerFormat or StorageFailed.
+    """
     number, record = newest_batch(database)
     try:
         return number, decode_head(record)
@@ -33,10 +40,10 @@ def read_head(database: OrderedStore) -> tuple[int, Head]:
 
 
 def check_log(database: OrderedStore, recovery: Recovery | None = None) -> tuple[int, Head]:
-    """Check every record, and return number and head of the newest batch. `recovery` gets the
-    progress.
+    """Checks all batches and entries, and returns the newest batch's number and head.
 
-    Raises DataDamaged with the first missing or misplaced record, NewerFormat and StorageFailed.
+    Progress is reported to `recovery`. Raises DataDamaged for the first missing or misplaced
+    record. May also raise NewerFormat or StorageFailed.
     """
     number, head = read_head(database)
     check_batches(database, head.floor, number)
@@ -49,13 +56,16 @@ def check_log(database: OrderedStore, recovery: Recovery | None = None) -> tuple
 
 
 def check_entries(database: OrderedStore, head: Head, recovery: Recovery) -> int:
-    """Check that no entry from first to last is missing and that terms never fall. Returns the last
-    entry's term. Raises like `check_log`.
+    """Checks that no entry is missing, and that the entries' terms never decrease.
+
+    Returns the last entry's term. Raises the errors of `check_log`.
     """
-    expected, term = head.first, 0
-    recovery.begin("examining the log", head.last - head.first + 1 if head.last else 0)
+    expected = head.first
+    last_term = 0
+    entry_count = head.last - head.first + 1 if head.last else 0
+    recovery.begin("examining the log", entry_count)
     for key, record in database.iterate(entry_key(head.first), ENTRY_STOP, fill_cache=False):
-        read_command(database, record)
+        read_command(database, record)  # raises if the command is damaged
         index = entry_index(key)
         if index != expected or index > head.last:
             raise DataDamaged(
@@ -64,24 +74,29 @@ def check_entries(database: OrderedStore, head: Head, recovery: Recovery) -> int
                 f"{head.first} to {head.last}",
             )
         try:
-            following = entry_term(record)
+            term = entry_term(record)
         except struct.error as error:
             raise DataDamaged(database.directory, f"entry {index} is truncated") from error
-        if following < term:
+        if term < last_term:
             raise DataDamaged(
-                database.directory, f"entry {index} has term {following} after term {term}"
+                database.directory, f"entry {index} has term {term} after term {last_term}"
             )
-        expected, term = index + 1, following
+        expected = index + 1
+        last_term = term
         recovery.done += 1
     if head.last and expected != head.last + 1:
         raise DataDamaged(database.directory, f"entries {expected} to {head.last} are missing")
-    return term
+    return last_term
 
 
 def check_witness(
     database: OrderedStore, number: int, head: Head, attestation: Attestation | None
 ) -> None:
-    """Check that the log has every batch that its witness knows. Raises DataDamaged."""
+    """Raises DataDamaged if the log has lost its newest batches.
+
+    `number` is the log's newest batch. `attestation` comes from the witness, a separate file that
+    records the last synced batch. It is None if that file is missing or unreadable.
+    """
     if attestation is None:
         return
     if attestation.log_id != head.log_id:

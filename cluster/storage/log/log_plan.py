@@ -1,7 +1,10 @@
-"""Turns a log batch into keys to put and delete, and into the new head. Pure.
+"""Translates a change of the Raft log (`LogBatch`) into LevelDB puts and deletes (`Plan`).
 
-A batch that breaks the order of the log is a bug of the caller. It is refused before anything is
-written.
+The plan also includes the new `Head`, which is the log's metadata. `LogStore` writes the plan. A
+change that would break Raft's rules is a bug in the caller, and is refused here.
+
+Old entries are removed in two stages. They are first "dropped" by raising `Head.first`. Later
+batches then delete their records a few at a time, and raise `Head.lowest`.
 """
 
 from __future__ import annotations
@@ -13,18 +16,18 @@ from cluster.storage.log.log_records import Entry, Head, LogBatch, encode_entry,
 # A checkpoint may drop hundreds of thousands of entries. Each batch deletes only a few of them, so
 # that no write takes long. That is still more than the one or two entries that each batch adds.
 DELETIONS_PER_BATCH = 16
-# A batch with `drop_below` deletes more, in about a millisecond: an idle node writes no others.
+# A batch that drops entries deletes more, because an idle node writes no other batches. This many
+# deletions take about a millisecond.
 DELETIONS_PER_DROP = 1_024
 
 
 class Plan:
-    """The keys to write, without the batch record. `size`: bytes of the commands in `puts`.
-    `last_term`: the term of the last entry after the write."""
+    """The writes for one batch. `LogStore` adds the record that stores `head`."""
 
     def __init__(self, head: Head, last_term: int) -> None:
-        self.head = head
-        self.last_term = last_term
-        self.size = 0
+        self.head = head  # the log's metadata after the write
+        self.last_term = last_term  # the term of the last entry after the write
+        self.size = 0  # the total size of the commands in `puts`
         self.puts: list[tuple[bytes, bytes]] = []
         self.deletes: list[bytes] = []
         # Entries that are not in `puts`, because their commands belong in a file.
@@ -39,20 +42,28 @@ def plan_batch(
     term_at: Callable[[int], int],
     large_size: int | None = None,
 ) -> Plan:
-    """The plan for `batch` on a log with `head`, whose last entry has `last_term`.
+    """Returns the plan for `batch`. Raises ValueError if the batch would break the log's order.
 
-    `floor` goes into the new head; `term_at(index)` reads the term of an entry from the disk.
-    Commands of at least `large_size` bytes go into `large_entries`.
-    Raises ValueError for a batch that breaks the order of the log.
+    - `head`: the log's current metadata.
+    - `last_term`: the term of the log's last entry.
+    - `floor`: the value for the new head's `floor`.
+    - `term_at`: reads the term of the entry with a given index.
+    - `large_size`: commands of at least this size go into `Plan.large_entries`. None disables that.
     """
     plan = Plan(head, last_term)
-    first, last, lowest = head.first, head.last, head.lowest
+    # Indexes start at 1. In an empty log, all three of these are 0.
+    first = head.first
+    last = head.last
+    lowest = head.lowest
     entries = batch.entries
     if batch.rebase is not None:
         if len(batch.rebase) < 2 or batch.truncate_from is not None:
             raise ValueError("a rebase takes at least two entries and no truncation")
         plan.deletes.extend(entry_key(index) for index in range(lowest, last + 1) if index)
-        first = last = lowest = plan.last_term = 0
+        first = 0
+        last = 0
+        lowest = 0
+        plan.last_term = 0
         entries = [*batch.rebase, *entries]
     elif batch.truncate_from is not None:
         start = batch.truncate_from
@@ -60,18 +71,24 @@ def plan_batch(
             raise ValueError(f"truncating from {start} removes committed entries")
         plan.deletes.extend(entry_key(index) for index in range(start, last + 1))
         last = min(last, start - 1)
-        plan.last_term = term_at(last) if last >= first and last else 0
-        if last < first:  # dropped entries that were not deleted yet are deleted at once
+        has_entries = last != 0 and last >= first
+        plan.last_term = term_at(last) if has_entries else 0
+        if last < first:  # the log is now empty, so also delete the dropped entries
             plan.deletes.extend(entry_key(index) for index in range(lowest, first) if index)
-            first = last = lowest = 0
+            first = 0
+            last = 0
+            lowest = 0
     for index, term, command in entries:
-        if (last and index != last + 1) or index < 1 or term < plan.last_term:
+        is_next = last == 0 or index == last + 1
+        if not is_next or index < 1 or term < plan.last_term:
             raise ValueError(
                 f"entry {index} of term {term} cannot follow {last} of term {plan.last_term}"
             )
         if not last:
-            first = lowest = index
-        last, plan.last_term = index, term
+            first = index
+            lowest = index
+        last = index
+        plan.last_term = term
         if large_size is not None and len(command) >= large_size:
             plan.large_entries.append((index, term, command))
         else:
@@ -81,7 +98,7 @@ def plan_batch(
         if batch.drop_below > last:
             raise ValueError(f"dropping below {batch.drop_below} would empty the log")
         first = max(first, batch.drop_below)
-    # Only entries that an earlier batch dropped: a reader may still use those that this one drops.
+    # Delete only entries that an earlier batch dropped. A reader may still be using the others.
     count = DELETIONS_PER_BATCH if batch.drop_below is None else DELETIONS_PER_DROP
     stop = min(lowest + count, head.first, first)
     if stop > lowest:
@@ -97,7 +114,10 @@ def plan_batch(
 
 
 def _term_and_vote(head: Head, batch: LogBatch) -> tuple[int, str | None]:
-    """Term and vote after the batch. Raises ValueError if they would allow a second vote."""
+    """Returns the term and the vote after the batch.
+
+    Raises ValueError if the change could let the node vote twice in one term.
+    """
     if batch.term is None:
         if batch.vote is not None:
             raise ValueError("a vote is written together with its term")

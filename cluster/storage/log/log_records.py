@@ -1,12 +1,14 @@
-"""Records of the log database: entries, and the head in every batch.
+"""Defines how the Raft log is encoded in LevelDB.
 
-    e + index (8 bytes)    format (1), term (8), command
-    b + number (8 bytes)   format (1), log id (8), floor, first, last, lowest, term, commit index
-                           (8 each), then JSON [vote, flags]
+There are two kinds of record. Their fields are shown with their sizes in bytes:
 
-Numbers are big-endian, so that keys sort by index. The head in the newest batch record describes
-the log. Older heads only prove that their batch was written. `entry_files.py` has the records of
-large entries.
+    key                     value
+    "e", entry index (8)    format (1), term (8), command
+    "b", batch number (8)   format (1), the numbers of a `Head` (8 each), JSON [vote, flags]
+
+Numbers are big-endian, so that keys sort numerically. Every write batch stores a `Head`, which is
+the log's metadata. Only the newest head is current. Older heads serve as proof that their batches
+were not lost. `entry_files.py` defines the records for large entries.
 """
 
 from __future__ import annotations
@@ -19,65 +21,73 @@ from cluster.storage.leveldb.batches import FORMAT
 
 Entry = tuple[int, int, bytes]  # index, term, command
 
-ENTRY_STOP = b"f"
+ENTRY_STOP = b"f"  # sorts after the keys of all entries
 _ENTRY_KEY = struct.Struct(">cQ")
-_ENTRY_HEAD = struct.Struct(">BQ")
+_ENTRY_HEAD = struct.Struct(">BQ")  # the format and the term, which precede an entry's command
 ENTRY_HEAD_SIZE = _ENTRY_HEAD.size
 _HEAD = struct.Struct(">BQQQQQQQ")
 
 
 def entry_key(index: int) -> bytes:
-    """The key of entry `index`."""
+    """Returns the key of the entry at `index`."""
     return _ENTRY_KEY.pack(b"e", index)
 
 
 def entry_index(key: bytes) -> int:
-    """The index in an entry's key."""
+    """Returns the index in an entry's key."""
     index: int = _ENTRY_KEY.unpack(key)[1]
     return index
 
 
 def encode_entry(term: int, command: bytes) -> bytes:
-    """An entry's record."""
+    """Returns the record that stores an entry."""
     return _ENTRY_HEAD.pack(FORMAT, term) + command
 
 
 def entry_term(record: bytes) -> int:
-    """The term in an entry's record. Raises struct.error if it is cut short."""
+    """Returns the term in an entry's record. Raises `struct.error` if the record is truncated."""
     term: int = _ENTRY_HEAD.unpack_from(record)[1]
     return term
 
 
 def entry_command(record: bytes) -> bytes:
-    """The command in an entry's record."""
+    """Returns the command in an entry's record."""
     return record[ENTRY_HEAD_SIZE:]
 
 
 @dataclass(slots=True)
 class Head:
-    """The log after a batch. It is never changed, but a frozen one takes far longer to make."""
+    """The log's metadata after a batch.
 
+    Treat it as immutable. The class is not frozen only because frozen instances are slow to create.
+    """
+
+    # A random id, chosen when the log is created.
     log_id: int
-    # See `batches`.
+    # The number of the oldest batch whose record is still kept.
     floor: int = 1
-    # Indices of the first and the last entry; 0 and 0 if the log is empty.
+    # The indexes of the first and the last entry. Both are 0 if the log is empty.
     first: int = 0
     last: int = 0
-    # Entries from this index up to `first` were dropped, and are still to be deleted.
+    # The index of the oldest entry on disk. Entries below `first` are waiting to be deleted.
     lowest: int = 0
+    # The node's current Raft term.
     term: int = 0
+    # Entries up to this index are known to be committed.
     commit_index: int = 0
+    # The id of the node that received this node's vote in `term`, if any.
     vote: str | None = None
+    # Markers such as "this node may not vote". See `flags.py`.
     flags: dict[str, int] = field(default_factory=dict)
 
 
 def encode_tail(vote: str | None, flags: dict[str, int]) -> bytes:
-    """The part of a head that rarely changes."""
+    """Returns the JSON part of a head's record. It rarely changes, so callers can cache it."""
     return json.dumps([vote, flags], separators=(",", ":")).encode()
 
 
 def encode_head(head: Head, tail: bytes) -> bytes:
-    """A head's record; `tail` is `encode_tail(head.vote, head.flags)`."""
+    """Returns the record that stores `head`. `tail` is `encode_tail(head.vote, head.flags)`."""
     return (
         _HEAD.pack(
             FORMAT,
@@ -94,7 +104,7 @@ def encode_head(head: Head, tail: bytes) -> bytes:
 
 
 def decode_head(record: bytes) -> Head:
-    """The head in a batch record whose format was checked. Raises ValueError if it is invalid."""
+    """Parses a head's record, without checking its format byte. Raises ValueError."""
     try:
         _, log_id, floor, first, last, lowest, term, commit_index = _HEAD.unpack_from(record)
         vote, flags = json.loads(record[_HEAD.size :])
@@ -107,24 +117,26 @@ def decode_head(record: bytes) -> Head:
 
 @dataclass(slots=True)
 class LogBatch:
-    """The changes of one synced write. They are applied in this order: `rebase` or `truncate_from`,
-    `entries`, `drop_below`, and then the rest."""
+    """The changes to make to the log in one synced write. None leaves a value unchanged.
 
-    # Append these entries, which follow each other.
+    The order is: `rebase` or `truncate_from`, then `entries`, then `drop_below`, then the rest.
+    """
+
+    # Append these consecutive entries.
     entries: list[Entry] = field(default_factory=list)
     # Drop the entries with this index and above.
     truncate_from: int | None = None
-    # Drop the entries with a smaller index: the state includes them.
+    # Drop the entries below this index, after their effects have been saved in the state.
     drop_below: int | None = None
-    # Replace the whole log by these entries (rule A12). Term and vote stay.
+    # Replace all entries with these, such as after a snapshot. The term and the vote are kept.
     rebase: list[Entry] | None = None
-    # If `term` is given, both are replaced.
+    # If `term` is given, replace both the term and the vote.
     term: int | None = None
     vote: str | None = None
-    # Advisory: the log may be committed further.
+    # Store this commit index. It is only a lower bound: more entries may be committed.
     commit_index: int | None = None
     # Replace all flags.
     flags: dict[str, int] | None = None
-    # Index and term of the newest set of members in `entries`. It is noted outside of the log
-    # before the write (L4).
+    # The index and term of the newest membership change in `entries`. They are first recorded
+    # outside the log, so that the node can notice if the log loses that entry.
     members: tuple[int, int] | None = None

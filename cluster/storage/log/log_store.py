@@ -1,9 +1,11 @@
-"""The Raft log on disk: entries, term, vote, commit index and flags of one node.
+"""Stores a node's Raft log in LevelDB: its entries, term, vote, commit index and flags.
 
-The replication driver owns one `LogStore`. It writes from one executor thread, one batch at a time,
-and may read from another thread meanwhile. When `write` returns, the batch is synced and the
-witness has its number. Messages and answers that waited for it may then be sent. To this store,
-entries are bytes.
+The replication driver owns the `LogStore`. One thread writes a batch at a time, while another
+thread may read. When `write` returns, the batch is durable and may be acknowledged.
+
+Batches are numbered, and each stores a `Head` with the log's metadata. A separate file, the
+witness, records the number of the last synced batch. Its content is called an `Attestation`.
+Comparing the log with the witness reveals whether the log has lost its end.
 """
 
 from __future__ import annotations
@@ -52,27 +54,29 @@ RECORD_OVERHEAD = 48  # bytes that LevelDB and our keys add to a record, roughly
 
 
 class Opened(enum.Enum):
-    """How the log was found at opening."""
+    """The condition of the log when it was opened."""
 
     INTACT = "intact"
     TORN_TAIL = "torn tail"  # a batch that was never acknowledged was cut off
-    UNCERTAIN = "uncertain"  # no readable witness: acknowledged batches may be missing
+    UNCERTAIN = "uncertain"  # the witness was unreadable, so acknowledged batches may be missing
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedLog:
     """A log that was checked and is not open yet."""
 
-    condition: Condition
-    number: int  # of its last batch
+    condition: Condition  # the result of examining LevelDB's files
+    number: int  # the number of the last batch
     head: Head
     witness: Path
-    attestation: Attestation | None  # None: the witness is missing or unreadable
+    attestation: Attestation | None  # None if the witness is missing or unreadable
 
 
 class MembersNote(Protocol):
-    """A note outside of the log: index and term of the newest set of members that was ever written
-    to it."""
+    """Records the index and term of the newest membership entry outside the log.
+
+    The node can then notice if the log loses that entry. `DataDirectory` implements this interface.
+    """
 
     @property
     def members(self) -> tuple[int, int]: ...
@@ -81,13 +85,10 @@ class MembersNote(Protocol):
 
 
 class LogStore:
-    """An open log.
+    """An open Raft log.
 
-    `first_index`, `last_index`, `term`, `vote`, `commit_index` (advisory), `flags`: as of the last
-    write. The indices are 0 if the log is empty.
-    `opened`: how the log was found.
-    `note`: None if the caller keeps no note of the members.
-    `may_use_files()`: whether large commands may go into files, which older versions cannot read.
+    The attributes `first_index`, `last_index`, `term`, `vote`, `commit_index` and `flags` reflect
+    the last write. The first two are 0 if the log is empty. `commit_index` is only a lower bound.
     """
 
     def __init__(
@@ -102,12 +103,14 @@ class LogStore:
         self._db = database
         self._witness = witness
         self._batches = Batches(number, head.floor)
-        self._tail = encode_tail(head.vote, head.flags)
+        self._tail = encode_tail(head.vote, head.flags)  # cached, because it rarely changes
         self._last_term = self._term_on_disk(head.last)
         try:
             self._files = EntryFiles(database)
         except OSError as error:
             raise StorageFailed(f"opening {database.directory} failed: {error}") from error
+        # Returns whether large commands may be stored in separate files. Older versions cannot
+        # read such files, so the owner of the store must enable them.
         self.may_use_files: Callable[[], bool] = lambda: False
         self.large_command_size = LARGE_COMMAND_SIZE
         self.compactor = Compactor(database)
@@ -117,28 +120,29 @@ class LogStore:
 
     @classmethod
     def create(cls, directory: Path, witness: Path, flags: dict[str, int] | None = None) -> None:
-        """Make an empty log. It has `flags` from its first batch on (rule A8).
+        """Creates an empty log and its witness.
 
-        `directory` and `witness` must be missing, else it raises DataDamaged. Raises StorageFailed.
+        `flags` are stored in the first batch, so that a crash cannot leave a log without them.
+        Raises DataDamaged if there is or was a log with data, and StorageFailed if writing fails.
         """
-        if _knows_of_data(witness):
-            raise _log_gone(directory, _read_attestation(witness))
-        head = Head(secrets.randbits(63) + 1, flags=dict(flags or {}))
+        if _witness_shows_data(witness):
+            raise _missing_log_error(directory, _read_attestation(witness))
+        head = Head(log_id=secrets.randbits(63) + 1, flags=dict(flags or {}))
         record = encode_head(head, encode_tail(head.vote, head.flags))
         try:
-            # The witness first: a log without one would count as uncertain.
-            create_witness(witness, head.log_id, 1)
+            # Create the witness first, because a log without a witness counts as uncertain.
+            create_witness(witness, head.log_id, number=1)
         except OSError as error:
             raise StorageFailed(f"creating {witness} failed: {error}") from error
         create_whole(directory, lambda database: database.write([(batch_key(1), record), FENCE]))
 
     @classmethod
     def open(cls, directory: Path, witness: Path, *, create: bool = True) -> LogStore:
-        """Check every batch and entry on a copy, then open the log.
+        """Checks the whole log, and then opens it.
 
-        With `create`, a missing or empty folder becomes an empty log, unless the witness knows of
-        synced batches. Raises DataDamaged, with file and offset if they are known, NewerFormat and
-        StorageFailed. After an error the folder is unchanged.
+        With `create`, a missing or empty folder becomes an empty log, unless the witness shows that
+        there was data. Raises DataDamaged, NewerFormat or StorageFailed. A refused log is left
+        unchanged.
         """
         if create and is_missing_or_empty(directory):
             cls.create(directory, witness)
@@ -146,15 +150,15 @@ class LogStore:
 
     @classmethod
     def check(cls, directory: Path, witness: Path, recovery: Recovery | None = None) -> CheckedLog:
-        """Check an existing log on a copy, and change nothing. Raises like `open`."""
+        """Checks a copy of the log, leaving the original unchanged. Raises the errors of `open`."""
         attestation = _read_attestation(witness)
         if is_missing_or_empty(directory):
-            raise _log_gone(directory, attestation)
-        found: list[tuple[int, Head]] = []
+            raise _missing_log_error(directory, attestation)
+        results: list[tuple[int, Head]] = []  # carries the result out of `verify`
 
         def verify(database: OrderedStore, condition: Condition) -> None:
             number, head = check_log(database, recovery)
-            found.append((number, head))
+            results.append((number, head))
             try:
                 check_witness(database, number, head, attestation)
             except DataDamaged as damage:
@@ -162,11 +166,12 @@ class LogStore:
                 raise DataDamaged(path, damage.problem, offset=offset) from damage
 
         condition = check_folder(directory, verify)
-        return CheckedLog(condition, *found[0], witness, attestation)
+        number, head = results[0]
+        return CheckedLog(condition, number, head, witness, attestation)
 
     @classmethod
     def open_checked(cls, checked: CheckedLog, note: MembersNote | None = None) -> LogStore:
-        """Open a log that `check` accepted. Raises StorageFailed."""
+        """Opens a log that `check` has accepted, and repairs its witness. Raises StorageFailed."""
         witness = checked.witness
         database = open_folder(checked.condition)
         try:
@@ -189,6 +194,7 @@ class LogStore:
             raise
 
     def _adopt(self, head: Head) -> None:
+        """Makes `head` the current head, and copies its fields to the public attributes."""
         self._head = head
         self.first_index = head.first
         self.last_index = head.last
@@ -218,14 +224,14 @@ class LogStore:
         return self._last_term
 
     def write(self, batch: LogBatch) -> None:
-        """Note a new set of members, apply `batch` in one synced write, then update the witness.
+        """Applies `batch` in one synced write, and then updates the witness.
 
-        Raises ValueError if the batch breaks the log's order, which is a bug; nothing is written
-        then. Raises StorageFailed if the write failed: messages and answers that waited for it must
-        not be sent, and no further write is accepted.
+        Raises ValueError, without writing, if the batch would break the log's order. Raises
+        StorageFailed if the write fails. The batch must then not be acknowledged, and the store
+        refuses further writes.
         """
-        drops = self._batches.next_drops()
-        floor = self._head.floor + len(drops)
+        old_batch_keys = self._batches.next_drops()
+        floor = self._head.floor + len(old_batch_keys)
         large_size = self.large_command_size if self.may_use_files() else None
         plan = plan_batch(self._head, self._last_term, batch, floor, self._term_on_disk, large_size)
         head = plan.head
@@ -237,17 +243,18 @@ class LogStore:
             self.note.note_members(batch.members)
         if batch.rebase is not None or batch.truncate_from is not None:
             # Readers in other threads must not read entries that are about to be deleted.
-            self.last_index = min(self.last_index, (batch.truncate_from or 1) - 1)
+            first_deleted = batch.truncate_from or 1
+            self.last_index = min(self.last_index, first_deleted - 1)
         if plan.large_entries and not self.failed:
             self._write_large_entries(plan, number)
         unused_files = self._files.drop_unused(plan)
-        self._db.write(plan.puts, drops + plan.deletes)
+        self._db.write(plan.puts, old_batch_keys + plan.deletes)
         try:
             self._witness.write(number)
         except OSError as error:
             self._db.fail(f"its witness could not be written: {error}")
             raise StorageFailed(f"writing the witness failed: {error}") from error
-        self._batches.written(len(drops), plan.size + RECORD_OVERHEAD * len(plan.puts))
+        self._batches.written(len(old_batch_keys), plan.size + RECORD_OVERHEAD * len(plan.puts))
         self._last_term = plan.last_term
         self._adopt(head)
         if unused_files:
@@ -255,7 +262,7 @@ class LogStore:
                 self._files.remove(unused_files)
 
     def _write_large_entries(self, plan: Plan, batch_number: int) -> None:
-        """Syncs the plan's large commands. After a failure, the log accepts no more writes (L2)."""
+        """Syncs the plan's large commands. After a failure, the log accepts no more writes."""
         try:
             self._files.append(plan, batch_number)
         except BaseException as error:
@@ -265,10 +272,10 @@ class LogStore:
             raise
 
     def read(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
-        """At most `count` entries from index `first` on; fewer at the end of the log.
+        """Returns up to `count` entries, starting at the index `first`.
 
-        `size_max` limits the bytes of their commands, but one entry is always returned. Raises
-        LookupError if `first` is below `first_index`, DataDamaged and StorageFailed.
+        `size_max` limits their total size, except that it never excludes the first entry. Raises
+        LookupError if `first` is below `first_index`. May also raise DataDamaged or StorageFailed.
         """
         if first < self.first_index or first < 1:
             raise LookupError(
@@ -302,7 +309,7 @@ class LogStore:
         return entries
 
     def _term_on_disk(self, index: int) -> int:
-        """The term of entry `index`; 0 for index 0."""
+        """Returns the term of the entry at `index`, or 0 for index 0."""
         if index == 0:
             return 0
         record = self._db.get(entry_key(index))
@@ -312,20 +319,20 @@ class LogStore:
 
     @property
     def lowest_index(self) -> int:
-        """The oldest entry on disk. Those before `first_index` are dropped, but not deleted yet."""
+        """The index of the oldest entry on disk. Entries below `first_index` await deletion."""
         return self._head.lowest
 
     def size(self) -> int:
-        """Bytes of entries in tables and entry files, without those that are only in memory."""
+        """Estimates the entries' size on disk, ignoring entries still in LevelDB's write buffer."""
         return self._db.approximate_size(entry_key(0), ENTRY_STOP) + self._files.size()
 
     def scrub(self) -> Iterator[Path]:
-        """Check every table and entry file, one per step. Raises DataDamaged."""
+        """Verifies the log's checksums, and yields after each file. Raises DataDamaged."""
         yield from self._db.scrub()
         yield from self._files.scrub()
 
     def close(self) -> None:
-        """Sync the witness and close the log. A second call does nothing."""
+        """Closes the log and syncs the witness. A second call does nothing."""
         self._db.close()
         self._witness.close()
 
@@ -337,27 +344,31 @@ def _read_attestation(witness: Path) -> Attestation | None:
         raise StorageFailed(f"reading {witness} failed: {error}") from error
 
 
-def _knows_of_data(witness: Path) -> bool:
-    """Whether the log had data. An unreadable witness does not prove that it had none. A witness
-    that knows only one batch comes from a crash while the log was being created."""
+def _witness_shows_data(witness: Path) -> bool:
+    """Returns whether the witness suggests that the log once had data."""
     attestation = _read_attestation(witness)
-    return attestation.number > 1 if attestation is not None else is_there(witness)
+    if attestation is None:
+        return is_there(witness)  # an unreadable witness may have recorded data
+    return attestation.number > 1  # batch 1 only creates the empty log
 
 
 def never_written(directory: Path, witness: Path) -> bool:
-    """Whether the folder never had a log. Raises NewerFormat and StorageFailed."""
-    return is_missing_or_empty(directory) and not _knows_of_data(witness)
+    """Returns whether there has never been a log here. Raises NewerFormat or StorageFailed."""
+    return is_missing_or_empty(directory) and not _witness_shows_data(witness)
 
 
-def _log_gone(directory: Path, attestation: Attestation | None) -> DataDamaged:
+def _missing_log_error(directory: Path, attestation: Attestation | None) -> DataDamaged:
     known = f", and its witness file records {attestation.number} batches" if attestation else ""
     return DataDamaged(directory, f"the log is missing{known}; it is not replaced by a new one")
 
 
 def _mark_uncertain(database: OrderedStore, number: int, head: Head) -> tuple[int, Head]:
-    """Mark, durably, that the log was opened without a witness, before there is a new one. The flag
-    gets a new id, even if there was one: entries since then may be missing, too. The flag of a lost
-    log gets a new id as well, because the leader must compare the end of this log again."""
+    """Durably flags a log that has no readable witness. Returns the new batch number and head.
+
+    Call this before creating a new witness. An existing flag gets a new id, because more entries
+    may have been lost since it was set. The non-voting flag also gets a new id, which makes the
+    leader check the end of this log again.
+    """
     flags = {**head.flags, UNCERTAIN_FLAG: new_flag_id()}
     if NON_VOTING_FLAG in flags:
         flags[NON_VOTING_FLAG] = new_flag_id()

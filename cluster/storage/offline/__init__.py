@@ -1,1 +1,1 @@
-"""Work on the data folder of a stopped node: inspection, repair and restore."""
+"""Inspects, repairs and restores the data folder of a stopped node."""

@@ -1,7 +1,11 @@
-"""Examines a damaged data folder, and decides what `repair` would keep and lose.
+"""Examines a data folder for damage, and plans what `repair.py` would keep and lose.
 
-Examining changes nothing in the folder, except for copies beside the originals, which are deleted
-again. The command line shows `Examination.lines`, and asks before it repairs.
+The folder has two databases: the Raft log, and the state that results from applying the log. A
+third file, the witness, records the number of the log's last synced write batch. In this module a
+"run" is a range of consecutive readable log entries, written as (first index, last index).
+
+The examination works on temporary copies, and leaves the data unchanged. `taskq repair` shows
+`Examination.lines` and asks for confirmation before it repairs.
 """
 
 from __future__ import annotations
@@ -23,6 +27,8 @@ from cluster.storage.log.log_records import Head
 from cluster.storage.offline.salvage import newest_readable_head, readable_runs, salvaged_copy
 from cluster.storage.state.state_store import read_state_head, verify_state
 
+_NO_STATE = -1  # the value of `StateReport.index` if no consistent state is available
+
 
 class LogPlan(enum.Enum):
     """What a repair does with the log."""
@@ -42,38 +48,37 @@ class StatePlan(enum.Enum):
 
 @dataclass(slots=True)
 class LogReport:
-    """The log. Ranges of entries are (first, last) index."""
+    """The condition of the log, and the plan for it."""
 
-    damage: DataDamaged | None = None  # None if it is whole
-    runs: list[tuple[int, int]] = field(default_factory=list)  # readable entries
+    damage: DataDamaged | None = None  # None if the log is intact
+    runs: list[tuple[int, int]] = field(default_factory=list)  # the readable entries
     last: int = 0  # the last entry that the log is known to have had
-    number: int = 0  # of the newest readable batch
-    head: Head | None = None  # of that batch
-    attestation: Attestation | None = None
+    number: int = 0  # the number of the newest readable batch
+    head: Head | None = None  # the log's metadata, as stored in that batch
+    attestation: Attestation | None = None  # the content of the witness, if it is readable
     plan: LogPlan = LogPlan.KEEP
-    keep: tuple[int, int] = (0, 0)  # the entries that `KEEP_RUN` keeps
+    keep: tuple[int, int] = (0, 0)  # the run that the plan `KEEP_RUN` keeps
 
 
 @dataclass(slots=True)
 class StateReport:
-    """The state."""
+    """The condition of the state, and the plan for it."""
 
-    damage: DataDamaged | None = None  # None if it is whole
-    # The last entry that it includes, maybe after it was cut. -1: there is no whole state.
-    index: int = -1
+    damage: DataDamaged | None = None  # None if the state is intact
+    index: int = _NO_STATE  # the last log entry that the usable part of the state includes
     plan: StatePlan = StatePlan.KEEP
 
 
 @dataclass(slots=True)
 class Examination:
-    """Both reports, and the losses of a repair."""
+    """The reports on the log and the state, and the data that a repair would lose."""
 
     path: Path
     log: LogReport
     state: StateReport
     # Entries that a repair loses, as ranges of (first, last) index.
     lost: list[tuple[int, int]] = field(default_factory=list)
-    # A repair loses more, and it is not known how much.
+    # Whether a repair also loses an unknown amount of other data.
     unknown_loss: bool = False
 
     @property
@@ -87,34 +92,44 @@ class Examination:
         return not self.lost and not self.unknown_loss
 
     def lines(self) -> list[str]:
-        """The findings and the plan, in one sentence each."""
-        found = [
+        """Describes the findings and the plan for the operator."""
+        log_plan: str = self.log.plan.value
+        if self.log.plan is LogPlan.KEEP_RUN:
+            log_plan += f" ({_format_runs([self.log.keep])})"
+        state_plan: str = self.state.plan.value
+        if self.state.plan is StatePlan.CUT:
+            state_plan += f" (up to entry {self.state.index})"
+        lines = [
             f"log: {self.log.damage or 'intact'}",
-            "log: readable entries " + (_ranges(self.log.runs) or "none"),
-            f"log: {self.log.plan.value}"
-            + (f" ({_ranges([self.log.keep])})" if self.log.plan is LogPlan.KEEP_RUN else ""),
+            f"log: readable entries {_format_runs(self.log.runs) or 'none'}",
+            f"log: {log_plan}",
             f"state: {self.state.damage or 'intact'}",
-            f"state: {self.state.plan.value}"
-            + (f" (up to entry {self.state.index})" if self.state.plan is StatePlan.CUT else ""),
+            f"state: {state_plan}",
         ]
         if self.lost:
-            found.append(f"permanently lost: entries {_ranges(self.lost)}")
+            lines.append(f"permanently lost: entries {_format_runs(self.lost)}")
         if self.unknown_loss:
-            found.append("permanently lost: an unknown amount of unreadable data")
+            lines.append("permanently lost: an unknown amount of unreadable data")
         if self.lossless:
-            found.append("nothing that was acknowledged is lost")
-        found.append("the originals are kept in set-aside/")
-        return found
+            lines.append("nothing that was acknowledged is lost")
+        lines.append("the originals are kept in set-aside/")
+        return lines
 
 
-def _ranges(runs: list[tuple[int, int]]) -> str:
-    return ", ".join(
-        str(first) if first == last else f"{first} to {last}" for first, last in runs if last
-    )
+def _format_runs(runs: list[tuple[int, int]]) -> str:
+    """Formats runs as in "1 to 5, 8". The empty run (0, 0) is left out."""
+    parts = []
+    for first, last in runs:
+        if last:
+            parts.append(str(first) if first == last else f"{first} to {last}")
+    return ", ".join(parts)
 
 
 def examine_log(directory: Path, witness: Path) -> LogReport:
-    """Examine the log. Raises NewerFormat, StorageFailed and OSError."""
+    """Checks the log, and finds its readable entries.
+
+    Raises NewerFormat, StorageFailed or OSError.
+    """
     report = LogReport(attestation=read_witness(witness))
 
     def verify(database: Database, condition: Condition) -> None:
@@ -126,7 +141,9 @@ def examine_log(directory: Path, witness: Path) -> LogReport:
             raise DataDamaged(directory, "the folder is missing or empty")
         check_copy(examine_folder(directory), verify)
     except DataDamaged as damage:
-        report.damage = damage if damage.offset is not None else find_damage_in(directory, damage)
+        report.damage = damage
+        if damage.offset is None:
+            report.damage = find_damage_in(directory, damage)
         report.plan = LogPlan.KEEP_RUN
     else:
         assert report.head is not None  # verify ran
@@ -137,30 +154,36 @@ def examine_log(directory: Path, witness: Path) -> LogReport:
     if is_missing_or_empty(directory):
         return report
     with salvaged_copy(directory) as database:
-        found = newest_readable_head(database)
-        if found is not None:
-            report.number, report.head = found
-        report.runs = readable_runs(database, report.head.first if report.head else 0)
-    known = report.head.last if report.head else 0
-    report.last = max([known, *(last for _, last in report.runs)])
+        newest = newest_readable_head(database)
+        if newest is not None:
+            report.number, report.head = newest
+        first_index = report.head.first if report.head else 0
+        report.runs = readable_runs(database, first_index)
+    if report.head:
+        report.last = report.head.last
+    for _, last in report.runs:
+        report.last = max(report.last, last)
     return report
 
 
 def find_damage_in(directory: Path, damage: DataDamaged) -> DataDamaged:
-    """The same damage, with a file and an offset if a table shows them."""
+    """Looks for the damaged file and offset in LevelDB's tables. Falls back to `damage`."""
     try:
         return find_damage(directory) or damage
-    except StorageFailed:  # the tables cannot be read now: the damage is reported without them
+    except StorageFailed:  # the tables cannot be read at the moment
         return damage
 
 
 def examine_state(directory: Path) -> StateReport:
-    """Examine the state, without a plan. Raises NewerFormat, StorageFailed and OSError."""
+    """Checks the state, but does not choose a plan for it.
+
+    Raises NewerFormat, StorageFailed or OSError.
+    """
     report = StateReport()
 
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
-        report.index = read_state_head(database)[2]
+        _number, _floor, report.index, _terms, _digest = read_state_head(database)
 
     try:
         if is_missing_or_empty(directory):
@@ -170,85 +193,95 @@ def examine_state(directory: Path) -> StateReport:
         if damage is None:
             return report
         report.damage = damage
-        report.index = -1
+        report.index = _NO_STATE
     except DataDamaged as damage:
         report.damage = damage
-        report.index = -1
+        report.index = _NO_STATE
+        # Truncating at the damage may give an older, consistent state. `verify` sets its index.
         try:
             check_copy(cut_condition(directory), verify)
             if find_damage(directory) is not None:
-                report.index = -1
+                report.index = _NO_STATE
         except (DataDamaged, FileNotFoundError):
-            report.index = -1  # no whole state can be cut from it
+            report.index = _NO_STATE
     return report
 
 
 def cut_condition(directory: Path) -> Condition:
-    """The folder without the first unreadable batch and all later ones.
+    """Describes a database as if it were truncated at its first unreadable batch.
 
-    Raises DataDamaged if its manifest is unreadable, and OSError.
+    Raises DataDamaged if LevelDB's manifest is unreadable. May also raise OSError.
     """
     manifest = read_manifest(directory)
-    condition = Condition(directory, manifest, [], {})
+    condition = Condition(directory, manifest, logs=[], cuts={})
     if manifest.bad is not None:
         condition.cuts[manifest.path] = manifest.end
-    broken = False
-    following: int | None = None
+    is_after_damage = False
+    next_sequence: int | None = None
     for path in live_logs(directory, manifest):
-        found = scan(path, following)
-        condition.logs.append(found)
-        if broken or found.bad is not None:
-            condition.cuts[path] = 0 if broken else found.end
-            broken = True
-        following = found.next_sequence or following
+        scanned = scan(path, next_sequence)
+        condition.logs.append(scanned)
+        if is_after_damage:
+            condition.cuts[path] = 0
+        elif scanned.bad is not None:
+            condition.cuts[path] = scanned.end
+            is_after_damage = True
+        next_sequence = scanned.next_sequence or next_sequence
     return condition
 
 
 def examine_data(path: Path) -> Examination:
-    """Examine log and state of a locked data folder, and decide what a repair would do. Raises
-    NewerFormat, StorageFailed and OSError."""
+    """Examines a data folder, which the caller has locked, and plans its repair.
+
+    Raises NewerFormat, StorageFailed or OSError.
+    """
     log = examine_log(path / "log", path / "witness")
-    # A completely received state replaces the present one; `repair` installs it first.
+    # If a complete snapshot is waiting to replace the state, `repair` will install it first.
     received = received_name(path / "state")
     state = examine_state(received if is_there(received) else path / "state")
-    found = Examination(path, log, state)
-    starts_at_one = bool(log.runs) and log.runs[0][0] == 1
+    examination = Examination(path, log, state)
+    starts_at_one = bool(log.runs) and log.runs[0][0] == 1  # the first run's first index
     if state.damage is None and not log.last:
         log.last = state.index
-    if state.index >= 0 and not _continued(log, state.index):
+    if state.index != _NO_STATE and not _continues_after(log, state.index):
         if state.damage is None:
             state.damage = DataDamaged(
                 path / "state", f"it ends at entry {state.index}, before the log begins"
             )
-        state.index = -1
+        state.index = _NO_STATE
     if state.damage is not None:
-        if state.index >= 0:
+        if state.index != _NO_STATE:
             state.plan = StatePlan.CUT
         elif starts_at_one:
-            state.plan, state.index = StatePlan.REBUILD, 0
+            state.plan = StatePlan.REBUILD
+            state.index = 0
         else:
-            state.plan, found.unknown_loss = StatePlan.SALVAGE, True
-    _choose_run(found)
-    return found
+            state.plan = StatePlan.SALVAGE
+            examination.unknown_loss = True
+    _choose_run(examination)
+    return examination
 
 
-def _continued(log: LogReport, index: int) -> bool:
-    """Whether no entry is missing between a state at `index` and the readable log."""
+def _continues_after(log: LogReport, index: int) -> bool:
+    """Returns whether the entry after `index` is readable, or the log has no such entry."""
     return index >= log.last or any(first <= index + 1 <= last for first, last in log.runs)
 
 
-def _choose_run(found: Examination) -> None:
-    """Chooses the readable entries that are kept: those that continue the state without a gap."""
-    log, index = found.log, found.state.index
+def _choose_run(examination: Examination) -> None:
+    """Chooses the run of a damaged log that continues the state, and records what is lost."""
+    log = examination.log
+    index = examination.state.index
     if log.plan is LogPlan.KEEP:
         return
-    runs = [run for run in log.runs if run[0] <= index + 1 and index <= run[1]]
-    if index < 0:  # the state is salvaged: the newest entries matter most
-        runs = log.runs[-1:]
-    log.keep = runs[-1] if runs else (0, 0)
-    end = max(log.keep[1], index)
+    if index == _NO_STATE:
+        candidates = log.runs  # there is no state to continue, so the newest run is kept
+    else:
+        candidates = [(first, last) for first, last in log.runs if first - 1 <= index <= last]
+    log.keep = candidates[-1] if candidates else (0, 0)
+    _, last_kept = log.keep
+    end = max(last_kept, index)
     if end < log.last:
-        found.lost.append((end + 1, log.last))
-    attestation = log.attestation.number if log.attestation else 0
-    if attestation > log.number or log.attestation is None or log.head is None:
-        found.unknown_loss = True  # synced batches are missing, with unknown entries
+        examination.lost.append((end + 1, log.last))
+    if log.attestation is None or log.head is None or log.attestation.number > log.number:
+        # Synced batches may be missing, and their content is unknown.
+        examination.unknown_loss = True

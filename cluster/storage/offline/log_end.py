@@ -1,7 +1,9 @@
-"""Appends entries to the log of a stopped node (offline only).
+"""Appends entries to the Raft log of a stopped node, for a manual recovery of its cluster.
 
-The caller makes the entries. This module decides their index by the rule of every start (A12): if
-the log continues the state, they come after the log, else after the state.
+The caller builds the entries, and this module decides where they go. Normally they follow the log's
+last entry. But the log may not match the state, which is the database of applied entries. The log
+is then replaced, and the new entries follow the state's last entry. A starting node makes the same
+decision (rule A12 in `cluster/DESIGN.md`).
 """
 
 from __future__ import annotations
@@ -13,37 +15,45 @@ from cluster.storage.log.log_records import Entry, LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.state_store import StateStore
 
-# Takes index and term of the newest entry, and returns the entries after it, with higher terms.
+# Takes the last index and the highest term, and returns the entries to append, with higher terms.
 MakeEntries = Callable[[tuple[int, int]], list[Entry]]
-# Takes index and terms of a state, and returns replacements for its last two entries.
+# Takes a state's index and the terms of its last two entries, and returns placeholders for those
+# two entries. A replaced log starts with the placeholders.
 MakeStandIns = Callable[[int, tuple[int, int]], list[Entry]]
 
 
 def end_log(path: Path, make_entries: MakeEntries, make_stand_ins: MakeStandIns) -> None:
-    """Appends to the log of the folder at `path`, in one batch. The log then has the last entry's
-    term, no vote in it, and no flags. If the log continues the state, no entry is truncated.
+    """Appends entries to the log in the data folder at `path`, in one batch.
 
-    Raises DataDamaged, NewerFormat and StorageFailed.
+    The batch also sets the log's term to that of the last new entry, and clears the vote and the
+    flags. Raises DataDamaged, NewerFormat or StorageFailed.
     """
     state = StateStore.open(path / "state", create=False)
-    index, terms = state.index, state.terms
+    index = state.index
+    terms = state.terms
+    _, state_term = terms
     state.close()
     log = LogStore.open(path / "log", path / "witness", create=False)
     try:
-        term = max(log.term, log.last_term, terms[1])
-        if _continues(log, index, terms[1]):
+        term = max(log.term, log.last_term, state_term)
+        if _continues(log, index, state_term):
             entries = make_entries((log.last_index, term))
-            log.write(LogBatch(entries=entries, term=entries[-1][1], flags={}))
+            batch = LogBatch(entries=entries, flags={})
         else:  # the state is ahead of the log, or they hold different entries
             entries = [*make_stand_ins(index, terms), *make_entries((index, term))]
-            log.write(LogBatch(rebase=entries, term=entries[-1][1], flags={}))
+            batch = LogBatch(rebase=entries, flags={})
+        _, new_term, _ = entries[-1]
+        batch.term = new_term
+        log.write(batch)
     finally:
         log.close()
 
 
 def _continues(log: LogStore, index: int, term: int) -> bool:
+    """Returns whether the log continues a state whose last entry has this index and term."""
     if index <= 1 or index == log.first_index - 1:
         return True
     if not log.first_index <= index <= log.last_index:
         return False
-    return log.read(index, 1)[0][1] == term
+    _, logged_term, _ = log.read(index, count=1)[0]
+    return logged_term == term

@@ -1,5 +1,8 @@
-"""Reads how much data the log and the state of a folder have. It reads copies, and changes
-nothing."""
+"""Reads the data folder of a stopped node, and reports how far its Raft log and its state go.
+
+The state is the database that results from applying the log. Both are read from temporary copies,
+so the data stays unchanged. Damage to either is reported in the result instead of being raised.
+"""
 
 from __future__ import annotations
 
@@ -31,16 +34,16 @@ from cluster.storage.state.state_store import read_state_head, verify_state
 
 @dataclass
 class Look:
-    """The result."""
+    """A summary of a data folder, as returned by `look`."""
 
     identity: Identity
-    head: Head | None = None  # of the log; None if it is damaged or missing
-    last_term: int = 0  # of the log's last entry
-    log_damage: str = ""
-    index: int = -1  # of the state; -1 if it is damaged
-    terms: tuple[int, int] = (0, 0)
-    state_damage: str = ""
-    records: dict[bytes, bytes | None] = field(default_factory=dict)  # values of the wanted keys
+    head: Head | None = None  # the log's metadata, or None if the log is damaged or missing
+    last_term: int = 0  # the term of the log's last entry
+    log_damage: str = ""  # empty if the log is intact
+    index: int = -1  # the last entry that the state includes, or -1 if the state is damaged
+    terms: tuple[int, int] = (0, 0)  # the terms of the entries `index - 1` and `index`
+    state_damage: str = ""  # empty if the state is intact
+    records: dict[bytes, bytes | None] = field(default_factory=dict)  # the wanted keys' values
 
 
 def look(
@@ -49,22 +52,22 @@ def look(
     on_entry: Callable[[Entry], None],
     on_pair: Callable[[bytes, bytes], None] = lambda key, value: None,
 ) -> Look:
-    """Reads the whole folder of a stopped node.
+    """Reads the whole data folder at `path`, and returns a summary.
 
-    `wanted`: keys of the state whose values are returned.
-    `on_entry(entry)`: called with each entry of the log after the state.
-    `on_pair(key, value)`: called with each pair of the state, sorted by key.
+    - `wanted`: the keys of the state whose values are returned in `Look.records`.
+    - `on_entry`: called with each log entry that the state does not include yet.
+    - `on_pair`: called with each key and value of the state, in key order.
 
-    Raises FolderInUse, NoIdentity, NewerFormat, DataDamaged (for the identity file) and
+    Raises FolderInUse, NoIdentity, NewerFormat, DataDamaged (for the identity file) or
     StorageFailed.
     """
     identity = require_identity(path)
     lock = FolderLock(path)
     try:
-        found = Look(identity)
-        _look_at_state(path, wanted, on_pair, found)
-        _look_at_log(path, on_entry, found)
-        return found
+        summary = Look(identity)
+        _look_at_state(path, wanted, on_pair, summary)
+        _look_at_log(path, on_entry, summary)
+        return summary
     except OSError as error:
         raise StorageFailed(f"accessing {path} failed: {error}") from error
     finally:
@@ -72,38 +75,39 @@ def look(
 
 
 def _look_at_state(
-    path: Path, wanted: Sequence[bytes], on_pair: Callable[[bytes, bytes], None], found: Look
+    path: Path, wanted: Sequence[bytes], on_pair: Callable[[bytes, bytes], None], summary: Look
 ) -> None:
+    # If a complete snapshot is waiting to replace the state, read the snapshot instead.
     received = received_name(path / "state")
 
     def verify(database: Database, condition: Condition) -> None:
         verify_state(database, condition)
         for key, value in database.iterate(DATA, after_prefix(DATA), fill_cache=False):
-            on_pair(key[1:], value)
-        _, _, found.index, found.terms, _ = read_state_head(database)
-        found.records = {key: database.get(DATA + key) for key in wanted}
+            on_pair(key.removeprefix(DATA), value)
+        _number, _floor, summary.index, summary.terms, _digest = read_state_head(database)
+        summary.records = {key: database.get(DATA + key) for key in wanted}
 
     try:
         check_folder(received if is_there(received) else path / "state", verify)
     except DataDamaged as damage:
-        found.state_damage = str(damage)
+        summary.state_damage = str(damage)
 
 
-def _look_at_log(path: Path, on_entry: Callable[[Entry], None], found: Look) -> None:
+def _look_at_log(path: Path, on_entry: Callable[[Entry], None], summary: Look) -> None:
     def verify(database: Database, condition: Condition) -> None:
         number, head = check_log(database)
         check_witness(database, number, head, read_witness(path / "witness"))
-        found.head = head
+        summary.head = head
         if not head.last:
             return
         record = database.get(entry_key(head.last))
         assert record is not None  # `check_log` found it
-        found.last_term = entry_term(record)
-        start = entry_key(max(head.first, found.index + 1))
+        summary.last_term = entry_term(record)
+        start = entry_key(max(head.first, summary.index + 1))
         for key, value in database.iterate(start, ENTRY_STOP):
             on_entry((entry_index(key), entry_term(value), read_command(database, value)))
 
     try:
         check_folder(path / "log", verify)
     except DataDamaged as damage:
-        found.log_damage = str(damage)
+        summary.log_damage = str(damage)

@@ -1,10 +1,10 @@
-"""Makes a data folder from a state and the first entries of a log. The folder is complete, or no
-node opens it.
+"""Creates a node's data folder from existing data, as when a backup is restored.
 
-    begin --> add, add, ... --> finish          killed: see `unfinished.py`
-                   `--> close --> discard
+The caller creates a `NewFolder`, writes the state through `begin_state`, and then calls `finish`
+and `close`. After a failure, it calls `close` and `discard_folder` instead.
 
-The caller makes the state, the entries and the identity.
+Until `finish`, the folder contains a marker file that keeps nodes from opening it (see
+`folder/unfinished.py`). So a node never starts with a partial folder, even after a crash.
 """
 
 from __future__ import annotations
@@ -33,62 +33,67 @@ from cluster.storage.log.log_records import Entry, LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.state.incoming_state import IncomingState
 
-# The root of a new file system has this.
-_OF_THE_SYSTEM = {"lost+found"}
-# The beginnings of the names that are made here, in the order of their deletion. The mark is
-# deleted late, because no node opens the folder while it exists.
-_MADE = ("state", "log", "witness", IDENTITY_NAME, MARK_NAME, LOCK_NAME)
-# The mark while it is being written.
-_HALF_MARK_NAME = f"{MARK_NAME}.new"
+# Names that exist in the root of a newly formatted file system.
+_SYSTEM_NAMES = {"lost+found"}
+# The prefixes of the files that this module creates, in the order in which they are deleted. The
+# marker comes after the data, so that it protects a half-deleted folder.
+_CREATED_PREFIXES = ("state", "log", "witness", IDENTITY_NAME, MARK_NAME, LOCK_NAME)
+# The marker's temporary name while it is being written.
+_TEMPORARY_MARK_NAME = f"{MARK_NAME}.new"
+_NAMES_SHOWN = 3  # how many file names an error message lists
 
 
 class NewFolder:
-    """A data folder that is marked as unfinished until `finish`.
-
-    Every method raises StorageFailed.
-    """
+    """A data folder that is being created. Every method may raise StorageFailed."""
 
     def __init__(self, path: Path, act: str) -> None:
-        """`path` must be missing or empty, else it raises NotEmpty. If an earlier command made it
-        and was interrupted, it raises Unfinished; if a command is making it now, FolderInUse.
-        `act`: the command, such as "the restore"."""
+        """Creates and locks the folder, and marks it as unfinished.
+
+        `act` names the operation for messages, such as "the restore".
+
+        Raises NotEmpty if `path` has content, Unfinished if an earlier operation was interrupted
+        there, and FolderInUse if another operation is running there.
+        """
         self._path = path
         _require_empty(path)
-        there = path.exists()
+        existed = path.exists()
         try:
             path.mkdir(parents=True, exist_ok=True)
             self._lock = FolderLock(path)
-            _require_empty(path)  # another process may have made a folder just before the lock
+            _require_empty(path)  # another process may have filled it before the lock was taken
             try:
                 put_mark(path, act, "delete the folder, and start again")
             except OSError:
-                self._leave(keep=there)
+                self._undo_creation(keep=existed)
                 raise
             sync_directory(path.parent)
         except OSError as error:
             raise StorageFailed(f"creating {path} failed: {error}") from error
         self._state: IncomingState | None = None
 
-    def _leave(self, *, keep: bool) -> None:
-        """The mark could not be written: deletes the files that were made before it."""
+    def _undo_creation(self, *, keep: bool) -> None:
+        """Cleans up after the marker could not be written. With `keep`, the folder itself stays."""
         with contextlib.suppress(OSError):
-            for one in (*self._path.glob(f"{MARK_NAME}*"), self._path / LOCK_NAME):
-                one.unlink()
+            for child in (*self._path.glob(f"{MARK_NAME}*"), self._path / LOCK_NAME):
+                child.unlink()
             if not keep:
                 self._path.rmdir()
         self._lock.release()
 
     def begin_state(self, index: int, terms: tuple[int, int], digest: int) -> IncomingState:
-        """Begins the state, which accepts chunks."""
+        """Returns a writer for the state. `DataDirectory.begin_state` describes the arguments."""
         self._state = IncomingState(self._path / "state", index, terms, digest)
         return self._state
 
     def finish(self, identity: Identity, entries: Sequence[Entry], term: int) -> None:
-        """Completes the folder. The log begins with `entries`, and the node is in `term` without a
-        vote."""
+        """Installs the state, writes the log and the identity, and removes the marker.
+
+        The new log holds `entries`. Its Raft term is `term`, in which the node has not voted.
+        """
         assert self._state is not None, "a folder without a state"
         self._state.finish()
-        log, witness = self._path / "log", self._path / "witness"
+        log = self._path / "log"
+        witness = self._path / "witness"
         try:
             put_received(self._path / "state")
             LogStore.create(log, witness)
@@ -105,22 +110,27 @@ class NewFolder:
         ignore_in_git(self._path)
 
     def close(self) -> None:
-        """Unlocks the folder. If it is not finished, it stays, and no node opens it."""
+        """Unlocks the folder. An unfinished folder stays on disk, with its marker."""
         if self._state is not None and self._state.open:
             self._state.discard()
         self._lock.release()
 
 
 def discard_folder(path: Path, act: str, *, keep: bool) -> None:
-    """Deletes an unfinished `NewFolder` at `path`; with `keep`, only its content. Does nothing if
-    another act began the folder. Raises FolderInUse and OSError."""
+    """Deletes the folder at `path` if the operation `act` left it unfinished.
+
+    With `keep`, only the folder's content is deleted. Raises FolderInUse or OSError.
+    """
     if marked(path) != act:
         return
     lock = FolderLock(path)
     try:
-        for start in _MADE:
-            for one in path.glob(f"{start}*"):
-                shutil.rmtree(one) if one.is_dir() else one.unlink()
+        for prefix in _CREATED_PREFIXES:
+            for child in path.glob(f"{prefix}*"):
+                if child.is_dir():
+                    shutil.rmtree(child)
+                else:
+                    child.unlink()
     finally:
         lock.release()
     if not keep:
@@ -128,36 +138,42 @@ def discard_folder(path: Path, act: str, *, keep: bool) -> None:
 
 
 def clear_unfinished(path: Path, act: str) -> None:
-    """Empties the folder at `path` if `act` was killed while it made it. Raises FolderInUse and
-    OSError."""
+    """Empties the folder at `path` if the operation `act` was killed while creating it.
+
+    Also removes a half-written marker. Raises FolderInUse or OSError.
+    """
     discard_folder(path, act, keep=True)
-    if path.is_dir() and _names(path) == [_HALF_MARK_NAME]:
+    if path.is_dir() and _data_names(path) == [_TEMPORARY_MARK_NAME]:
         lock = FolderLock(path)
-        (path / _HALF_MARK_NAME).unlink(missing_ok=True)
+        (path / _TEMPORARY_MARK_NAME).unlink(missing_ok=True)
         lock.release()
 
 
 def is_unused(path: Path) -> bool:
-    """Whether `path` is missing or empty, and no data has disappeared from it. Raises OSError."""
-    return not (is_there(path) and _names(path)) and not has_gone_mark(path)
+    """Returns whether `path` has no data and is not marked as having lost any. Raises OSError."""
+    if is_there(path) and _data_names(path):
+        return False
+    return not has_gone_mark(path)
 
 
-def _names(path: Path) -> list[str]:
-    """The content of a folder, without the names that hold no data."""
-    ignored = _OF_THE_SYSTEM | {LOCK_NAME, GONE_MARK_NAME, GIT_IGNORE_NAME}
-    return sorted(one.name for one in path.iterdir() if one.name not in ignored)
+def _data_names(path: Path) -> list[str]:
+    """Lists a folder, leaving out files that hold no data, such as the lock."""
+    ignored = _SYSTEM_NAMES | {LOCK_NAME, GONE_MARK_NAME, GIT_IGNORE_NAME}
+    return sorted(child.name for child in path.iterdir() if child.name not in ignored)
 
 
 def _require_empty(path: Path) -> None:
     if path.exists() and not path.is_dir():
         raise NotEmpty(f"{path} is a file, not a folder")
     if marked(path):
-        FolderLock(path).release()  # raises if a command is making it now
+        FolderLock(path).release()  # raises FolderInUse if the operation is still running
         refuse_unfinished(path)
-    there = _names(path) if path.is_dir() else []
-    if there:
-        more = f" and {len(there) - 3} more" if len(there) > 3 else ""
+    names = _data_names(path) if path.is_dir() else []
+    if names:
+        listing = ", ".join(names[:_NAMES_SHOWN])
+        if len(names) > _NAMES_SHOWN:
+            listing += f" and {len(names) - _NAMES_SHOWN} more"
         raise NotEmpty(
-            f"{path} is not empty: it contains {', '.join(there[:3])}{more}. Nothing was"
+            f"{path} is not empty: it contains {listing}. Nothing was"
             " overwritten. Move it away, or specify a new folder"
         )

@@ -1,8 +1,10 @@
-"""Repairs a data folder: builds new databases from the readable data, and sets the originals aside.
+"""Repairs a stopped node's data folder, for the command `taskq repair`.
 
-`taskq repair DIR` uses it. Run `examine` first and show the result. `repair` refuses to lose data
-unless it is told to. Every new database is built beside the old one, synced and checked before the
-swap.
+The folder has two databases: the Raft log, and the state that results from applying the log.
+`examine` reports the damage and plans the repair, and `repair` carries the plan out.
+
+A replacement database is built from the readable data, next to the original. Once the replacement
+is complete and synced, the original is moved to `set-aside/`.
 """
 
 from __future__ import annotations
@@ -45,23 +47,25 @@ from cluster.storage.offline.salvage import salvaged_copy
 from cluster.storage.state.state_records import DATA, after_prefix, encode_state_head
 from cluster.storage.state.state_store import BLOOM_FILTER_BITS, StateStore, read_state_head
 
-REPAIRED_FLAG = "repaired"  # entries or a vote may be missing in the log; in a cluster see rule A8
+# Marks a repaired log, which may lack entries or a vote. A cluster member treats such a log as lost
+# (rule A8 in `cluster/DESIGN.md`).
+REPAIRED_FLAG = "repaired"
 CHUNK_SIZE = 4 * 1024 * 1024  # bytes per write batch while building
 
 
 @dataclass(frozen=True, slots=True)
 class Repaired:
-    """The result. `set_aside`: the new paths of the originals."""
+    """The result of a repair."""
 
     examination: Examination
-    set_aside: list[Path]
+    set_aside: list[Path]  # where the original databases were moved
 
 
 def examine(path: Path) -> Examination:
-    """Examine the data folder `path`, and change nothing in it.
+    """Examines the data folder at `path` without changing it.
 
-    Raises FolderInUse (stop the node first), NoIdentity, NewerFormat, DataDamaged (for the identity
-    file) and StorageFailed.
+    Raises FolderInUse if the node is running. May also raise NoIdentity, NewerFormat, DataDamaged
+    (for the identity file) or StorageFailed.
     """
     require_identity(path)
     lock = FolderLock(path)
@@ -74,10 +78,10 @@ def examine(path: Path) -> Examination:
 
 
 def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
-    """Repair the data folder `path` as `examine` has planned.
+    """Repairs the data folder at `path`. An interrupted repair can be run again.
 
-    Raises FolderRefused if acknowledged data would be lost and `accept_loss` is false, and the
-    errors of `examine`. After an interruption run it again.
+    Raises FolderRefused if acknowledged data would be lost and `accept_loss` is false. Also raises
+    the errors of `examine`.
     """
     require_identity(path)
     lock = FolderLock(path)
@@ -86,18 +90,18 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
         finish_swap(path / "log")
         finish_swap(path / "state")
         put_received(path / "state")
-        found = examine_data(path)
-        if not found.lossless and not accept_loss:
-            raise FolderRefused("; ".join(found.lines()))
+        examination = examine_data(path)
+        if not examination.lossless and not accept_loss:
+            raise FolderRefused("; ".join(examination.lines()))
         originals: list[Path | None] = []
-        if found.log.plan is LogPlan.KEEP_RUN:
-            _build_log(path / "log", found.log)
-        if found.state.plan is not StatePlan.KEEP:
-            _build_state(path / "state", found.state)
+        if examination.log.plan is LogPlan.KEEP_RUN:
+            _build_log(path / "log", examination.log)
+        if examination.state.plan is not StatePlan.KEEP:
+            _build_state(path / "state", examination.state)
             originals.append(swap_in(path / "state"))
-        if found.log.plan is LogPlan.KEEP_RUN:
+        if examination.log.plan is LogPlan.KEEP_RUN:
             originals.append(swap_in(path / "log"))
-        return Repaired(found, [original for original in originals if original is not None])
+        return Repaired(examination, [original for original in originals if original is not None])
     except OSError as error:
         raise StorageFailed(f"repairing {path} failed: {error}") from error
     finally:
@@ -105,48 +109,51 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
 
 
 def _build_log(directory: Path, log: LogReport) -> None:
-    """Build the new log at its ready path, with the kept entries and one head.
+    """Builds the replacement log in `log.ready`, from the entries in `log.keep`.
 
-    It has the old log's id, and a batch number above that of the witness. So the witness is correct
-    before and after the swap, also after a crash.
+    The witness file records the log's id and its last batch number (`log.attestation`). The new log
+    gets the same id and a higher batch number. The witness therefore stays valid without being
+    changed, even if the swap is interrupted.
     """
-    known = log.head or Head(
-        log.attestation.log_id if log.attestation else secrets.randbits(63) + 1
-    )
+    # Start from the old log's metadata, if it is readable.
+    old_head = log.head or Head(log_id=secrets.randbits(63) + 1)
+    number = log.number + 1
     if log.attestation is not None:
-        known = replace(known, log_id=log.attestation.log_id)
-    number = max(log.number, log.attestation.number if log.attestation else 0) + 1
+        old_head = replace(old_head, log_id=log.attestation.log_id)
+        number = max(number, log.attestation.number + 1)
     first, last = log.keep
     ready = ready_name(directory)
     discard_unfinished(ready)
 
     def fill(database: Database) -> None:
-        term = known.term
+        term = old_head.term
         if last:
             with salvaged_copy(directory) as source:
-                term = max(term, _copy_entries(source, database, first, last))
+                last_term = _copy_entries(source, database, first, last)
+            term = max(term, last_term)
         head = Head(
-            log_id=known.log_id,
+            log_id=old_head.log_id,
             floor=number,
             first=first,
             last=last,
             lowest=first,
             term=term,
-            commit_index=min(known.commit_index, last),
-            vote=known.vote if term == known.term else None,
-            flags={**known.flags, REPAIRED_FLAG: 1},
+            commit_index=min(old_head.commit_index, last),
+            vote=old_head.vote if term == old_head.term else None,
+            flags={**old_head.flags, REPAIRED_FLAG: 1},
         )
-        database.write(
-            [(batch_key(number), encode_head(head, encode_tail(head.vote, head.flags))), FENCE]
-        )
+        record = encode_head(head, encode_tail(head.vote, head.flags))
+        database.write([(batch_key(number), record), FENCE])
         check_log(database)
 
     create_whole(ready, fill)
 
 
 def _copy_entries(source: Database, target: Database, first: int, last: int) -> int:
-    """Copy entries `first` to `last`, and return the last one's term. Commands from entry files
-    are copied into the database, too."""
+    """Copies the entries from `first` to `last`, and returns the last entry's term.
+
+    Large commands that `source` keeps in separate files are stored directly in `target`.
+    """
     term = 0
     chunk: list[tuple[bytes, bytes]] = []
     size = 0
@@ -159,13 +166,14 @@ def _copy_entries(source: Database, target: Database, first: int, last: int) -> 
         size += len(command)
         if size >= CHUNK_SIZE:
             target.write(chunk)
-            chunk, size = [], 0
+            chunk = []
+            size = 0
     target.write(chunk)
     return term
 
 
 def _build_state(directory: Path, state: StateReport) -> None:
-    """Build the new state at its ready path."""
+    """Builds the replacement state in `state.ready`, according to `state.plan`."""
     ready = ready_name(directory)
     discard_unfinished(ready)
     if state.plan is StatePlan.REBUILD:
@@ -176,12 +184,15 @@ def _build_state(directory: Path, state: StateReport) -> None:
         sync_tree(ready)
         return
 
+    # The remaining plan is SALVAGE, which copies every readable record.
     def fill(database: Database) -> None:
-        index, terms, digest = 0, (0, 0), 0
+        index = 0
+        terms = (0, 0)
+        digest = 0
         if is_there(directory) and any(directory.iterdir()):
             with salvaged_copy(directory) as source:
                 _copy_pairs(source, database)
-                index, terms, digest = read_state_head(source)[2:]
+                _number, _floor, index, terms, digest = read_state_head(source)
         database.write([(batch_key(1), encode_state_head(1, index, terms, digest)), FENCE])
 
     create_whole(ready, fill, bloom_filter_bits=BLOOM_FILTER_BITS)
@@ -195,5 +206,6 @@ def _copy_pairs(source: Database, target: Database) -> None:
         size += len(key) + len(value)
         if size >= CHUNK_SIZE:
             target.write(chunk)
-            chunk, size = [], 0
+            chunk = []
+            size = 0
     target.write(chunk)

@@ -1,9 +1,11 @@
-"""Reads the readable part of a damaged database from a copy. The original is not changed.
+"""Recovers the readable part of a damaged LevelDB database into a copy, for `taskq repair`.
 
-Write-ahead files are reduced to the batches that match their checksums. Then LevelDB's own repair
-runs on the copy, and drops the table blocks that do not match theirs. The result may mix different
-moments: if a newer record was lost, an older one of the same key may appear again. So entries are
-checked again, and a salvaged state always counts as a loss.
+First, batches with bad checksums are removed from the copy's write-ahead files. Then LevelDB's own
+repair drops the table blocks with bad checksums.
+
+The result may be inconsistent: if the newest value of a key was lost, an older value can reappear.
+Salvaged log entries are therefore checked again, and a salvaged state is always reported as a loss
+of data.
 """
 
 from __future__ import annotations
@@ -34,8 +36,7 @@ from cluster.storage.log.log_records import (
 
 
 def _files_to_copy(directory: Path) -> list[Path]:
-    """The files of the database. If its manifest is unreadable, all tables and write-ahead
-    files."""
+    """Returns the data files that the manifest lists, or all data files if it is unreadable."""
     try:
         manifest = read_manifest(directory)
     except DataDamaged:
@@ -46,7 +47,7 @@ def _files_to_copy(directory: Path) -> list[Path]:
 
 @contextmanager
 def salvaged_copy(directory: Path) -> Iterator[Database]:
-    """An open, repaired copy of `directory`, which is deleted at the end. Raises StorageFailed."""
+    """Opens a repaired copy of `directory`, and deletes it on exit. Raises StorageFailed."""
     copy = directory.with_name(directory.name + ".checking")
     discard_unfinished(copy)
     try:
@@ -54,8 +55,8 @@ def salvaged_copy(directory: Path) -> Iterator[Database]:
         for path in [*_files_to_copy(directory), *side_file_paths(directory)]:
             target = copy / path.name
             if path.suffix == ".log":
-                # LevelDB's repair ignores the checksums of these files, and would keep a flipped
-                # bit.
+                # LevelDB's repair ignores the checksums of write-ahead files, so it would keep
+                # corrupted records.
                 target.write_bytes(frame_records(readable_records(path.read_bytes())))
                 continue
             try:
@@ -75,36 +76,43 @@ def salvaged_copy(directory: Path) -> Iterator[Database]:
 
 
 def newest_readable_head(database: Database) -> tuple[int, Head] | None:
-    """Number and head of the newest readable batch. Raises NewerFormat, StorageFailed."""
-    best: tuple[int, Head] | None = None
+    """Returns the number of a log's newest readable batch, and the metadata stored with it.
+
+    Returns None if no batch is readable. Raises NewerFormat or StorageFailed.
+    """
+    newest: tuple[int, Head] | None = None
     for key, record in database.iterate(PREFIX, STOP):
         check_format(database, record)
         try:
-            best = batch_number(key), decode_head(record)
-        except ValueError:  # damaged: an older head is used
+            newest = batch_number(key), decode_head(record)
+        except ValueError:  # the record is damaged
             continue
-    return best
+    return newest
 
 
 def readable_runs(database: Database, first: int) -> list[tuple[int, int]]:
-    """Ranges of entries from `first` on without a missing one, as (first, last) index.
+    """Returns the ranges of consecutive readable log entries, starting at the index `first`.
 
-    If a term is lower than the one before, the walk ends: the later entries were truncated once.
-    Raises NewerFormat and StorageFailed.
+    Each range is (first index, last index). The search ends where the term decreases, because such
+    an entry had been deleted and has only reappeared. Raises NewerFormat or StorageFailed.
     """
     runs: list[tuple[int, int]] = []
-    term = 0
+    previous_index: int | None = None
+    previous_term = 0
     for key, record in database.iterate(entry_key(first), ENTRY_STOP):
         try:
             read_command(database, record)
         except DataDamaged:
             continue
-        index, following = entry_index(key), entry_term(record)
-        if following < term:
+        index = entry_index(key)
+        term = entry_term(record)
+        if term < previous_term:
             break
-        term = following
-        if runs and runs[-1][1] == index - 1:
-            runs[-1] = (runs[-1][0], index)
+        if previous_index == index - 1:
+            run_start, _ = runs[-1]
+            runs[-1] = (run_start, index)
         else:
             runs.append((index, index))
+        previous_index = index
+        previous_term = term
     return runs

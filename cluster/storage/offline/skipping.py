@@ -1,8 +1,10 @@
-"""Tells a stopped node to skip an entry that stops every node (A14).
+"""Tells a stopped node to skip a log entry, for `taskq repair --skip-entry`.
 
-It must be done on every node: a node that does not skip the entry has another digest, and is
-noticed. Every order is a line in the folder's audit file, and a line in the node's log when the
-entry is skipped.
+This is the last resort if applying the entry crashes every node (rule A14 in `cluster/DESIGN.md`).
+The operator must do it on all nodes. A node that applies the entry gets a different state, which
+the cluster detects by comparing checksums.
+
+The request is recorded in the folder's audit file. The node also logs when it skips the entry.
 """
 
 from __future__ import annotations
@@ -18,17 +20,17 @@ from cluster.storage.folder.identity import require_identity
 from cluster.storage.folder.skips import read_skips, write_skips
 from cluster.storage.offline.repair import examine
 
-# The first byte of a regular entry. Other entries (no-ops, sets of members) cannot stop a node.
+# The first byte of an entry with commands. No-op and membership entries cannot crash a node.
 REGULAR = b"\0"
 
 
 @dataclass(frozen=True, slots=True)
 class Skippable:
-    """An entry that the state does not include yet. `checksum`: CRC-32 of `entry`."""
+    """A log entry that the node has not applied yet."""
 
     index: int
     term: int
-    entry: bytes
+    entry: bytes  # the content, without the `REGULAR` byte
 
     @property
     def checksum(self) -> int:
@@ -36,15 +38,19 @@ class Skippable:
 
 
 def find_entry(path: Path, index: int) -> Skippable:
-    """Reads an entry of a stopped node. Its folder must be undamaged. Raises FolderRefused if the
-    entry cannot be skipped, and the errors of `examine` and of an opening."""
+    """Reads the entry at `index` from the data folder of a stopped node.
+
+    Raises FolderRefused if the folder is damaged or the entry cannot be skipped. Raises another
+    `StorageError` if the folder cannot be opened.
+    """
     identity = require_identity(path)
     if not examine(path).healthy:
         raise FolderRefused(f"{path} is damaged: repair it first, without --skip-entry")
     with DataDirectory.open(path, identity.node_id) as directory:
-        if identity.founding:
+        if identity.founding:  # the node is a member of a cluster
             stores = directory.open_member_stores(listed=True)
-            log, state = stores.log, stores.state
+            log = stores.log
+            state = stores.state
         else:
             log, state = directory.open_stores()
         try:
@@ -54,7 +60,7 @@ def find_entry(path: Path, index: int) -> Skippable:
             if not log.first_index <= index <= log.last_index:
                 text = f"the log has entries {log.first_index} to {log.last_index}, not {index}"
                 raise FolderRefused(text)
-            ((_, term, command),) = log.read(index, 1)
+            [(_, term, command)] = log.read(index, count=1)
         finally:
             log.close()
             state.close()
@@ -63,9 +69,9 @@ def find_entry(path: Path, index: int) -> Skippable:
     return Skippable(index, term, command[1:])
 
 
-def add_skip(path: Path, found: Skippable) -> None:
-    """The node skips the entry from its next start on. Raises OSError, and like `read_skips`."""
-    skips = {**read_skips(path), found.index: found.checksum}
-    facts = {"index": found.index, "term": found.term, "checksum": f"{found.checksum:08x}"}
+def add_skip(path: Path, entry: Skippable) -> None:
+    """Makes the node skip `entry` when it starts. Raises OSError, DataDamaged or NewerFormat."""
+    skips = {**read_skips(path), entry.index: entry.checksum}
+    facts = {"index": entry.index, "term": entry.term, "checksum": f"{entry.checksum:08x}"}
     note_act(path, "skip an entry", **facts)
     write_skips(path, skips)
