@@ -29,12 +29,12 @@ def main() -> None:
         sys.exit(f"tq-broker: {error}; install the broker: {install_command('broker')}")
     from taskq.cli.last_words import drop_unwritten
 
-    gc.freeze()
+    gc.freeze()  # later collections skip the objects that the imports created
     gc.enable()
     try:
         node.main()
     finally:
-        drop_unwritten()
+        drop_unwritten()  # discards output that can no longer be written
 
 
 if __name__ == "__main__":

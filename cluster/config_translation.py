@@ -63,7 +63,8 @@ def earlier_settings_of(config: Config) -> Settings:
     older version may become the leader. So the size limits keep the older default of 1 MiB.
     """
     omitted = {"payload_size_max", "result_size_max"} - config.broker.model_fields_set
-    return replace(settings_of(config), **dict.fromkeys(omitted, MIB))
+    older_defaults = dict.fromkeys(omitted, MIB)
+    return replace(settings_of(config), **older_defaults)
 
 
 def disk_policy_of(config: Config) -> DiskPolicy:

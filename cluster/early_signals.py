@@ -16,7 +16,7 @@ from types import FrameType
 
 
 def has_terminal() -> bool:
-    """Whether this process has a terminal that is still open."""
+    """Returns whether this process has a terminal that is still open."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK))
     except OSError:

@@ -94,11 +94,12 @@ def _listen(places: list[Place], port: int, backlog: int) -> list[socket.socket]
     ipv6_error: OSError | None = None
     try:
         for family, address in places:
-            place = (address[0], port, *address[2:])
+            host, _, *ipv6_fields = address
+            place = (host, port, *ipv6_fields)
             try:
                 listener = socket.create_server(place, family=family, backlog=backlog)
             except OSError as error:
-                if address[0] not in _OWN_IPV6 or not _is_missing(error):
+                if host not in _OWN_IPV6 or not _is_missing(error):
                     raise
                 ipv6_error = error
                 continue

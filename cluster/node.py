@@ -81,6 +81,7 @@ from taskq.compiled import BUILD
 from taskq.compiled.choice import COMMAND, PURE, wanted_build
 
 log = structlog.get_logger(__name__)
+# Logs notices about the machine and the installation, such as a low limit of open files.
 host_log = structlog.get_logger("cluster.machine_notes")
 
 # How often Python switches threads. The interval is short, so that a thread that has finished a
@@ -250,7 +251,7 @@ async def _start_unless_stopped(stop: asyncio.Event, config: Config, replica: Re
     try:
         await asyncio.wait({starting, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if starting.done() and not stop.is_set():
-            starting.result()
+            starting.result()  # raises if the start failed
             return True
         log.info("stopping", why="a signal was received while the node was starting")
         return False
@@ -302,6 +303,7 @@ async def _serve(
         on_failure=replica.fail,
         history=history,
     )
+    # Refuse tasks whose webhook URL the configuration does not allow.
     server.dispatcher.why_not_notify = Guard(config.webhooks).why_not
     metrics = Metrics(replica, server, replica.free_bytes)
     metrics.registry.register(CertificateMetrics(certificates.ports))
@@ -313,7 +315,7 @@ async def _serve(
             await _open_gateway(gateway, server)
             metrics.registry.register(GatewayMetrics(gateway))
             monitoring.health.gateway_trouble = gateway.trouble
-            replica.on_closing(gateway.renew)
+            replica.on_closing(gateway.renew)  # makes clients reconnect if this node is removed
             addresses = Addresses(address, monitoring.address, gateway.rest, gateway.grpc)
         else:
             addresses = Addresses(address, monitoring.address)
@@ -483,7 +485,7 @@ def note_build() -> None:
 
 
 def note_open_files(config: Config) -> None:
-    """Raises the limit of open files, and warns if it is too low for `broker.max_connections`."""
+    """Increases the open file limit, and warns if it is too low for `broker.max_connections`."""
     needed = files_needed(config.broker.max_connections)
     allowed = allow_open_files(needed)
     if allowed < needed:
@@ -497,7 +499,7 @@ def note_open_files(config: Config) -> None:
 
 
 def note_new_folder(directory: DataDirectory) -> None:
-    """Warns if the node begins without data: perhaps its disk is not mounted."""
+    """Warns if the node starts without data, which may mean that its disk is not mounted."""
     if directory.is_new:
         host_log.warning(
             "the data folder is empty: this node starts without any tasks",

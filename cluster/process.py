@@ -38,14 +38,14 @@ def bound_memory() -> None:
     """Makes glibc return freed memory to the system. Call this before starting threads."""
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except AttributeError:
+    except AttributeError:  # this C library has no mallopt
         return
     for parameter, value in _MALLOPT.items():
         mallopt(parameter, value)
 
 
 def allow_open_files(needed: int) -> int:
-    """Raises the soft limit of open files, and returns the new limit.
+    """Increases the soft limit of open files, and returns the new limit.
 
     The target is the larger of `needed` and `OPEN_FILES_MAX`, but at most the hard limit.
     """
@@ -53,7 +53,7 @@ def allow_open_files(needed: int) -> int:
     wanted = max(OPEN_FILES_MAX, needed)
     target = wanted if hard == resource.RLIM_INFINITY else min(hard, wanted)
     if soft != resource.RLIM_INFINITY and soft < target:
-        with contextlib.suppress(OSError, ValueError):  # then the limit stays
+        with contextlib.suppress(OSError, ValueError):  # keep the old limit if this fails
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
     return open_files_max()
 

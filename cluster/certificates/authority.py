@@ -26,7 +26,7 @@ from cluster.certificates.certificate import Certificate
 # Ten years, because replacing the authority means a change on every machine.
 AUTHORITY_DAYS = 3650
 # New certificates are valid from an hour ago, so that machines whose clocks are behind accept them.
-_EARLIER = timedelta(hours=1)
+_CLOCK_TOLERANCE = timedelta(hours=1)
 _SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 _CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 
@@ -158,7 +158,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(min(now, end) - _EARLIER)
+        .not_valid_before(min(now, end) - _CLOCK_TOLERANCE)
         .not_valid_after(end if latest is None else min(end, latest))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )

@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 # Two weeks are enough to get a new certificate by hand, even during holidays.
 WARN_BEFORE = timedelta(days=14)
 LOOK_SECS = 3600.0  # the time between checks for expiry
-AGAIN = timedelta(days=1)  # the time until a warning is repeated
+_WARNING_INTERVAL = timedelta(days=1)  # the time until a warning is repeated
 
 
 def _utc_now() -> datetime:
@@ -112,7 +112,7 @@ class CertificateCare:
                 if expiry - now > _warning_time(port.lifetime(setting)):
                     continue
                 warned_at = self._warned_at.get(setting)
-                if warned_at is not None and now - warned_at < AGAIN:
+                if warned_at is not None and now - warned_at < _WARNING_INTERVAL:
                     continue
                 self._warned_at[setting] = now
                 if expiry <= now:

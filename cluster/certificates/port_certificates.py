@@ -214,8 +214,8 @@ class PortCertificates:
         context.options |= ssl.OP_NO_RENEGOTIATION
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # no tickets: clients do not resume TLS sessions
-        # The connecting node compares names itself (`trust.certifies`): a node id need not be a
-        # host name.
+        # A node id need not be a host name, so the connecting node checks the certificate's names
+        # itself, in `trust.certifies`.
         context.check_hostname = False
         if files.ca_file is not None:
             context.verify_mode = ssl.CERT_REQUIRED
@@ -246,7 +246,9 @@ def _authorities(setting: str, path: Path) -> list[x509.Certificate]:
     try:
         return _certificates(setting, path)
     except CertificatesRefused as refused:
-        if path.name != "ca.crt" or (os.path.exists(path) and os.path.getsize(path)):
+        if path.name != "ca.crt":
+            raise
+        if os.path.exists(path) and os.path.getsize(path) > 0:
             raise
         raise CertificatesRefused(
             f"{refused}. Not every issuer of cert-manager writes ca.crt: set {setting} to a file"
@@ -298,7 +300,8 @@ def _check_chain(setting: str, files: PortFiles, chain: list[Certificate]) -> No
 
 
 def _check_uses(setting: str, files: PortFiles, own: Certificate) -> None:
-    if own.uses and not {SERVER, CLIENT} <= {*own.uses}:
+    has_both_uses = SERVER in own.uses and CLIENT in own.uses
+    if own.uses and not has_both_uses:
         raise CertificatesRefused(
             f"{setting}: {files.cert_file} must have both usages, server auth and client auth,"
             " because nodes connect to each other"

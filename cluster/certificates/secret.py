@@ -37,7 +37,7 @@ def secret_of(
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": name, "namespace": namespace},
-        # kubernetes.io/tls would fit, but the type of an existing Secret cannot be changed.
+        # The type is not kubernetes.io/tls, because an existing Secret cannot change its type.
         "type": "Opaque",
         "data": {key: b64encode(content).decode() for key, content in files.items()},
     }

@@ -22,7 +22,7 @@ class Sharing(NamedTuple):
 
     @property
     def wildcards(self) -> list[str]:
-        """The wildcards that match the hosts."""
+        """The wildcards that match the hosts, such as `*.example.com` for `a.example.com`."""
         domains = (host.lower().rstrip(".").partition(".")[2] for host in self.hosts)
         return sorted({f"*.{domain}" for domain in domains if domain and not _is_address(domain)})
 
@@ -39,6 +39,7 @@ class Sharing(NamedTuple):
 
 
 def _is_address(domain: str) -> bool:
+    """Returns whether `domain` ends in a number, and so is really part of an IPv4 address."""
     return domain.rpartition(".")[2].isdigit()
 
 

@@ -1,6 +1,8 @@
 """Provides the types and the pydantic fields with which settings are declared.
 
-    max_connections: Whole = count(1000, "Maximum number of connections.", 1, 100_000)
+A declaration looks like this:
+
+    max_connections: Whole = count(1000, "Maximum number of connections.", least=1, most=100_000)
 
 The type (`Whole`) parses the text that the user wrote. The field function (`count`) takes the
 default, the help text and the valid range. It also builds the description of the range that error
@@ -31,7 +33,7 @@ _HAS_UNIT = re.compile(r"(?!0x).*[0-9]\s*[a-z]+", re.IGNORECASE)
 
 
 def _reject_boolean(value: object) -> object:
-    # Python counts True as 1, so that `port: yes` would be port 1.
+    # Python counts True as 1, so without this check True would be accepted as the number 1.
     if isinstance(value, bool):
         raise ValueError("not a number")
     return value

@@ -4,7 +4,8 @@ A group is a section of the configuration file, such as `broker`. The groups `ra
 have modules of their own. The functions that declare a setting, such as `count` and `size`, come
 from `fields.py`. They take the default, the help text, and then the valid values.
 
-The help texts appear in `taskq config`, in the example file and in the manual.
+The help texts appear in `taskq config`, in the example file and in the manual. Some mention
+the feature level, a number that enables new behaviour once all nodes have been upgraded.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ DAYS_MAX = limits.DURATION_MS_MAX // 1000 // DAY_SECS
 
 
 Name = Annotated[str, BeforeValidator(plain_text), Field(pattern=f"^{limits.NAME_PATTERN}$")]
-Word = BeforeValidator(lower_text)
+Word = BeforeValidator(lower_text)  # makes a value case-insensitive
 Networks = Annotated[
     tuple[Annotated[IPvAnyNetwork, BeforeValidator(plain_text)], ...], BeforeValidator(as_list)
 ]

@@ -274,8 +274,8 @@ def _unknown_setting(path: str, entry: Given) -> Mistake:
     likely = _suggestions(path, key)
     hint = f"; did you mean {' or '.join(likely)}?" if likely else ""
     # The value is not shown, because the misspelt setting may be a secret.
-    what = "unknown group" if group not in groups() else "unknown key"
-    return Mistake(path, f"{what}{hint}", source=entry.source)
+    problem = "unknown group" if group not in groups() else "unknown key"
+    return Mistake(path, f"{problem}{hint}", source=entry.source)
 
 
 def _suggestions(path: str, key: str) -> list[str]:

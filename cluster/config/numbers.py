@@ -20,7 +20,9 @@ from pydantic_core import PydanticCustomError
 from taskq.text.duration import parse_duration_ms
 from taskq.text.spelling import plain
 
+# A hexadecimal, binary or octal number, such as 0xff.
 _WITH_BASE = re.compile(r"0(x[0-9a-f_]+|b[01_]+|o[0-7_]+)", re.IGNORECASE)
+# A decimal number, with an optional sign, fraction and exponent.
 _NUMBER = re.compile(r"[+-]?([0-9][0-9_]*\.?[0-9_]*|\.[0-9]+)(e[+-]?[0-9]{1,3})?", re.IGNORECASE)
 # A number with thousands separators, such as 1,000,000.
 _IN_GROUPS = re.compile(r"[0-9]{1,3}([.,' ][0-9]{3})+")
@@ -47,7 +49,7 @@ def parse_number(text: str) -> Fraction:
     if len(text) > LENGTH_MAX:
         raise ValueError("the number is too long")
     if _WITH_BASE.fullmatch(text):
-        return Fraction(int(text, 0))
+        return Fraction(int(text, base=0))
     if _NUMBER.fullmatch(text):
         return Fraction(text.replace("_", ""))
     if _IN_GROUPS.fullmatch(text):

@@ -33,7 +33,7 @@ def example_yaml() -> str:
 def _entry(entry: Setting) -> str:
     """Returns the lines for one setting: its help text, and then its default."""
     about = f"{entry.about} Allowed: {entry.allowed}."
-    lines = textwrap.wrap(about, 92, initial_indent="  # ", subsequent_indent="  # ")
+    lines = textwrap.wrap(about, width=92, initial_indent="  # ", subsequent_indent="  # ")
     key = entry.path.partition(".")[2]
     value = entry.default
     if entry.path in LIST_PATHS:

@@ -19,6 +19,7 @@ from taskq.text.host import flaw_of
 from taskq.text.spelling import plain, trimmed
 
 PORT_MAX = 65_535
+# The start of a shell variable, such as $HOME or ${HOME}.
 _VARIABLE = re.compile(r"\$\{?[A-Za-z_]")
 
 
@@ -115,6 +116,7 @@ def _as_path(value: object) -> object:
 
 
 # pydantic matches patterns with Rust's regex crate, where `$` does not match before a final "\n".
+# A host must not contain spaces, or punctuation that suggests a URL, a list or a template.
 Host = Annotated[
     str,
     BeforeValidator(_as_host),

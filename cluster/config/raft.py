@@ -52,7 +52,8 @@ class Raft(Group):
     """Replication between the nodes of a cluster."""
 
     enabled: Flag = flag(
-        False, "Run as a member of the cluster in peers. If false, the node is a single broker."
+        False,
+        "Run as a member of the cluster that peers lists. If false, the node is a single broker.",
     )
     node_id: Name = text(
         "node1",

@@ -44,9 +44,9 @@ def _unreadable(path: Path, reason: str) -> Layer:
 def read_environment(env: Mapping[str, str]) -> Layer:
     """Reads variables such as TASKQ_BROKER__PORT. Their names are case-insensitive.
 
-    Names without a double underscore are ignored, except for `_SHORT_NAMES`, because they have
-    other uses. Clients read TASKQ_URL, and Kubernetes sets TASKQ_BROKER_PORT for a service called
-    taskq-broker.
+    A name must have a double underscore, or be listed in `_SHORT_NAMES`. Other names are ignored,
+    because they have other uses. For example, clients read TASKQ_URL, and Kubernetes sets
+    TASKQ_BROKER_PORT for a service called taskq-broker.
     """
     layer = Layer()
     for name in sorted(env):

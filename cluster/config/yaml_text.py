@@ -24,9 +24,9 @@ _MERGE = "tag:yaml.org,2002:merge"
 # Matches a line whose value is an unquoted IPv6 address, so that quotes can be added. YAML would
 # read `::` as a key with its colon, and `[::1]:6379` as a list.
 _IPV6 = re.compile(
-    r"^(\s*[\w.-]+:[ \t]+)"
-    r"([0-9a-f:.]*::|\[[0-9a-f:.]*:[0-9a-f:.]*\](?::[0-9]+)?)"
-    r"(?=[ \t]*(?: #.*)?$)",
+    r"^(\s*[\w.-]+:[ \t]+)"  # the key
+    r"([0-9a-f:.]*::|\[[0-9a-f:.]*:[0-9a-f:.]*\](?::[0-9]+)?)"  # the address
+    r"(?=[ \t]*(?: #.*)?$)",  # only a comment may follow
     re.IGNORECASE | re.MULTILINE,
 )
 
@@ -169,12 +169,12 @@ class _LayerReader:
             self._layer.mistakes.append(Mistake(f"file {self._name}", reason))
             return
         for group, node in self._pairs(root, ""):
-            # A mapping with a custom tag, such as !!python/object, is refused in the next branch.
             if isinstance(node, yaml.MappingNode) and node.tag == _MAPPING:
                 for key, value in self._pairs(node, f"{group}."):
                     self._store(f"{group}.{key}", value)
             elif not _is_empty(node):
                 # This is not a valid group. Store it anyway, so that `load.py` reports it.
+                # An unsafe tag such as !!python/object raises a YAML error here instead.
                 self._store(group, node)
 
     def _store(self, path: str, node: yaml.Node) -> None:

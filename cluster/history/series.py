@@ -69,7 +69,7 @@ class Series:
         self.slots = deque(slots, maxlen=SLOT_COUNT)
 
     def add(self, slot: Slot) -> None:
-        """Appends a slot, unless it is not newer than the last slot (the clock was set back)."""
+        """Appends a slot if it is newer than the last slot. The clock may have been set back."""
         if not self.slots or slot.wall_ms > self.slots[-1].wall_ms:
             self.slots.append(slot)
 

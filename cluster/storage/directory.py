@@ -161,7 +161,7 @@ class DataDirectory:
 
         A log is created only if the folder never had one. Raises the errors of `open_stores`.
         """
-        log = LogStore.open_checked(checked or self._create_and_check_log(), self)
+        log = LogStore.open_checked(checked or self._create_and_check_log(), note=self)
         if not self.identity.log_created:
             try:
                 self.update_identity(self.identity.with_log())
@@ -183,6 +183,7 @@ class DataDirectory:
         return checked
 
     def _create_and_check_log(self) -> CheckedLog:
+        """Creates the log if the folder has never had one, and then checks the log."""
         if not self.identity.log_created and is_missing_or_empty(self.log):
             if not is_missing_or_empty(self.state):
                 raise DataDamaged(self.log, "the log is missing, but there is a state")
@@ -246,6 +247,7 @@ class DataDirectory:
         return self._incoming
 
     def _install_snapshot(self) -> None:
+        """Replaces the state with a completely received snapshot, if there is one."""
         try:
             put_received(self.state)
         except OSError as error:
@@ -311,6 +313,7 @@ class DataDirectory:
             return None  # then the next start cannot make a folder there either
 
     def _last_synced(self) -> Attestation | None:
+        """Returns the log's id and last synced batch, or None if no log has been opened."""
         log = self._last_log
         return None if log is None else Attestation(log.log_id, log.batch_number)
 
@@ -438,6 +441,6 @@ def _refuse_without_identity(path: Path) -> None:
         for candidate in (base, ready_name(base), received_name(base), replaced_name(base)):
             if candidate.is_file() or not is_missing_or_empty(candidate):
                 raise NoIdentity(
-                    f"{path} has {candidate.name} but no {IDENTITY_NAME}. Restore that file, or use "
-                    "another folder"
+                    f"{path} has {candidate.name} but no {IDENTITY_NAME}. Restore that file, or"
+                    " use another folder"
                 )

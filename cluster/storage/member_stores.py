@@ -36,7 +36,7 @@ class MemberStores:
 
 @dataclass(frozen=True, slots=True)
 class _CheckResults:
-    """The results of checking the log and the state. None stands for a missing database."""
+    """The results of checking the log and the state. None means there was nothing to check."""
 
     log: CheckedLog | DataDamaged | None
     state: CheckedState | DataDamaged | None

@@ -16,9 +16,23 @@ from cluster.storage.folder.files import write_whole
 GIT_IGNORE_NAME = ".gitignore"
 # The files that taskq creates in a data folder. The wildcards match their temporary versions.
 NODE_PATTERNS = (
-    *("log", "log.*", "state", "state.*", "witness", "witness.*", "history", "history.*"),
-    *("node.json*", "peers.json*", "skip.json*", "audit.log*", "lock", "set-aside"),
-    *("gone", "unfinished", "unsynced"),
+    "log",
+    "log.*",
+    "state",
+    "state.*",
+    "witness",
+    "witness.*",
+    "history",
+    "history.*",
+    "node.json*",
+    "peers.json*",
+    "skip.json*",
+    "audit.log*",
+    "lock",
+    "set-aside",
+    "gone",
+    "unfinished",
+    "unsynced",
 )
 
 

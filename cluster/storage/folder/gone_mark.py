@@ -4,9 +4,8 @@ If the folder disappears and no other node has the data, the node writes a marke
 Later starts are refused until the original folder is back, a backup is restored, or an operator
 deletes the marker. Otherwise an automatic restart would hide the loss.
 
-The marker names the last batch that was synced to the log. It is written inside the data folder if
-that path still exists, as a mount point does without its disk. Otherwise it is written next to the
-missing folder.
+The marker names the last batch that was synced to the log. It is normally written next to the
+missing folder. If an empty folder remains, such as a mount point, the marker is written inside it.
 """
 
 from __future__ import annotations
@@ -72,6 +71,9 @@ def _remove(mark: Path) -> None:
 
 
 def _has_batch(witness: Path, log_id: int, number: int) -> bool:
-    """Returns whether the log has batch `number`, going by the witness file's last synced batch."""
+    """Returns whether the log `log_id` is back, and includes the batch `number`.
+
+    The answer comes from the witness file, which records a log's id and its last synced batch.
+    """
     found = read_witness(witness)
     return found is not None and found.log_id == log_id and found.number >= number

@@ -67,7 +67,8 @@ def encode_identity(identity: Identity) -> bytes:
 
 def _checksum(body: dict[str, Any]) -> str:
     kept = {key: value for key, value in body.items() if key != "checksum"}
-    return f"{zlib.crc32(json.dumps(kept, sort_keys=True).encode()):08x}"
+    encoded = json.dumps(kept, sort_keys=True).encode()
+    return f"{zlib.crc32(encoded):08x}"
 
 
 def decode_identity(path: Path, content: bytes) -> Identity:

@@ -4,8 +4,8 @@ A log that has lost its end looks like a valid, shorter log. Comparing it with t
 the loss.
 
 The witness is updated after each sync of the log, before the batch is acknowledged. That update is
-not synced. After a power cut the number may therefore be too low, which raises no false alarm.
-After a clean stop the number is exact.
+not synced. After a power cut the number may therefore be too low. That is harmless, because
+only a log that is behind its witness is refused. After a clean stop the number is exact.
 
 The file has two checksummed slots on separate disk pages. Writes alternate between them, so an
 interrupted write damages only one slot.

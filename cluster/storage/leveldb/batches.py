@@ -1,4 +1,4 @@
-"""Numbers a database's write batches, so that a missing batch is noticed when it is reopened.
+"""Numbers a database's write batches, so that reopening the database reveals any lost batch.
 
 Each batch includes a "batch record", whose key contains the batch's number. A gap in the numbers
 reveals a lost batch. The newest batch record also holds the database's metadata. That includes the

@@ -62,9 +62,8 @@ class Compactor:
     ) -> None:
         self._db = database
         self._is_pinned = is_pinned
-        self._write_count_at_last_pass = (
-            -1
-        )  # the database's `write_count` when the last complete pass began
+        # The database's `write_count` when the last complete pass began.
+        self._write_count_at_last_pass = -1
         self.live_size = 0  # bytes of live records at the last pass
 
     def disk_size(self) -> int:
@@ -78,8 +77,8 @@ class Compactor:
     def steps(self, free: Callable[[], int]) -> Iterator[None]:
         """Runs one pass, and yields after each blocking step.
 
-        `free` returns the number of free bytes on the disk. Raises DataDamaged or StorageFailed.
-        The latter also means that there is too little free space to compact.
+        `free` returns the number of free bytes on the disk. Raises StorageFailed if the disk
+        fails or is too full to compact, and DataDamaged if a table is damaged.
         """
         write_count = self._db.write_count
         self._flush(free)
@@ -112,7 +111,7 @@ class Compactor:
         """
         in_use = self._db.approximate_size(_FIRST, _LAST)
         if self._db.file_size(".log", ".ldb") - in_use > LOOSE_SIZE_MAX:
-            self._compact(_FIRST, _FIRST, size=0, free=free)
+            self._compact(_FIRST, _FIRST, size=0, free=free)  # an empty range only flushes
 
     def _measure(self) -> Generator[None, None, list[_Range]]:
         """Reads all records and sets `live_size`. Returns the ranges that are worth compacting."""
@@ -166,7 +165,10 @@ class Compactor:
 
 
 def _end_of_step(database: OrderedStore, start: bytes, stop: bytes) -> bytes:
-    """Returns the key that is `STEP_SIZE_MAX` bytes of tables after `start`, but at most `stop`."""
+    """Returns the key at which the next step ends, so that it covers about `STEP_SIZE_MAX` bytes.
+
+    Returns `stop` if the rest of the range fits into one step.
+    """
     if database.approximate_size(start, stop) <= STEP_SIZE_MAX:
         return stop
     # Do a binary search, treating the keys as big-endian integers of equal length.

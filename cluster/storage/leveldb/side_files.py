@@ -17,7 +17,7 @@ _NAME = re.compile(r"(\d+)\.entries")
 
 
 class SideFiles(Protocol):
-    """The files on a real or simulated disk. Every method that accesses the disk raises OSError.
+    """The files on a real or simulated disk. Every method may raise OSError.
 
     One thread at a time may change files, while any thread may read them.
     """

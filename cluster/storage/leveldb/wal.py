@@ -190,7 +190,7 @@ def frame_records(records: list[bytes]) -> bytes:
     file = bytearray()
     for record in records:
         remaining = record
-        kind = FULL
+        is_first = True
         while True:
             left_in_block = BLOCK_SIZE - len(file) % BLOCK_SIZE
             if left_in_block < HEAD_SIZE:
@@ -199,11 +199,11 @@ def frame_records(records: list[bytes]) -> bytes:
             capacity = left_in_block - HEAD_SIZE
             part = remaining[:capacity]
             remaining = remaining[capacity:]
-            is_first = kind == FULL
             if remaining:
                 kind = FIRST if is_first else MIDDLE
-            elif not is_first:
-                kind = LAST
+            else:
+                kind = FULL if is_first else LAST
+            is_first = False
             checksum = masked_crc(bytes([kind]) + part)
             file += _HEAD.pack(checksum, len(part), kind) + part
             if not remaining:

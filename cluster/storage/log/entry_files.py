@@ -27,7 +27,7 @@ from cluster.storage.log.log_plan import Plan
 from cluster.storage.log.log_records import entry_command, entry_key
 from taskq.limits import KIB, MIB
 
-# For smaller commands, the second sync would cost more than the file saves.
+# For smaller commands, the extra sync of a file would cost more than LevelDB's repeated writes.
 LARGE_COMMAND_SIZE = 64 * KIB
 # A file of this size gets no more commands. Disk space is released one file at a time.
 FULL_FILE_SIZE = 4 * MIB
@@ -138,7 +138,7 @@ class EntryFiles:
             raise StorageFailed(f"{path} was deleted while it was in use")
 
     def drop_unused(self, plan: Plan) -> list[int]:
-        """Adds deletions to the plan for the oldest files whose entries have all been deleted.
+        """Finds the oldest files that no entry needs, and makes the plan delete their records.
 
         Returns their numbers. Pass those to `remove` once the plan is written.
         """
@@ -162,7 +162,7 @@ class EntryFiles:
             self._disk.remove(number)
 
     def scrub(self) -> Iterator[Path]:
-        """Verifies all commands in files, one file per step. Raises like `read_command`."""
+        """Verifies the stored commands with `read_command`, and yields after each file."""
         start = 0
         for number, file in list(self._files.items()):
             stop = file.last_index + 1
@@ -171,7 +171,7 @@ class EntryFiles:
             yield side_file_path(self._database.directory, number)
 
     def _verify(self, start: int, stop: int) -> None:
-        """Reads a range of entries. Those that are deleted meanwhile do not count as damaged."""
+        """Reads a range of entries. Ignores entries that are deleted in the meantime."""
         database = self._database
         records = database.iterate(entry_key(start), entry_key(stop), fill_cache=False)
         with closing(records):

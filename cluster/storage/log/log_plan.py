@@ -46,17 +46,18 @@ def plan_batch(
 
     - `head`: the log's current metadata.
     - `last_term`: the term of the log's last entry.
-    - `floor`: the value for the new head's `floor`.
+    - `floor`: the number of the oldest batch whose record is kept. It is stored in the new head.
     - `term_at`: reads the term of the entry with a given index.
     - `large_size`: commands of at least this size go into `Plan.large_entries`. None disables that.
+
+    Indexes start at 1. In an empty log, `first`, `last` and `lowest` are all 0.
     """
     plan = Plan(head, last_term)
-    # Indexes start at 1. In an empty log, all three of these are 0.
     first = head.first
     last = head.last
     lowest = head.lowest
     entries = batch.entries
-    if batch.rebase is not None:
+    if batch.rebase is not None:  # replace all entries
         if len(batch.rebase) < 2 or batch.truncate_from is not None:
             raise ValueError("a rebase takes at least two entries and no truncation")
         plan.deletes.extend(entry_key(index) for index in range(lowest, last + 1) if index)

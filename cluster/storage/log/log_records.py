@@ -59,7 +59,7 @@ def entry_command(record: bytes) -> bytes:
 class Head:
     """The log's metadata after a batch.
 
-    Treat it as immutable. The class is not frozen only because frozen instances are slow to create.
+    Treat it as immutable. A frozen dataclass would be much slower to create.
     """
 
     # A random id, chosen when the log is created.
@@ -110,7 +110,8 @@ def decode_head(record: bytes) -> Head:
         vote, flags = json.loads(record[_HEAD.size :])
     except (struct.error, TypeError, ValueError) as error:
         raise ValueError(f"malformed head: {error}") from error
-    if not (vote is None or isinstance(vote, str)) or not isinstance(flags, dict):
+    is_valid_vote = vote is None or isinstance(vote, str)
+    if not is_valid_vote or not isinstance(flags, dict):
         raise ValueError("malformed head: vote or flags have the wrong type")
     return Head(log_id, floor, first, last, lowest, term, commit_index, vote, flags)
 

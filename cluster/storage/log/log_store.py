@@ -274,7 +274,7 @@ class LogStore:
     def read(self, first: int, count: int, size_max: int | None = None) -> list[Entry]:
         """Returns up to `count` entries, starting at the index `first`.
 
-        `size_max` limits their total size, except that it never excludes the first entry. Raises
+        `size_max` limits their total size, but the first entry is returned regardless. Raises
         LookupError if `first` is below `first_index`. May also raise DataDamaged or StorageFailed.
         """
         if first < self.first_index or first < 1:

@@ -1,7 +1,7 @@
 """Examines a data folder for damage, and plans what `repair.py` would keep and lose.
 
 The folder has two databases: the Raft log, and the state that results from applying the log. A
-third file, the witness, records the number of the log's last synced write batch. In this module a
+small file, the witness, records the number of the log's last synced write batch. In this module a
 "run" is a range of consecutive readable log entries, written as (first index, last index).
 
 The examination works on temporary copies, and leaves the data unchanged. `taskq repair` shows
@@ -263,8 +263,10 @@ def examine_data(path: Path) -> Examination:
 
 
 def _continues_after(log: LogReport, index: int) -> bool:
-    """Returns whether the entry after `index` is readable, or the log has no such entry."""
-    return index >= log.last or any(first <= index + 1 <= last for first, last in log.runs)
+    """Returns whether the readable log continues a state that ends at `index`, without a gap."""
+    if index >= log.last:
+        return True  # the state already includes the whole log
+    return any(first <= index + 1 <= last for first, last in log.runs)
 
 
 def _choose_run(examination: Examination) -> None:

@@ -47,8 +47,7 @@ from cluster.storage.offline.salvage import salvaged_copy
 from cluster.storage.state.state_records import DATA, after_prefix, encode_state_head
 from cluster.storage.state.state_store import BLOOM_FILTER_BITS, StateStore, read_state_head
 
-# Marks a repaired log, which may lack entries or a vote. A cluster member treats such a log as lost
-# (rule A8 in `cluster/DESIGN.md`).
+# Marks a repaired log, which may lack entries or a vote.
 REPAIRED_FLAG = "repaired"
 CHUNK_SIZE = 4 * 1024 * 1024  # bytes per write batch while building
 
@@ -109,7 +108,7 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
 
 
 def _build_log(directory: Path, log: LogReport) -> None:
-    """Builds the replacement log in `log.ready`, from the entries in `log.keep`.
+    """Builds the replacement log next to `directory`, from the entries in `log.keep`.
 
     The witness file records the log's id and its last batch number (`log.attestation`). The new log
     gets the same id and a higher batch number. The witness therefore stays valid without being
@@ -173,7 +172,7 @@ def _copy_entries(source: Database, target: Database, first: int, last: int) -> 
 
 
 def _build_state(directory: Path, state: StateReport) -> None:
-    """Builds the replacement state in `state.ready`, according to `state.plan`."""
+    """Builds the replacement state next to `directory`, according to `state.plan`."""
     ready = ready_name(directory)
     discard_unfinished(ready)
     if state.plan is StatePlan.REBUILD:
@@ -193,7 +192,8 @@ def _build_state(directory: Path, state: StateReport) -> None:
             with salvaged_copy(directory) as source:
                 _copy_pairs(source, database)
                 _number, _floor, index, terms, digest = read_state_head(source)
-        database.write([(batch_key(1), encode_state_head(1, index, terms, digest)), FENCE])
+        floor = 1  # the oldest batch record, which is the only one
+        database.write([(batch_key(1), encode_state_head(floor, index, terms, digest)), FENCE])
 
     create_whole(ready, fill, bloom_filter_bits=BLOOM_FILTER_BITS)
 

@@ -42,7 +42,8 @@ def _files_to_copy(directory: Path) -> list[Path]:
     except DataDamaged:
         return [path for path in directory.iterdir() if path.suffix in (".ldb", ".sst", ".log")]
     tables = [table_path(directory, number) for number in manifest.tables]
-    return [*(path for path in tables if is_there(path)), *live_logs(directory, manifest)]
+    existing_tables = [path for path in tables if is_there(path)]
+    return [*existing_tables, *live_logs(directory, manifest)]
 
 
 @contextmanager
