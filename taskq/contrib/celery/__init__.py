@@ -1,17 +1,21 @@
-"""Celery's programs on taskq: a transport for kombu and a result backend (`docs/celery.md`).
+"""Runs Celery programs on taskq. See `docs/celery.md`.
 
-Importing this package teaches kombu `taskq://` and `taskqs://`. kombu has no entry points for
-transports, but it loads those of serializers at its start. So the package is entered as a
-serializer that neither encodes nor decodes, and a program needs no import of its own.
+The package provides a result backend, and a transport for kombu, Celery's messaging library.
+Importing the package registers the URL schemes `taskq://` and `taskqs://` with kombu.
 
-A queue of the cluster has none of AMQP's properties. They are kept in maps (`records.py`,
-`bindings.py`), and the programs that use the transport enforce them: each checks a queue before it
-uses it (`declarations.py`), and some look after it meanwhile (`upkeep.py`).
+Programs do not have to import the package themselves. kombu has no entry points for transports, but
+it loads the entry points of serializers when it starts. The package therefore declares a dummy
+serializer, which makes kombu import it.
+
+taskq's queues have no AMQP properties, such as `auto_delete`. The transport stores those properties
+in maps, the cluster's key-value tables (`records.py`, `bindings.py`). The client processes enforce
+them. Each process checks a queue before using it (`declarations.py`), and some processes also
+maintain queues in the background (`upkeep.py`).
 """
 
 from kombu.transport import TRANSPORT_ALIASES
 
-# Encoder, decoder and content type, as `kombu.serialization.register` takes them.
+# The dummy serializer: the encoder, decoder and content type for `kombu.serialization.register`.
 NO_SERIALIZER = (None, None, "application/x-taskq-none")
 
 for _scheme in ("taskq", "taskqs"):

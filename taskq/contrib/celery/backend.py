@@ -1,7 +1,13 @@
-"""Celery's result backend for `taskq://` and `taskqs://`.
+"""The Celery result backend for `taskq://` and `taskqs://` URLs.
 
-Results are keys of one map. `get()` waits at the node and does not poll. Chords count in maps of
-their own.
+All results are stored in one map, which is a key-value table in the cluster. Each key has a version
+that rises when the key changes. `AsyncResult.get()` sends a query that the server holds until the
+result changes.
+
+A chord runs a group of tasks, and then a callback. The group is called the header, its tasks are
+the members, and the callback is the body. Each chord counts its finished members in its own map.
+
+A parameter named `seconds` is the timeout of each request to the cluster.
 """
 
 from __future__ import annotations
@@ -45,37 +51,46 @@ from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import KEY_COUNT_MAX, FoundKeys, GetKeys, KeyChanged, Pair, SetKey
 from taskq.primitives.tracebacks import hides_variables
 
-# A chord's count is kept at least this long, however soon results expire. It is deleted when the
+# The minimum TTL of a chord's keys, even if results expire sooner. The keys are deleted when the
 # chord ends.
 CHORD_SECONDS_MIN = 7 * 86_400
-# Bounds of one wait at the node; between two waits Celery looks whether a parent has failed.
-_WAIT_SECONDS_MIN, _WAIT_SECONDS_MAX = 0.1, 20.0
-# How much longer than its `timeout` a `get` waits for a cluster that does not answer.
+# Limits on how long the server holds a query for results. Between two queries, Celery checks
+# whether a parent task has failed.
+_WAIT_SECONDS_MIN = 0.1
+_WAIT_SECONDS_MAX = 20.0
+# If the cluster does not answer, `AsyncResult.get` may exceed its timeout by this much.
 _GRACE_SECONDS = 2.0
 
 _log = logging.getLogger("taskq.celery")
 
+# Celery's record of a task's state, with keys such as "status" and "result".
 Meta = dict[str, Any]
 
+# Values that were fetched in bulk. `Backend.get` looks here before it queries the cluster.
 _read_ahead: ContextVar[dict[Any, bytes | None] | None] = ContextVar("read_ahead", default=None)
 
-
+# In a chord's map, the prefix of the keys of finished members.
 _PART = "part "
+# The length in bytes of a chord's seed. See `_Chord`.
 _SEED_SIZE = 16
-# The shortest pause between two looks at all the keys that a caller waits for.
+# The shortest interval between two sweeps. A sweep reads all the keys that a caller waits for.
 SWEEP_SECONDS = 1.0
-# Looks at all keys take a tenth of the time at most.
+# The interval is also at least this many times the duration of the last sweep.
 _SWEEP_FACTOR = 10
 
 
 class Backend(KeyValueStoreBackend):
-    """Stores results and counts chords. Celery finds it by the scheme of `result_backend`."""
+    """Stores task results and tracks chords.
+
+    Celery selects this class by the URL scheme of the setting `result_backend`.
+    """
 
     supports_autoexpire = True
     supports_native_join = True
     supports_result_compression = True
     supports_failure_expires = True
-    counts_members_once = True  # `members.py` may report a member that has reported itself
+    # Tells `members.py` that it is safe to report the end of a chord member twice.
+    counts_members_once = True
 
     @hides_variables
     def __init__(self, app: Any = None, url: str | None = None, **kwargs: Any) -> None:
@@ -86,8 +101,8 @@ class Backend(KeyValueStoreBackend):
         except ValueError as error:
             raise exceptions.ImproperlyConfigured(f"result_backend: {error}") from None
         self._results = Map(self._location.map("results"))
-        # Key and version of the last state that was stored, such as STARTED, unless it is a
-        # success. The task's next state replaces it without reading it.
+        # The key and version of the last stored state, such as STARTED. Empty after a success.
+        # With the version, the task's next state can be stored without reading the key first.
         self._unfinished: dict[str, int] = {}
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
@@ -101,34 +116,42 @@ class Backend(KeyValueStoreBackend):
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, OUTAGES)
 
-    def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **how: Any) -> None:
-        """Celery settles a rejected message only after this returns. Otherwise its lease would
-        be extended for as long as the worker runs. After a time limit the error is raised,
-        because Celery would go on to acknowledge the message, with nothing stored."""
+    def mark_as_failure(self, task_id: str, exc: BaseException, *args: Any, **options: Any) -> None:
+        """Stores a task's failure.
+
+        If the task raised `Reject`, a storage error is only logged. Celery rejects the message only
+        after this method returns, so an exception would leave the message leased for as long as the
+        worker runs.
+
+        For other failures, such as a time limit, a storage error is raised. Otherwise Celery would
+        acknowledge the message although nothing was stored.
+        """
         try:
-            super().mark_as_failure(task_id, exc, *args, **how)
+            super().mark_as_failure(task_id, exc, *args, **options)
         except (*OUTAGES, exceptions.BackendError) as error:
             if not isinstance(exc, exceptions.Reject):
                 raise
             _log.error("The failure of task %s could not be stored: %s", task_id, error)
 
     def _seconds(self) -> float:
-        """The deadline of a request."""
+        """Returns the timeout of a request."""
         return request_timeout() if is_service() else request_timeout(self._timeout)
 
     def _send_seconds(self) -> float:
-        """The deadline of a request that is a part of `delay()`."""
+        """Returns the timeout of a request that is made during `delay()`."""
         return request_timeout() if is_service() else request_timeout(self._send_timeout)
 
     # --- keys ------------------------------------------------------------------------------------
 
     def get(self, key: bytes | str) -> bytes | None:
-        if (ahead := _read_ahead.get()) and key in ahead:
-            return ahead.pop(key)
+        prefetched = _read_ahead.get()
+        if prefetched and key in prefetched:
+            return prefetched.pop(key)
         pair = self._pair(bytes_to_str(key))
         return None if pair is None else pair.value
 
     def _pair(self, key: str) -> Pair | None:
+        """Returns a key's value and version, or None if the key does not exist."""
         found: FoundKeys = self._location.call(GetKeys(self._results.name, [key]), self._seconds())
         return found.pairs[0] if found.pairs else None
 
@@ -152,13 +175,20 @@ class Backend(KeyValueStoreBackend):
         request: Any = None,
         **_: Any,
     ) -> Any:
-        """A success is never overwritten, also not by a second run at the same moment."""
+        """Stores a task's state, unless a success is already stored.
+
+        The write is conditional on the key's version, so even a concurrent run of the same task
+        cannot overwrite a success.
+        """
         meta = self._get_result_meta(result, state, traceback, request)
         value = self.encode({**meta, "task_id": bytes_to_str(task_id)})
         key = bytes_to_str(self.get_key_for_task(task_id))
         ttl = self._ttl("result_failure_expires" if state == states.FAILURE else None)
         version = self._unfinished.get(key, 0)
-        while not (reply := self._store(key, value, ttl, self._seconds(), version)).changed:
+        while True:
+            reply = self._store(key, value, ttl, self._seconds(), version)
+            if reply.changed:
+                break
             stored = self._pair(key)
             if stored is not None and self.decode(stored.value)["status"] == states.SUCCESS:
                 return result
@@ -174,6 +204,7 @@ class Backend(KeyValueStoreBackend):
         seconds: float,
         version: int | None = None,
     ) -> KeyChanged:
+        """Sets a key. If `version` is given, the key must have that version (0 for a new key)."""
         command = SetKey(
             map=self._results.name,
             key=bytes_to_str(key),
@@ -188,37 +219,45 @@ class Backend(KeyValueStoreBackend):
         return reply
 
     def _ttl(self, setting: str | None = None) -> float | None:
-        """Seconds by a setting, or by `result_expires` if that is not set. None: for ever."""
-        given = self.app.conf.get(setting) if setting else None
-        seconds = float((self.expires if given is None else self.prepare_expires(given)) or 0)
+        """Returns a TTL in seconds, or None if keys do not expire.
+
+        The TTL comes from the Celery setting named `setting`, and defaults to `result_expires`.
+        """
+        configured = self.app.conf.get(setting) if setting else None
+        expires = self.expires if configured is None else self.prepare_expires(configured)
+        seconds = float(expires or 0)
         return min(seconds, DURATION_MS_MAX / 1000) if seconds > 0 else None
 
     # --- waiting ---------------------------------------------------------------------------------
 
     def wait_for_pending(
-        self, result: Any, callback: Any = None, propagate: bool = True, **how: Any
+        self, result: Any, callback: Any = None, propagate: bool = True, **options: Any
     ) -> Any:
         self._ensure_not_eager()
-        look = partial(self._look_at_parents, result, how.pop("on_interval", None))
-        for _, meta in self.get_many([result.id], on_interval=look, **how):
+        check_parents = partial(self._check_parents, result, options.pop("on_interval", None))
+        for _, meta in self.get_many([result.id], on_interval=check_parents, **options):
             result._maybe_set_cache(meta)
             if meta["status"] != states.SUCCESS:
-                look()  # as on Redis, a member's own exception comes before the ChordError
+                # As with Redis, raise a failed member's own exception instead of the ChordError.
+                check_parents()
         return result.maybe_throw(propagate=propagate, callback=callback)
 
-    def _look_at_parents(self, result: Any, on_interval: Callable[[], Any] | None) -> None:
-        """In `on_interval` Celery reads each parent, and a chord may have thousands. They are read
-        together before."""
+    def _check_parents(self, result: Any, on_interval: Callable[[], Any] | None) -> None:
+        """Calls `on_interval`, in which Celery checks whether a parent task has failed.
+
+        Celery reads the parents one at a time, and a chord may have thousands of them. This method
+        therefore fetches them in bulk first.
+        """
         if on_interval is None:
             return
-        keys = [self.get_key_for_task(one.id) for one in _unread(result._parents())]
+        keys = [self.get_key_for_task(parent.id) for parent in _unread(result._parents())]
         token = _read_ahead.set(dict(zip(keys, self.mget(keys), strict=True)))
         try:
             on_interval()
         finally:
             _read_ahead.reset(token)
 
-    def iter_native(self, result: Any, **how: Any) -> Iterator[tuple[str, Any]]:
+    def iter_native(self, result: Any, **options: Any) -> Iterator[tuple[str, Any]]:
         self._ensure_not_eager()
         waiting = {}
         for member in result.results:
@@ -228,7 +267,7 @@ class Backend(KeyValueStoreBackend):
                 yield member.id, member._cache
             else:
                 waiting[member.id] = member
-        for task_id, meta in self.get_many(waiting, **how):
+        for task_id, meta in self.get_many(waiting, **options):
             waiting[task_id]._maybe_set_cache(meta)
             yield task_id, meta
 
@@ -243,22 +282,27 @@ class Backend(KeyValueStoreBackend):
         max_iterations: int | None = None,
         READY_STATES: Collection[str] = states.READY_STATES,  # noqa: N803  # Celery's name
     ) -> Iterator[tuple[str, Meta]]:
-        """Each task when it has ended. `on_message` also gets the states on the way."""
+        """Yields the id and the final state of each task as the task ends.
+
+        `on_message` is also called with intermediate states, such as STARTED.
+        """
         ids = {bytes_to_str(self.get_key_for_task(task_id)): task_id for task_id in task_ids}
         watch = _KeyWatch(self._location, self._results.name, ids)
         deadline = math.inf if timeout is None else time.monotonic() + timeout
-        longest = min(max(interval or 0, _WAIT_SECONDS_MIN), _WAIT_SECONDS_MAX)
-        count = 0
+        wait_max = min(max(interval or 0, _WAIT_SECONDS_MIN), _WAIT_SECONDS_MAX)
+        iteration = 0
         while watch.keys:
-            count += 1
-            rest = max(0.0, deadline - time.monotonic())
-            wait = 0 if count == max_iterations else min(rest, longest)
-            if not max_iterations:  # thousands of callers cannot each ask at their interval
+            iteration += 1
+            remaining = max(0.0, deadline - time.monotonic())
+            wait = 0 if iteration == max_iterations else min(remaining, wait_max)
+            if not max_iterations:
+                # Let the client adjust the wait. Thousands of callers that each polled at their
+                # own interval would overload the connection.
                 subject = next(iter(watch.keys)).encode()
                 wait = self._location.client.channel.wait_seconds(wait, subject)
-                wait = min(wait, rest, _WAIT_SECONDS_MAX)
+                wait = min(wait, remaining, _WAIT_SECONDS_MAX)
             try:
-                pairs = watch.changes(wait, min(self._seconds(), rest + _GRACE_SECONDS))
+                pairs = watch.changes(wait, min(self._seconds(), remaining + _GRACE_SECONDS))
             except OUTAGES as error:
                 if timeout is None:
                     raise
@@ -273,17 +317,20 @@ class Backend(KeyValueStoreBackend):
                 if meta["status"] in READY_STATES:
                     del watch.keys[pair.key]
                     yield ids[pair.key], meta
-            if not watch.keys or count == max_iterations:
+            if not watch.keys or iteration == max_iterations:
                 return
             if on_interval is not None:
                 on_interval()
-            if not rest:
+            if not remaining:
                 raise exceptions.TimeoutError("The operation timed out.")
 
     # --- chords ----------------------------------------------------------------------------------
 
     def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
-        """Keeps the shape of a header with groups inside. A generator is not run for that."""
+        """Stores the structure of a chord's header if the header contains nested groups.
+
+        A header that is a generator is skipped, because inspecting it would run the generator.
+        """
         group_id, members = header_result_args[:2]
         is_lazy = isinstance(members, functional._regen)
         if not is_lazy and any(isinstance(member, GroupResult) for member in members):
@@ -300,6 +347,7 @@ class Backend(KeyValueStoreBackend):
         wait_for(self._chord(chord_id, self._seconds()).add_member())
 
     def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        """Records that a chord member has ended, and sends the body after the last member."""
         if not request.group or not request.id:
             return
         chord = self._chord(request.group, self._seconds())
@@ -325,7 +373,11 @@ class Backend(KeyValueStoreBackend):
             self.delete(shape_key)
 
     def _values(self, parts: list[bytes], shape: bytes | None) -> list[Any]:
-        """The argument of a chord's body. Raises ChordError if a member has failed."""
+        """Returns the list of results that is passed to a chord's body.
+
+        `parts` are the members' encoded outcomes. `shape` is the structure that `apply_chord`
+        stored, if any. Raises `ChordError` if a member has failed.
+        """
         values = []
         for task_id, state, value in map(self.decode, parts):
             if state in states.PROPAGATE_STATES:
@@ -344,39 +396,44 @@ class Backend(KeyValueStoreBackend):
             return member.get(timeout=self.app.conf.result_chord_join_timeout)
 
         with allow_join_result():
-            return list(value_of(result_from_tuple(self.decode(shape)["result"], self.app)))
+            header = result_from_tuple(self.decode(shape)["result"], self.app)
+            return list(value_of(header))
 
     def _chord(self, group_id: str, seconds: float) -> _Chord:
         return _Chord(self._location, str(group_id), self._chord_ttl(), seconds)
 
     def _chord_ttl(self) -> float | None:
         ttl = self._ttl("result_chord_expires")
-        return ttl and max(ttl, CHORD_SECONDS_MIN)
+        return None if ttl is None else max(ttl, CHORD_SECONDS_MIN)
 
 
 def _timeouts(conf: Any) -> tuple[float, float]:
-    """How long a caller waits for an answer, and how long in `delay()`: there at most as long as
-    for the broker, with its retries. Raises ValueError."""
+    """Returns the general request timeout, and the timeout of requests made during `delay()`.
+
+    During `delay()`, the backend waits no longer than Celery would wait for the broker, including
+    retries. Raises `ValueError` for an invalid setting.
+    """
     options = conf.result_backend_transport_options or {}
-    own = (
+    backend_timeouts = (
         shortest(options, "socket_timeout", "socket_connect_timeout"),
         shortest(options.get("retry_policy") or {}, "timeout"),
         shortest(conf, "redis_socket_timeout", "redis_socket_connect_timeout"),
     )
-    seconds = min([TIMEOUT_SECONDS, *filter(None, own)])
+    seconds = min([TIMEOUT_SECONDS, *filter(None, backend_timeouts)])
     broker = conf.broker_transport_options or {}
-    attempt = (
+    broker_timeouts = (
         shortest(conf, "broker_connection_timeout"),
         shortest(broker, "socket_timeout", "socket_connect_timeout"),
     )
     policy = {**(conf.task_publish_retry_policy or {}), **broker}
     retries = policy.get("max_retries") if conf.task_publish_retry else 0
     attempts = math.inf if retries is None else 1 + retries
-    return seconds, min(seconds, attempts * min(filter(None, attempt), default=seconds))
+    attempt_seconds = min(filter(None, broker_timeouts), default=seconds)
+    return seconds, min(seconds, attempts * attempt_seconds)
 
 
 def _unread(results: Iterable[Any]) -> Iterator[Any]:
-    """The single results, also inside groups, whose end is not known yet."""
+    """Yields the results whose final state is not cached yet, including those inside groups."""
     for result in results:
         if isinstance(result, ResultSet):
             yield from _unread(result.results)
@@ -386,7 +443,10 @@ def _unread(results: Iterable[Any]) -> Iterator[Any]:
 
 @contextmanager
 def _too_large_fails_task() -> Iterator[None]:
-    """After an EncodeError Celery stores a failure, so that the caller hears why."""
+    """Raises `EncodeError` if the cluster rejects a result as too large.
+
+    Celery stores that error as the task's failure, so the caller learns the reason.
+    """
     try:
         yield
     except InvalidRequest as error:
@@ -396,24 +456,25 @@ def _too_large_fails_task() -> Iterator[None]:
 
 
 class _AllEnded(NamedTuple):
-    """All members have ended. `parts` are in the header's order."""
+    """The data that is needed to send a chord's body once all members have ended."""
 
-    parts: list[bytes]
-    seed: bytes
+    parts: list[bytes]  # the members' encoded outcomes, in the order of the header
+    seed: bytes  # the ids of the body's messages are derived from this value
 
 
 class _Chord:
-    """The count of one chord: a map with a key for each member that has ended.
+    """Counts the finished members of one chord in a map with these keys:
 
-        added                  members that joined later (`add_to_chord`)
-        closer                 the member that sends the body
-        part <index> <id>      state and result of a member
-        size                   members, and the seed of the ids of the body's messages
+        size                a random seed, followed by the number of members
+        added               the number of members that were added later with `add_to_chord`
+        part <index> <id>   the state and result of a finished member
+        closer              the key of the member that sends the body
 
-    A member that runs twice has one key, so it counts once. If the closer dies, its next run is the
-    closer again, and sends the body under the same ids: the body is neither lost nor doubled.
+    A member that runs twice writes the same key, so it counts once. If the closer dies, its next
+    run is still the closer and sends the body again. The ids of the body's messages are derived
+    from the seed, so the cluster discards the duplicates.
 
-    `ttl`: of each key. `seconds`: the deadline of each request.
+    `ttl` is the lifetime of each key in seconds.
     """
 
     def __init__(self, location: Location, group: str, ttl: float | None, seconds: float) -> None:
@@ -423,27 +484,33 @@ class _Chord:
         self._seconds = seconds
 
     async def set_size(self, size: int) -> None:
-        """Celery tells it before it sends the last member."""
+        """Stores the number of members. Celery provides it before sending the last member."""
         known = await self._map.get("size", timeout=self._seconds)
         seed = new_task_id() if known is None else known[:_SEED_SIZE]
         await self._set("size", seed + b"%d" % size)
 
     async def add_member(self) -> None:
-        """One more member has to end."""
+        """Increases the number of members by one."""
         await self._map.add("added", ttl=self._ttl, timeout=self._seconds)
 
     async def end_member(self, index: int | None, task_id: str, part: bytes) -> _AllEnded | None:
-        """Counts a member. Returns the whole if this member is to send the body."""
-        member = f"{_PART}{'last' if index is None else format(index, '010')} {task_id}"
+        """Records a member's outcome.
+
+        Returns the outcomes of all members if this member must send the body, and otherwise None.
+        """
+        position = "last" if index is None else format(index, "010")
+        member = f"{_PART}{position} {task_id}"
         await self._set(member, part, if_version=0)
-        question = GetKeys(self._map.name, ["size", "added", "closer"])
-        found = await self._client.send(question, self._seconds)
-        known = {pair.key: pair.value for pair in found.pairs}
-        if "size" not in known:
+        query = GetKeys(self._map.name, ["size", "added", "closer"])
+        found = await self._client.send(query, self._seconds)
+        metadata = {pair.key: pair.value for pair in found.pairs}
+        if "size" not in metadata:
             return None
-        size = int(known["size"][_SEED_SIZE:]) + int(known.get("added", 0))
-        if found.key_count - len(known) < size:
+        size = int(metadata["size"][_SEED_SIZE:]) + int(metadata.get("added", 0))
+        ended_count = found.key_count - len(metadata)
+        if ended_count < size:
             return None
+        # Several members may get here at once. Only the first write to the key succeeds.
         await self._set("closer", member.encode(), if_version=0)
         values = {pair.key: pair.value async for pair in self._map.pairs(timeout=self._seconds)}
         parts = [value for key, value in values.items() if key.startswith(_PART)]
@@ -452,10 +519,10 @@ class _Chord:
         if len(parts) < size:  # another closer was faster, and has cleared the map
             await self._map.delete("closer", timeout=self._seconds)
             return None
-        return _AllEnded(parts, known["size"][:_SEED_SIZE])
+        return _AllEnded(parts, metadata["size"][:_SEED_SIZE])
 
     async def forget(self) -> None:
-        """The body was sent, or has failed."""
+        """Deletes the chord's keys after the body was sent or the chord has failed."""
         await self._map.clear(timeout=self._seconds)
 
     async def _set(self, key: str, value: bytes, if_version: int | None = None) -> None:
@@ -465,13 +532,14 @@ class _Chord:
 
 
 class _KeyWatch:
-    """Waits for changes of many keys of a map.
+    """Waits for changes to many keys of a map.
 
-    One question waits for a hundred keys. The others are looked at now and then, so that a failure
-    far behind in a large group is seen before those in front have ended.
+    A query can wait for at most `KEY_COUNT_MAX` keys, so only the first keys are watched
+    continuously. An occasional sweep reads all keys. In a large group, a failure near the end is
+    therefore noticed before the first tasks have finished.
 
-    `keys`: key -> the version up to which its changes are known. The caller removes those that it
-    no longer waits for.
+    The attribute `keys` maps each key to the version up to which its changes have been seen. The
+    caller deletes the keys that it no longer waits for.
     """
 
     def __init__(self, location: Location, name: str, keys: Iterable[str]) -> None:
@@ -481,22 +549,30 @@ class _KeyWatch:
         self._sweep_at = 0.0
 
     def changes(self, wait: float, seconds: float) -> list[Pair]:
-        """Keys that changed since the last call; waits up to `wait` for one. Without a wait it
-        looks at all. `seconds`: the deadline of each request after that."""
+        """Returns the entries that changed since the last call.
+
+        Waits up to `wait` seconds for a change. If `wait` is 0, all keys are read. The request
+        timeout `seconds` is added to the wait.
+        """
         began = time.monotonic()
-        sweeps = not wait or (len(self.keys) > KEY_COUNT_MAX and began >= self._sweep_at)
-        keys = list(self.keys if sweeps else islice(self.keys, KEY_COUNT_MAX))
+        is_sweep_due = len(self.keys) > KEY_COUNT_MAX and began >= self._sweep_at
+        is_sweep = not wait or is_sweep_due
+        keys = list(self.keys if is_sweep else islice(self.keys, KEY_COUNT_MAX))
         changed: list[Pair] = []
-        known: dict[str, int] = {}
-        while some := keys[len(known) : len(known) + KEY_COUNT_MAX]:
-            if sweeps or known:
+        seen_versions: dict[str, int] = {}
+        while len(seen_versions) < len(keys):
+            start = len(seen_versions)
+            batch = keys[start : start + KEY_COUNT_MAX]
+            if is_sweep or seen_versions:
                 wait = 0
-            oldest = min(self.keys[key] for key in some)
-            question = GetKeys(self._name, some, oldest, int(wait * 1000))
-            found = self._location.call(question, seconds, wait=wait)
+            oldest = min(self.keys[key] for key in batch)
+            query = GetKeys(self._name, batch, oldest, int(wait * 1000))
+            found = self._location.call(query, seconds, wait=wait)
             changed += (pair for pair in found.pairs if pair.version > self.keys[pair.key])
-            known.update(dict.fromkeys(some[: found.looked_at], found.version))
-        self.keys.update(known)  # only now: after an error the same changes are found again
-        if sweeps:
+            # The reply may cover only the first `looked_at` keys of the batch.
+            seen_versions.update(dict.fromkeys(batch[: found.looked_at], found.version))
+        # Update the versions last. If a request fails, the next call finds the same changes again.
+        self.keys.update(seen_versions)
+        if is_sweep:
             self._sweep_at = began + max(SWEEP_SECONDS, _SWEEP_FACTOR * (time.monotonic() - began))
         return changed

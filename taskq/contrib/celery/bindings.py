@@ -1,10 +1,16 @@
-"""Exchanges and their bindings, as the cluster keeps them. Runs on the client's loop.
+"""Stores AMQP exchanges and bindings in the cluster, for the Celery transport.
 
-    map exchanges          <exchange>                its type and its alternate exchange
-    map exchange.<name>    <routing key>\\n<queue>    a binding; publishers read these
-    map bindings           <queue> <hash>            the same binding, found by its queue
+A binding routes an exchange's messages to a queue or to a stream. A stream is a short-lived log of
+messages that many listeners can read (see `streams.py`).
 
-A binding leads to a queue of the cluster, or to a stream (`streams.py`).
+The data is kept in maps, the cluster's key-value tables:
+
+    map               key                       value
+    exchanges         <exchange>                the type and the alternate exchange
+    exchange.<name>   <routing key>\\n<queue>    a binding, for publishers to look up
+    bindings          <queue> <hash>            the same binding, indexed by its queue
+
+The coroutines run on the taskq client's event loop.
 """
 
 from __future__ import annotations
@@ -16,27 +22,31 @@ from typing import NamedTuple
 
 from taskq.contrib.celery.location import Location
 
-# The binding of a stream ends this long after a listener has renewed it last. Other listeners may
-# share it, so it is not deleted.
+# A stream's binding expires this long after a listener last renewed it. A listener never deletes
+# the binding, because other listeners may share it.
 STREAM_BINDING_SECONDS = 300.0
 
 
 class Binding(NamedTuple):
-    """`kind`: direct, topic or fanout. `queue`: kombu's name, or empty for a stream. `ttl_ms`: of
-    the messages that take this way. Version 0.2.0 reads exactly these fields."""
+    """A route from an exchange to a queue or stream.
+
+    It is stored as a JSON list. Do not change the fields: version 0.2.0 expects exactly these.
+    """
 
     exchange: str
-    kind: str
+    kind: str  # the exchange's type: "direct", "topic" or "fanout"
     routing_key: str
-    queue: str
-    ttl_ms: int | None
+    queue: str  # kombu's name for the queue, or "" if the target is a stream
+    ttl_ms: int | None  # the TTL of the messages that are routed through this binding
 
     @property
     def key(self) -> str:
+        """The binding's key in the map of its exchange."""
         return f"{self.routing_key}\n{self.queue}"
 
     @property
     def stream(self) -> str:
+        """The name of the target stream, if `queue` is empty."""
         return f"stream.{self.exchange}:{self.routing_key}"
 
     def matches(self, routing_key: str) -> bool:
@@ -46,17 +56,23 @@ class Binding(NamedTuple):
 
 
 class Exchange(NamedTuple):
-    """`alternate` gets the messages that no binding matches."""
+    """The stored properties of an exchange."""
 
-    kind: str
-    alternate: str | None
+    kind: str  # "direct", "topic" or "fanout"
+    alternate: str | None  # the exchange that receives the messages that match no binding
 
 
 def matches_topic(pattern: str, routing_key: str) -> bool:
-    """As in AMQP: `*` stands for one word, `#` for any number of words."""
+    """Returns whether a routing key matches an AMQP topic pattern.
+
+    Words are separated by dots. `*` matches one word, and `#` matches any number of words.
+    """
     words = routing_key.split(".") if routing_key else []
-    counts = {0}  # how many words the pattern so far can stand for
-    for part in pattern.split(".") if pattern else ():
+    parts = pattern.split(".") if pattern else []
+    # Because of "#", the pattern so far may match in several ways. `counts` holds the number of
+    # words that each of those ways has consumed.
+    counts = {0}
+    for part in parts:
         if part == "#" and counts:
             counts = set(range(min(counts), len(words) + 1))
         else:
@@ -65,7 +81,7 @@ def matches_topic(pattern: str, routing_key: str) -> bool:
 
 
 class Bindings:
-    """Reads and writes exchanges and bindings. `seconds`: the deadline of each request."""
+    """Reads and writes exchanges and bindings. `seconds` is the timeout of each request."""
 
     def __init__(self, location: Location, seconds: float) -> None:
         self._location = location
@@ -74,9 +90,12 @@ class Bindings:
         self._by_queue = location.map("bindings")
 
     async def exchange(self, name: str) -> Exchange | None:
-        """An exchange, if it was declared."""
+        """Returns an exchange, or None if it was not declared."""
         value = await self._exchanges.get(self._location.name(name), timeout=self._seconds)
-        return None if value is None else Exchange(*json.loads(value)[: len(Exchange._fields)])
+        if value is None:
+            return None
+        fields = json.loads(value)
+        return Exchange(*fields[: len(Exchange._fields)])
 
     async def store_exchange(self, name: str, exchange: Exchange) -> None:
         """Stores an exchange."""
@@ -89,41 +108,53 @@ class Bindings:
         await self._exchanges.delete(self._location.name(name), timeout=self._seconds)
 
     async def add(self, binding: Binding) -> None:
-        """Binds a queue. Every new connection does so again, which only reads."""
-        value, seconds = json.dumps(binding).encode(), self._seconds
+        """Stores the binding of a queue.
+
+        Every new connection repeats its bindings, so an unchanged binding is not written again.
+        """
+        value = json.dumps(binding).encode()
+        seconds = self._seconds
         places = (
             (self._by_queue, self._key_by_queue(binding)),
             (self._location.map(f"exchange.{binding.exchange}"), binding.key),
         )
-        known = await asyncio.gather(*(table.get(key, timeout=seconds) for table, key in places))
-        if known != [value, value]:
+        stored = await asyncio.gather(*(table.get(key, timeout=seconds) for table, key in places))
+        if stored != [value, value]:
             await asyncio.gather(*(table.set(key, value, timeout=seconds) for table, key in places))
 
     async def add_stream(self, binding: Binding) -> int:
-        """Binds a stream for a while. Every message that the binding leads to has a greater
-        version than this returns."""
-        table, value = self._location.map(f"exchange.{binding.exchange}"), json.dumps(binding)
+        """Stores or renews the binding of a stream, and returns the version of that write.
+
+        Every message that is routed afterwards has a greater version. A listener can therefore
+        start reading at the returned version.
+        """
+        table = self._location.map(f"exchange.{binding.exchange}")
+        value = json.dumps(binding)
         version = await table.set(
             binding.key, value.encode(), ttl=STREAM_BINDING_SECONDS, timeout=self._seconds
         )
         return version or 0
 
     async def remove(self, binding: Binding, version: int | None = None) -> None:
-        """Ends a binding; with a `version` of `of_queue`, only if it was not made anew since."""
+        """Deletes a binding.
+
+        If `version` is given, the binding is deleted only if it still has that version. `of_queue`
+        returns the versions.
+        """
         table = self._location.map(f"exchange.{binding.exchange}")
-        known = await table.pair(binding.key, timeout=self._seconds)
+        stored = await table.pair(binding.key, timeout=self._seconds)
         key = self._key_by_queue(binding)
         deleted = await self._by_queue.delete(key, if_version=version, timeout=self._seconds)
-        if known is not None and (deleted or version is None):
-            await table.delete(binding.key, if_version=known.version, timeout=self._seconds)
+        if stored is not None and (deleted or version is None):
+            await table.delete(binding.key, if_version=stored.version, timeout=self._seconds)
 
     async def of_exchange(self, name: str, prefix: str = "") -> list[Binding]:
-        """The bindings of an exchange whose keys begin with `prefix`."""
+        """Returns an exchange's bindings whose keys begin with `prefix`."""
         pairs = self._location.map(f"exchange.{name}").pairs(prefix=prefix, timeout=self._seconds)
         return [Binding(*json.loads(pair.value)) async for pair in pairs]
 
     async def of_queue(self, queue: str) -> list[tuple[Binding, int]]:
-        """The bindings of a queue, with their versions."""
+        """Returns a queue's bindings, each with its version."""
         pairs = self._by_queue.pairs(prefix=f"{self._location.name(queue)} ", timeout=self._seconds)
         return [(Binding(*json.loads(pair.value)), pair.version) async for pair in pairs]
 

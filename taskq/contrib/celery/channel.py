@@ -1,7 +1,14 @@
-"""kombu's channel. It runs in the program's threads and hands the work to the client's loop.
+"""Implements kombu's AMQP channel on a taskq cluster.
 
-A delivery tag is the token of a lease. A message that is not acknowledged is never published
-again, as other virtual transports do it: its lease ends, and it is back at its place.
+A message in a queue is a taskq task. A consumer claims the task, and then holds a lease on it. The
+lease's token serves as the AMQP delivery tag. If a message is not acknowledged, its lease ends and
+it returns to its old position in the queue. Other virtual transports publish such a message again,
+but this one never does.
+
+Events, broadcasts and remote control use streams instead of queues. A stream is a short-lived log
+of messages that many listeners can read (see `streams.py`).
+
+The methods run in the program's threads, and pass the work to the taskq client's event loop.
 """
 
 from __future__ import annotations
@@ -43,29 +50,31 @@ from taskq.contrib.celery.session import Session
 from taskq.errors import NotFound, QueueFull, TaskqError
 from taskq.results import ClaimedTask, QueueView
 
-# What a close waits for a cluster that does not answer.
+# How long closing waits for a cluster that does not answer.
 CLOSE_SECONDS = 5.0
-# The tag of messages of streams, which need no acknowledgement. Tokens begin at 1.
+# The delivery tag of messages that need no acknowledgement. Real tokens begin at 1.
 _NO_TAG = 0
-# A `drain_events` that has just asked for a message waits this long, whatever its time-out.
+# After `drain_events` requests a message, it waits at least this long, regardless of its timeout.
 _ANSWER_SECONDS = 0.1
-# The cluster is not asked about a task whose `eta` is so near.
+# If a task's `eta` is at most this far away, `_is_early` does not check the cluster's clock.
 _EARLY_SECONDS = 1.0
-# RabbitMQ's name for "the replies to this channel".
+# RabbitMQ's pseudo-queue for direct replies to the publishing channel.
 _DIRECT_REPLY = "amq.rabbitmq.reply-to"
-# A message that could not be sent on is not claimed again at once.
+# If forwarding an expired message fails, the message can be claimed again after this delay.
 _RETURN_DELAY_MS = 1_000
-_NO_ROUTE, _BASIC_RETURN = 312, (60, 50)  # a reply code and a method of AMQP
+# The AMQP reply code and method id with which an unroutable message is returned.
+_NO_ROUTE = 312
+_BASIC_RETURN = (60, 50)
 
 _log = logging.getLogger("taskq.celery")
 
 
 class Unroutable(OperationalError):
-    """No queue is bound for a task, so nobody would run it."""
+    """Raised when a task is published but no queue is bound to receive it."""
 
 
 class Consumer(NamedTuple):
-    """What `basic_consume` was given."""
+    """The arguments of a `basic_consume` call."""
 
     queue: str
     no_ack: bool
@@ -73,7 +82,7 @@ class Consumer(NamedTuple):
 
 
 class Channel(virtual.Channel):
-    """The methods of an AMQP channel, carried out with tasks, leases and maps of the cluster."""
+    """An AMQP channel that declares, publishes, consumes and acknowledges through the cluster."""
 
     supports_fanout = True
     do_restore = False
@@ -81,21 +90,29 @@ class Channel(virtual.Channel):
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
         session: Session = connection.session
-        # kombu's producers put their `on_return` here.
+        # kombu's producers register their `on_return` callbacks here.
         self.events: defaultdict[str, set[Callable[..., Any]]] = defaultdict(set)
-        self.answer_due_at = 0.0  # monotonic; see `_ANSWER_SECONDS`
+        # `drain_events` waits at least until this monotonic time. See `_ANSWER_SECONDS`.
+        self.answer_due_at = 0.0
         self._session = session
         self._location = session.location
         self._declarations = session.declarations
         self._leases = Leases(session.location, session.options, session.wake)
+        # All consumers, by consumer tag.
         self._by_tag: dict[str, Consumer] = {}
-        self._by_queue: dict[str, Consumer] = {}  # by the name in the cluster; without listeners
-        self._unacknowledged: dict[int, tuple[str, ClaimedTask]] = {}  # with kombu's queue
+        # The consumers that claim tasks, by the queue's name in the cluster.
+        self._by_queue: dict[str, Consumer] = {}
+        # Maps a delivery tag to kombu's queue name and the task.
+        self._unacknowledged: dict[int, tuple[str, ClaimedTask]] = {}
+        # Unroutable mandatory messages that have not been passed to `on_return` yet.
         self._returned: deque[Outgoing] = deque()
         self._reply_queue = f"{_DIRECT_REPLY}.{uuid4().hex}"
-        self._has_asked = False  # since the last `stop_waiting`
+        # Whether a message was requested since the last call of `stop_waiting`.
+        self._has_asked = False
         self._prefetch = 0
-        self._changed = False  # consumers or prefetch differ from what `_leases` was told
+        # Whether `_leases` must be updated with new consumers or a new prefetch count.
+        self._changed = False
+        # Whether the channel has started claiming, so that `close` must close `_leases`.
         self._has_claimed = False
 
     # --- declaring -------------------------------------------------------------------------------
@@ -104,11 +121,12 @@ class Channel(virtual.Channel):
         return to_rabbitmq_queue_arguments(arguments, **kwargs)
 
     def exchange_declare(
-        self, exchange: str | None = None, type: str = "direct", **given: Any
+        self, exchange: str | None = None, type: str = "direct", **options: Any
     ) -> None:
         kind = type or "direct"
-        exchange, seconds = exchange or f"amq.{kind}", self._session.seconds()
-        if given.get("passive"):
+        exchange = exchange or f"amq.{kind}"
+        seconds = self._session.seconds()
+        if options.get("passive"):
             bindings = Bindings(self._location, seconds)
             known = self._declarations.kind_of(exchange) or self._wait(bindings.exchange(exchange))
             if not known and not self._wait(bindings.of_exchange(exchange)):
@@ -116,36 +134,43 @@ class Channel(virtual.Channel):
             return
         if kind not in ("direct", "topic", "fanout"):
             raise NotImplementedError(f"exchange {exchange}: type {kind} is not supported")
-        declared = Exchange(kind, properties.read_exchange(exchange, given))
+        declared = Exchange(kind, properties.read_exchange(exchange, options))
         self._wait(self._declarations.declare_exchange(exchange, declared, seconds))
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
         seconds = self._session.seconds()
-        if not (if_unused and self._wait(Bindings(self._location, seconds).of_exchange(exchange))):
-            self._wait(self._declarations.delete_exchange(exchange, seconds))
-            self._forget_declared()
+        if if_unused and self._wait(Bindings(self._location, seconds).of_exchange(exchange)):
+            return
+        self._wait(self._declarations.delete_exchange(exchange, seconds))
+        self._forget_declared()
 
-    def queue_declare(self, queue: str | None = None, passive: bool = False, **given: Any) -> Any:
-        """A queue comes into being with its first message, so every name counts as known, except
-        that of a queue which has ended."""
-        queue, seconds = queue or f"amq.gen-{uuid4()}", self._session.seconds()
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
+        """Declares a queue, and returns its name, message count and consumer count.
+
+        taskq creates a queue when its first message arrives. A passive declaration therefore
+        accepts any name, unless that queue was deleted or has expired.
+        """
+        queue = queue or f"amq.gen-{uuid4()}"
+        seconds = self._session.seconds()
         if queue == _DIRECT_REPLY:
-            return queue_declare_ok_t(queue, 0, 1)
+            return queue_declare_ok_t(queue, message_count=0, consumer_count=1)
         if passive:
-            state, size = self._wait(self._declarations.look(queue, seconds)), self._size(queue)
+            state = self._wait(self._declarations.checked_state(queue, seconds))
+            size = self._size(queue)
             if state.record is not None and state.record.ended and not size:
                 raise NoSuchEntity(f"NOT_FOUND - no queue {queue!r}")
             self._wait(self._declarations.use(queue, seconds))
             return queue_declare_ok_t(queue, size, state.consumer_count)
-        declared = properties.read_queue(queue, given)
+        declared = properties.read_queue(queue, options)
         try:
             consumer_count = self._wait(self._declarations.declare(queue, declared, seconds))
         except OUTAGES:
             if not properties.is_for_results(queue, declared):
                 raise
-            # Celery would try this again for ever. The publish that follows obeys the settings.
-            _soon(self._declarations.owe, queue, declared)
-            return queue_declare_ok_t(queue, 0, 0)
+            # Celery would retry the declaration of a result queue forever. Postpone it until the
+            # next publish, which obeys the retry settings.
+            _call_soon(self._declarations.declare_later, queue, declared)
+            return queue_declare_ok_t(queue, message_count=0, consumer_count=0)
         return queue_declare_ok_t(queue, self._size(queue), consumer_count)
 
     def queue_bind(
@@ -181,6 +206,7 @@ class Channel(virtual.Channel):
         return count
 
     def _is_used(self, queue: str) -> bool:
+        """Returns whether this channel or any other worker consumes the queue."""
         claimants = self._wait(
             QueueRecords(self._location, self._session.seconds()).claimants(queue)
         )
@@ -188,14 +214,17 @@ class Channel(virtual.Channel):
         return is_own or any(name != self._leases.name for name in claimants)
 
     def _forget_declared(self) -> None:
-        """Otherwise kombu would not declare again what was deleted."""
+        """Clears kombu's cache of declarations, so that a deleted entity can be declared again."""
         if self.connection is not None and self.connection.client is not None:
             self.connection.client.declared_entities.clear()
 
     def _view(self, queue: str) -> QueueView | None:
+        """Returns the cluster's statistics for a queue, or None if it has no such queue."""
         name = self._location.name(queue).encode()
-        question = ListQueues(name[:-1] + bytes((name[-1] - 1, 0x7F)), 1)  # just before the name
-        page = self._wait(self._location.client.call(question, self._session.seconds()))
+        # The listing starts after a given name, so build one that sorts just before this queue.
+        preceding_name = name[:-1] + bytes((name[-1] - 1, 0x7F))
+        query = ListQueues(preceding_name, limit=1)
+        page = self._wait(self._location.client.call(query, self._session.seconds()))
         return next((view for view in page.queues if view.name.encode() == name), None)
 
     def _size(self, queue: str) -> int:
@@ -205,7 +234,7 @@ class Channel(virtual.Channel):
     def _purge(self, queue: str) -> int:
         if self._declarations.listens(queue):
             return 0
-        self._wait(self._declarations.look(queue, self._session.seconds()))
+        self._wait(self._declarations.checked_state(queue, self._session.seconds()))
         try:
             return self._wait(self._location.client.purge_queue(self._location.name(queue)))
         except NotFound:
@@ -214,37 +243,45 @@ class Channel(virtual.Channel):
     # --- publishing ------------------------------------------------------------------------------
 
     def basic_publish(
-        self, message: dict[str, Any], exchange: str, routing_key: str, **how: Any
+        self, message: dict[str, Any], exchange: str, routing_key: str, **options: Any
     ) -> None:
-        """When it returns, the message is on the disks of a majority. Events are the exception.
-        Raises Unroutable for a task that no queue gets, unless it is a broadcast."""
-        session, exchange, routing_key = self._session, exchange or "", routing_key or ""
-        if how.get("immediate"):
+        """Publishes a message, and waits until a majority of the nodes has it on disk.
+
+        Celery's events are sent in the background instead. Raises `Unroutable` if a task reaches no
+        queue and is not a broadcast.
+        """
+        session = self._session
+        exchange = exchange or ""
+        routing_key = routing_key or ""
+        if options.get("immediate"):
             properties.warn_ignored("publish", "immediate=True", "a message waits for a consumer")
         if message["properties"].get("reply_to") == _DIRECT_REPLY:
             message["properties"]["reply_to"] = self._reply_queue
-        seconds = how.get("timeout") or how.get("confirm_timeout") or session.seconds()
-        mandatory = how.get("mandatory")
-        with publishing(message, exchange, routing_key, session.options) as sent:
-            is_event = sent.is_transient and "hostname" in message["headers"]
+        seconds = options.get("timeout") or options.get("confirm_timeout") or session.seconds()
+        mandatory = options.get("mandatory")
+        with publishing(message, exchange, routing_key, session.options) as outgoing:
+            is_event = outgoing.is_transient and "hostname" in message["headers"]
             if is_event and not mandatory and self._declarations.kind_of(exchange) == "topic":
-                _soon(session.exchanges.publish_event, sent)
+                _call_soon(session.exchanges.publish_event, outgoing)
                 return
-            is_unknown = mandatory and not exchange and not self._exists(routing_key)
-            if not is_unknown and self._publish(sent, seconds):
+            # On the default exchange, the routing key names a queue. A mandatory message must not
+            # create that queue.
+            lacks_queue = mandatory and not exchange and not self._exists(routing_key)
+            if not lacks_queue and self._publish(outgoing, seconds):
                 return
         if mandatory:
-            self._return(sent)
-        elif not sent.is_transient and not properties.is_mailbox(exchange):
-            self._report_unroutable(sent)
+            self._return_to_producer(outgoing)
+        elif not outgoing.is_transient and not properties.is_mailbox(exchange):
+            self._report_unroutable(outgoing)
 
-    def _publish(self, sent: Outgoing, seconds: float) -> bool:
+    def _publish(self, outgoing: Outgoing, seconds: float) -> bool:
+        """Sends a message, and returns whether any queue or stream received it."""
         exchanges = self._session.exchanges
-        if (task := exchanges.direct_task(sent)) is not None:
-            with suppress(QueueFull):  # `publish` decides whether to wait for room
+        if (task := exchanges.direct_task(outgoing)) is not None:
+            with suppress(QueueFull):  # `publish` below decides whether to wait for capacity
                 self._location.call(task, seconds)
                 return True
-        return wait_for(exchanges.publish(sent, seconds), seconds)
+        return wait_for(exchanges.publish(outgoing, seconds), seconds)
 
     def _wait(self, request: Coroutine[Any, Any, Reply]) -> Reply:
         return wait_for(request, self._session.seconds())
@@ -253,85 +290,102 @@ class Channel(virtual.Channel):
         if not queue:
             return False
         record = self._wait(self._declarations.record_of(queue, self._session.seconds()))
-        return self._view(queue) is not None if record is None else not record.ended
+        if record is None:
+            return self._view(queue) is not None
+        return not record.ended
 
-    def _report_unroutable(self, sent: Outgoing) -> None:
-        why = (
-            f"no queue is bound to exchange {sent.exchange!r} with routing key {sent.routing_key!r}"
+    def _report_unroutable(self, outgoing: Outgoing) -> None:
+        """Logs a warning or raises `Unroutable` for a message that reached no queue."""
+        reason = (
+            f"no queue is bound to exchange {outgoing.exchange!r} "
+            f"with routing key {outgoing.routing_key!r}"
         )
-        wanted = self._session.options.unroutable
-        if not sent.is_task:
-            properties.warn_once(f"messages are dropped: {why}")
-        elif wanted == "warn" or (wanted is None and self._is_broadcast(sent)):
-            _log.warning("task %s was dropped: %s", sent.task.name, why)
+        policy = self._session.options.unroutable
+        if not outgoing.is_task:
+            properties.warn_once(f"messages are dropped: {reason}")
+        elif policy == "warn" or (policy is None and self._is_broadcast(outgoing)):
+            _log.warning("task %s was dropped: %s", outgoing.task.name, reason)
         else:
             remedy = "Start a worker for it, or add its queue to task_queues."
-            raise Unroutable(f"task {sent.task.name} was not sent: {why}. {remedy}")
+            raise Unroutable(f"task {outgoing.task.name} was not sent: {reason}. {remedy}")
 
-    def _is_broadcast(self, sent: Outgoing) -> bool:
-        """Whether a task goes to a fanout exchange, which need not have a queue."""
-        if not sent.exchange:
+    def _is_broadcast(self, outgoing: Outgoing) -> bool:
+        """Returns whether a task goes to a fanout exchange, which may have no queues."""
+        if not outgoing.exchange:
             return False
         bindings = Bindings(self._location, self._session.seconds())
-        stored = self._wait(bindings.exchange(sent.exchange))
-        kind = stored.kind if stored else self._declarations.kind_of(sent.exchange)
-        return kind == "fanout" if kind else is_sent_to_fanout(sent.exchange)
+        stored = self._wait(bindings.exchange(outgoing.exchange))
+        kind = stored.kind if stored else self._declarations.kind_of(outgoing.exchange)
+        if kind:
+            return kind == "fanout"
+        return is_sent_to_fanout(outgoing.exchange)
 
-    def _return(self, sent: Outgoing) -> None:
-        """As with py-amqp, `on_return` is called in `drain_events`, or at once with confirms."""
+    def _return_to_producer(self, outgoing: Outgoing) -> None:
+        """Hands an unroutable mandatory message back to its producer.
+
+        As in py-amqp, `on_return` is called during `drain_events`. With publisher confirms, it is
+        called immediately.
+        """
         if not self.events["basic_return"]:
             raise _no_route()
-        self._returned.append(sent)
+        self._returned.append(outgoing)
         if self.connection.client.transport_options.get("confirm_publish"):
             self._deliver_returned()
         else:
             self._session.wake()
 
     def _deliver_returned(self) -> None:
-        sent = self._returned.popleft()
-        message = self._heard(sent.task.payload)
+        outgoing = self._returned.popleft()
+        message = self._unleased_message(outgoing.task.payload)
         for callback in list(self.events["basic_return"]):
-            callback(_no_route(), sent.exchange, sent.routing_key, message)
+            callback(_no_route(), outgoing.exchange, outgoing.routing_key, message)
 
     # --- consuming -------------------------------------------------------------------------------
 
     def basic_consume(
-        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **how: Any
+        self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **options: Any
     ) -> None:
-        """Claiming begins at the next `deliver`, when all queues of a consumer are known."""
-        what = f"consumer of queue {queue!r}"
-        properties.warn_arguments(what, how.get("arguments"))
-        if how.get("exclusive"):
-            properties.warn_ignored(what, "exclusive=True", "other consumers get messages, too")
+        """Registers a consumer.
+
+        Claiming begins at the next call of `deliver`, when all the consumer's queues are known.
+        """
+        subject = f"consumer of queue {queue!r}"
+        properties.warn_arguments(subject, options.get("arguments"))
+        if options.get("exclusive"):
+            properties.warn_ignored(subject, "exclusive=True", "other consumers get messages, too")
         if queue == _DIRECT_REPLY:
             queue = self._reply_queue
             self.queue_declare(queue, exclusive=True)
         self._wait(self._declarations.add_consumer(queue, self._session.seconds()))
         if not self._declarations.listens(queue):
-            _soon(self._session.upkeep.look_after_all)
+            _call_soon(self._session.upkeep.maintain_all_queues)
         self._by_tag[consumer_tag] = Consumer(queue, no_ack, callback)
         self._changed = True
         self._session.wake()
 
     def basic_cancel(self, consumer_tag: str) -> None:
-        consumer, session = self._by_tag.pop(consumer_tag, None), self._session
+        consumer = self._by_tag.pop(consumer_tag, None)
+        session = self._session
         if consumer is None or session.is_inherited:
             return
         seconds = min(CLOSE_SECONDS, session.seconds())
         for listener in list(self._declarations.listeners.get(consumer.queue, {}).values()):
             listener.pause()
         if self._by_queue:
-            # The other queues of the consumer are usually cancelled next.
-            self._by_queue, self._changed = {}, True
-            _soon(self._leases.consume, (), self._prefetch)
-            session.tidy(self._leases.flush(seconds))
+            # Stop claiming from all queues, because the others are usually cancelled next.
+            # `deliver` resumes claiming from any that remain.
+            self._by_queue = {}
+            self._changed = True
+            _call_soon(self._leases.consume, (), self._prefetch)
+            session.clean_up(self._leases.flush(seconds))
             session.wake()
-        session.tidy(self._declarations.remove_consumer(consumer.queue, seconds))
+        session.clean_up(self._declarations.remove_consumer(consumer.queue, seconds))
 
     def basic_qos(
         self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False
     ) -> None:
-        self._prefetch = self.qos.prefetch_count = prefetch_count
+        self._prefetch = prefetch_count
+        self.qos.prefetch_count = prefetch_count
         self._changed = True
         self._session.wake()
 
@@ -339,36 +393,45 @@ class Channel(virtual.Channel):
         if self._declarations.listens(queue):
             for listener in list(self._declarations.listeners.get(queue, {}).values()):
                 if (payload := listener.get()) is not None:
-                    return self._heard(payload)
+                    return self._unleased_message(payload)
             return None
         self._wait(self._declarations.use(queue, self._session.seconds()))
-        _soon(self._session.upkeep.look_after_all)
+        _call_soon(self._session.upkeep.maintain_all_queues)
         self._has_claimed = True
-        while (task := self._wait(self._leases.get(self._location.name(queue)))) is not None:
-            if (message := self._claimed(queue, task, no_ack)) is not None:
+        while True:
+            task = self._wait(self._leases.get(self._location.name(queue)))
+            if task is None:
+                return None
+            message = self._leased_message(queue, task, no_ack)
+            if message is not None:
                 return message
-        return None
 
-    def deliver_heard(self) -> bool:
-        """Gives a returned message to its producer, or one of a stream to its consumer. False if
-        none has arrived."""
+    def deliver_unleased(self) -> bool:
+        """Delivers one message that has no lease. Returns False if there is none.
+
+        That is either an unroutable message for its producer, or a stream's message for a consumer.
+        """
         if self._returned:
             self._deliver_returned()
             return True
         for consumer in list(self._by_tag.values()):
             for listener in list(self._declarations.listeners.get(consumer.queue, {}).values()):
                 while (payload := listener.take()) is not None:
-                    if (message := self._heard(payload)) is not None:
+                    if (message := self._unleased_message(payload)) is not None:
                         consumer.callback(message)
                         return True
         return False
 
     def deliver(self) -> bool:
-        """Gives a claimed message to its consumer. False if none has arrived. Raises the error
-        for which the cluster has refused a claim."""
+        """Delivers one claimed message to its consumer. Returns False if there is none.
+
+        If the cluster has refused a claim, that error is raised here.
+        """
         leases = self._leases
         if leases.error is not None:
-            error, leases.error, self._changed = leases.error, None, True
+            error = leases.error
+            leases.error = None
+            self._changed = True
             raise error
         if self._changed:
             self._consume()
@@ -380,88 +443,105 @@ class Channel(virtual.Channel):
                 break
             consumer = self._by_queue.get(task.queue)
             if consumer is None:
-                _soon(leases.settle, Nack(task.task_id, task.token))
-            elif (message := self._claimed(consumer.queue, task, consumer.no_ack)) is not None:
+                _call_soon(leases.settle, Nack(task.task_id, task.token))
+                continue
+            message = self._leased_message(consumer.queue, task, consumer.no_ack)
+            if message is not None:
                 consumer.callback(message)
                 return True
         return False
 
     def _ask(self) -> None:
+        """Requests a single message if the channel has no prefetch count."""
         if self._by_queue and not self._prefetch:
             if not self._leases.asked and not self._has_asked:
                 self.answer_due_at = time.monotonic() + _ANSWER_SECONDS
             self._has_asked = True
-            _soon(self._leases.ask)
+            _call_soon(self._leases.ask)
 
     def stop_waiting(self) -> None:
-        """The program has left `drain_events`."""
+        """Withdraws the request for a message when the program leaves `drain_events`."""
         if self._has_asked:
-            self._has_asked, self.answer_due_at = False, 0.0
-            _soon(self._leases.stop_waiting)
+            self._has_asked = False
+            self.answer_due_at = 0.0
+            _call_soon(self._leases.stop_waiting)
 
     def _consume(self) -> None:
+        """Passes the current queues and prefetch count to `_leases`."""
         self._changed = False
         listens = self._declarations.listens
-        consumers = [one for one in self._by_tag.values() if not listens(one.queue)]
-        self._by_queue = {self._location.name(one.queue): one for one in consumers}
+        consumers = [consumer for consumer in self._by_tag.values() if not listens(consumer.queue)]
+        self._by_queue = {self._location.name(consumer.queue): consumer for consumer in consumers}
         if consumers:
             self._has_claimed = True
-            _soon(self._leases.consume, tuple(self._by_queue), self._prefetch)
+            _call_soon(self._leases.consume, tuple(self._by_queue), self._prefetch)
 
-    def _claimed(self, queue: str, task: ClaimedTask, no_ack: bool) -> Any:
-        """The message of a task, or None if no consumer is to get it."""
-        if HEADER not in task.headers:  # it is for a worker of `taskq.App`
-            _soon(self._leases.settle, Nack(task.task_id, task.token, unknown_task=True))
+    def _leased_message(self, queue: str, task: ClaimedTask, no_ack: bool) -> Any:
+        """Converts a claimed task to a kombu message.
+
+        If the task must not be delivered, this method ends its lease and returns None.
+        """
+        if HEADER not in task.headers:  # a native taskq task, which is left to other workers
+            _call_soon(self._leases.settle, Nack(task.task_id, task.token, unknown_task=True))
             return None
         try:
             fields = unpack(task.payload)
         except ValueError as error:
             self._dead_letter(task, str(error))
             return None
-        if LIFETIME_HEADER in task.headers and self._has_expired(queue, task):
+        if LIFETIME_HEADER in task.headers and self._forward_if_expired(queue, task):
             return None
         if self._is_early(task, eta_of(fields)):
             fields["headers"]["eta"] = datetime.now(UTC).isoformat()
         fields["properties"]["delivery_tag"] = task.token
         fields["properties"]["delivery_info"]["redelivered"] = task.attempt > 1
         message = self.Message(fields, channel=self)
+        # A chord member that had started on a lost worker is reported instead of run again.
         lost = task.attempt > 1 and self._leases.members.report_if_lost(task, message)
         if lost or no_ack:
-            _soon(self._leases.settle, Ack(task.task_id, task.token))
+            _call_soon(self._leases.settle, Ack(task.task_id, task.token))
         else:
             self._unacknowledged[task.token] = queue, task
         return None if lost else message
 
     def _is_early(self, task: ClaimedTask, eta_wall_ms: int | None) -> bool:
-        """Whether an operator has made a task ready before its `eta`, until which Celery would hold
-        it. The cluster's clock decides, because this machine's may be behind."""
+        """Returns whether an operator has made a task ready before its `eta`.
+
+        Celery would still hold such a task until the `eta`. The check uses the cluster's clock,
+        because this machine's clock may be behind.
+        """
         if eta_wall_ms is None or eta_wall_ms <= (time.time() + _EARLY_SECONDS) * 1000:
             return False
-        question = ExplainQueues([task.queue])
+        query = ExplainQueues([task.queue])
         try:
-            answer = self._wait(self._location.client.call(question, self._session.seconds()))
+            answer = self._wait(self._location.client.call(query, self._session.seconds()))
         except (TaskqError, OperationalError) as error:
             _log.warning("%s was delivered before its eta, and waits for it: %s", task.name, error)
             return False
         return bool(answer.wall_ms < eta_wall_ms)
 
-    def _has_expired(self, queue: str, task: ClaimedTask) -> bool:
-        """Whether the lifetime of a message is over. Then it is sent on."""
-        dead_letters, seconds = self._session.dead_letters, self._session.seconds()
+    def _forward_if_expired(self, queue: str, task: ClaimedTask) -> bool:
+        """Forwards a message to its queue's dead-letter exchange if the message has expired.
+
+        Returns whether the lease was ended, in which case the message must not be delivered.
+        """
+        dead_letters = self._session.dead_letters
+        seconds = self._session.seconds()
         try:
             if not self._wait(dead_letters.has_expired(task, seconds)):
                 return False
             record = self._wait(self._declarations.record_of(queue, seconds))
             if record and self._wait(dead_letters.expire(record, task, task.payload, seconds)):
-                _soon(self._leases.settle, Ack(task.task_id, task.token))
+                _call_soon(self._leases.settle, Ack(task.task_id, task.token))
             else:
                 self._dead_letter(task, "expired, and its x-dead-letter-exchange has no queue")
         except TaskqError as error:
             _log.warning("a message of %r may have expired, and is released: %s", queue, error)
-            _soon(self._leases.settle, Nack(task.task_id, task.token, _RETURN_DELAY_MS))
+            _call_soon(self._leases.settle, Nack(task.task_id, task.token, _RETURN_DELAY_MS))
         return True
 
-    def _heard(self, payload: bytes) -> Any:
+    def _unleased_message(self, payload: bytes) -> Any:
+        """Returns a kombu message that needs no acknowledgement, or None for an invalid payload."""
         try:
             fields = unpack(payload)
         except ValueError as error:
@@ -473,57 +553,67 @@ class Channel(virtual.Channel):
     # --- acknowledging ---------------------------------------------------------------------------
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
-        earlier = list(self._unacknowledged) if multiple else []
-        tags = earlier[: earlier.index(delivery_tag)] if delivery_tag in earlier else []
-        for tag in (*tags, delivery_tag):
+        earlier_tags: list[int] = []
+        if multiple:
+            tags = list(self._unacknowledged)
+            if delivery_tag in tags:
+                earlier_tags = tags[: tags.index(delivery_tag)]
+        for tag in (*earlier_tags, delivery_tag):
             if (delivered := self._unacknowledged.pop(tag, None)) is None:
                 continue
             _, task = delivered
             if (request := running_member(task.headers[HEADER])) is not None:
-                _soon(self._leases.settle_member, task, request)
+                # A running chord member is acknowledged only when it ends (see `members.py`).
+                _call_soon(self._leases.settle_member, task, request)
             elif may_hold_ack(task.name):
                 waiting_count = len(self._leases.inbox) + reserved_count()
                 self._leases.acks.add(Ack(task.task_id, task.token), waiting_count)
-            else:  # at once: without `acks_late`, a task that has started must not run again
-                _soon(self._leases.settle, Ack(task.task_id, task.token))
+            else:
+                # Acknowledge at once. Without `acks_late`, a started task must not run again.
+                _call_soon(self._leases.settle, Ack(task.task_id, task.token))
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
-        """Without `requeue` the message goes to its queue's dead-letter exchange. If there is
-        none, it becomes a dead letter of the cluster, which can be redriven."""
+        """Rejects a message.
+
+        Without `requeue`, the message goes to its queue's dead-letter exchange. If the queue has
+        none, the message becomes a dead task in the cluster, which an operator can run again.
+        """
         if (delivered := self._unacknowledged.pop(delivery_tag, None)) is None:
             return
         queue, task = delivered
         if requeue:
-            _soon(self._leases.requeue, task)
+            _call_soon(self._leases.requeue, task)
             return
-        why, seconds = "rejected by the consumer; see its log", self._session.seconds()
+        reason = "rejected by the consumer; see its log"
+        seconds = self._session.seconds()
         declared = self._declarations.queues.get(queue)
         if declared is not None and declared.dead_letter_exchange is None:
-            self._dead_letter(task, why)
+            self._dead_letter(task, reason)
             return
         try:
             record = self._wait(self._declarations.record_of(queue, seconds))
             if record and self._wait(self._session.dead_letters.reject(record, task, seconds)):
-                _soon(self._leases.settle, Ack(task.task_id, task.token))
+                _call_soon(self._leases.settle, Ack(task.task_id, task.token))
                 return
         except TaskqError as error:
-            why = f"{why}. It was not sent to a dead-letter exchange: {error}"
-        self._dead_letter(task, why)
+            reason = f"{reason}. It was not sent to a dead-letter exchange: {error}"
+        self._dead_letter(task, reason)
 
     def is_cut_off(self) -> bool:
-        """Whether the cluster is unreachable now."""
+        """Returns whether the cluster is currently unreachable."""
         return wait_for(self._leases.is_cut_off())
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in list(self._unacknowledged):
             self.basic_reject(tag, requeue=True)
 
-    def _dead_letter(self, task: ClaimedTask, why: str) -> None:
-        outcome = TaskResult(task.task_id, task.token, ok=False, error=why, retry=False)
-        _soon(self._leases.settle, outcome)
+    def _dead_letter(self, task: ClaimedTask, reason: str) -> None:
+        """Fails a task without a retry, so that the cluster keeps it as a dead task."""
+        outcome = TaskResult(task.task_id, task.token, ok=False, error=reason, retry=False)
+        _call_soon(self._leases.settle, outcome)
 
     def close(self) -> None:
-        """Sends the last acknowledgements, and gives back the other messages."""
+        """Sends the pending acknowledgements, and releases all unacknowledged messages."""
         for tag in list(self._by_tag):
             self.basic_cancel(tag)
         self._unacknowledged.clear()
@@ -540,5 +630,6 @@ def _no_route() -> Exception:
     return error
 
 
-def _soon(function: Callable[..., None], *arguments: Any) -> None:
+def _call_soon(function: Callable[..., None], *arguments: Any) -> None:
+    """Schedules a call on the client's event loop, without waiting for it."""
     loop_thread().loop.call_soon_threadsafe(function, *arguments)

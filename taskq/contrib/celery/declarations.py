@@ -1,9 +1,18 @@
-"""What one of kombu's connections has declared and consumes. Runs on the client's loop; other
-threads only read.
+"""Tracks the queues, exchanges, bindings and consumers of one kombu connection.
 
-The connection renews the marks of its temporary queues (`records.py`). kombu declares again after
-a lost connection, but it sees none here. So if the client finds a new cluster at the old address,
-all is declared again from here.
+The cluster stores a record for each declared queue. A temporary queue (`exclusive`, `auto_delete`
+or `x-expires`) also has marks, which are expiring keys that show who owns or uses the queue (see
+`records.py`). This module renews the connection's marks, which keeps those queues alive.
+
+Queues for events, broadcasts and remote control hold no messages. They listen to streams, which are
+short-lived logs of messages (see `streams.py`).
+
+kombu repeats its declarations after a lost connection, but the taskq client reconnects without
+telling kombu. If the client finds a new cluster at the old address, this module therefore repeats
+the declarations itself.
+
+All changes run on the client's event loop. Other threads only read. A parameter named `seconds` is
+the timeout of each request.
 """
 
 from __future__ import annotations
@@ -41,9 +50,9 @@ from taskq.errors import TaskqError
 
 _RENEWALS_PER_LEASE = 3
 _STREAM_RENEW_SECONDS = 30.0
-# How often a consumer looks whether the client works with another cluster.
-_LOOK_SECONDS = 1.0
-# How long the record of a lasting queue that another connection has declared is cached.
+# How often a consumer checks whether the client has connected to a different cluster.
+_POLL_SECONDS = 1.0
+# How long to cache the records of permanent queues that other connections have declared.
 _CACHE_SECONDS = 1.0
 _PREDECLARED = {f"amq.{kind}": Exchange(kind, None) for kind in ("direct", "topic", "fanout")}
 
@@ -51,54 +60,66 @@ _log = logging.getLogger("taskq.celery")
 
 
 class Declarations:
-    """The queues, exchanges, bindings and consumers of one connection. Queues go by kombu's names.
-    `lease`: how long the marks of a silent connection last. `seen` gets each queue that is used."""
+    """The declarations of one connection. Queues are identified by kombu's names.
+
+    - `location`: the cluster, and the prefix of the names in it.
+    - `lease`: how many seconds the connection's marks last if they are not renewed.
+    - `wake`: called when a stream has a new message.
+    - `on_use`: called with the record of each queue that the connection uses.
+    """
 
     def __init__(
         self,
         location: Location,
         lease: float,
         wake: Callable[[], None],
-        seen: Callable[[QueueRecord], None],
+        on_use: Callable[[QueueRecord], None],
     ) -> None:
         self.queues: dict[str, Properties] = {}
         self.listeners: dict[str, dict[Binding, StreamListener]] = {}
         self._exchanges: dict[str, Exchange] = {}
         self._bindings: defaultdict[str, set[Binding]] = defaultdict(set)
+        # The number of this connection's consumers of each temporary queue.
         self._consumers: Counter[str] = Counter()
-        self._held: dict[str, Properties] = {}  # temporary queues that it owns or consumes
-        self._owed: set[str] = set()  # queues whose declaration has not reached the cluster
+        # The temporary queues that this connection owns or consumes.
+        self._held: dict[str, Properties] = {}
+        # The queues whose declarations have not reached the cluster yet.
+        self._pending: set[str] = set()
+        # The records of permanent queues that other connections have declared.
         self._cached: dict[str, QueueRecord] = {}
         self._cached_until = 0.0
-        self._cluster_id = ""  # where all was declared
+        # The cluster that received the declarations, or "" before the first declaration.
+        self._cluster_id = ""
+        # Identifies this connection in marks.
         self._id = uuid4().hex
         self._location = location
         self._lease = lease
         self._wake = wake
-        self._seen = seen
-        self._changing = asyncio.Lock()  # a renewal must not bring back what was just given up
-        self._keeping: asyncio.Task[None] | None = None
+        self._on_queue_use = on_use
+        # Prevents a renewal from restoring a mark or binding that is being removed.
+        self._change_lock = asyncio.Lock()
+        self._renewal_task: asyncio.Task[None] | None = None
 
     def listens(self, queue: str) -> bool:
-        """Whether a queue reads streams, and has no messages in the cluster."""
+        """Returns whether a queue listens to streams instead of holding messages."""
         return is_mailbox(queue) or bool(self.listeners.get(queue))
 
     def kind_of(self, exchange: str) -> str:
-        """The type of an exchange; empty if this connection has not declared it."""
+        """Returns an exchange's type, or "" if this connection has not declared the exchange."""
         known = self._exchanges.get(exchange) or _PREDECLARED.get(exchange)
         return "" if known is None else known.kind
 
     # --- declaring -------------------------------------------------------------------------------
 
     async def declare_exchange(self, name: str, exchange: Exchange, seconds: float) -> None:
-        """The last declaration holds."""
+        """Declares an exchange, replacing any earlier declaration."""
         if not is_mailbox(name):
             bindings = Bindings(self._location, seconds)
-            known = await bindings.exchange(name)
-            if known is not None and known != exchange:
-                what = "type" if known.kind != exchange.kind else "alternate-exchange"
-                warn_once(f"exchange {name!r} had another {what}; this declaration replaces it")
-            if known != exchange:
+            stored = await bindings.exchange(name)
+            if stored is not None and stored != exchange:
+                setting = "type" if stored.kind != exchange.kind else "alternate-exchange"
+                warn_once(f"exchange {name!r} had another {setting}; this declaration replaces it")
+            if stored != exchange:
                 await bindings.store_exchange(name, exchange)
             self._note_cluster()
         self._exchanges[name] = exchange
@@ -111,57 +132,65 @@ class Declarations:
             bindings -= {binding for binding in bindings if binding.exchange == name}
 
     async def declare(self, queue: str, properties: Properties, seconds: float) -> int:
-        """The last declaration holds. Returns the number of connections that consume a temporary
-        queue. Raises ResourceLocked."""
+        """Declares a queue, replacing any earlier declaration.
+
+        Returns the number of consuming connections, which is counted only for temporary queues.
+        Raises `ResourceLocked` if the declaration conflicts with the exclusive use of the queue.
+        """
         count = 0
         if not only_listens(queue, properties):
             count = await self._declare(queue, properties, QueueRecords(self._location, seconds))
             if properties.exclusive:
                 self._held[queue] = properties
-                self._keep()
+                self._start_renewing()
         self.queues[queue] = properties
-        self._owed.discard(queue)
+        self._pending.discard(queue)
         return count
 
-    def owe(self, queue: str, properties: Properties) -> None:
-        """A queue is to be declared before the next message is sent."""
+    def declare_later(self, queue: str, properties: Properties) -> None:
+        """Postpones a queue's declaration until just before the next message is sent."""
         self.queues[queue] = properties
-        self._owed.add(queue)
+        self._pending.add(queue)
 
     async def _declare(self, queue: str, properties: Properties, records: QueueRecords) -> int:
-        while True:  # once more if a mark has run out, or another connection was faster
-            state = await self._unlocked(queue, records)
-            known = state.alive
-            if known is not None and properties.exclusive and not known.properties.exclusive:
+        """Stores a queue's marks and record. Returns the number of consuming connections."""
+        # Start again if a mark expires, or another connection changes the queue, after the read.
+        while True:
+            state = await self._checked_state(queue, records)
+            stored = state.alive
+            if stored is not None and properties.exclusive and not stored.properties.exclusive:
                 raise ResourceLocked(
                     f"RESOURCE_LOCKED - queue {queue!r} exists and is not exclusive"
                 )
-            if known is not None and (names := known.properties.differences(properties)):
+            names = [] if stored is None else stored.properties.differences(properties)
+            if names:
                 text = f"had other values of {', '.join(names)}; this declaration replaces them"
                 warn_once(f"queue {queue!r} {text}")
             if not await self._mark(queue, properties, state, records):
                 continue
-            record = QueueRecord(queue, properties, known is not None and state.consumer_count > 0)
-            is_stored = known is not None and known.properties == properties
+            consumed = stored is not None and state.consumer_count > 0
+            record = QueueRecord(queue, properties, consumed)
+            is_stored = stored is not None and stored.properties == properties
             if is_stored or await records.store(record, state.version):
                 self._note_cluster()
-                self._seen(record)
+                self._on_queue_use(record)
                 return state.consumer_count
 
     async def _mark(
         self, queue: str, properties: Properties, state: QueueState, records: QueueRecords
     ) -> bool:
-        """Marks a queue as owned and used. False if `state` is out of date."""
+        """Marks a queue as owned and as used, if needed. Returns False if `state` is outdated."""
         versions = {mark: pair.version for mark, pair in state.marks.items()}
-        if properties.exclusive and not await records.mark(
-            queue, OWNER, self._lease, self._id, versions.get(OWNER, 0)
-        ):
-            return False
+        if properties.exclusive:
+            owner_version = versions.get(OWNER, 0)
+            if not await records.mark(queue, OWNER, self._lease, self._id, owner_version):
+                return False
         if properties.expires_ms is None or state.consumer_count:
             return True
         return await records.use(queue, properties.expires_ms / 1000, versions.get(USED))
 
-    async def _unlocked(self, queue: str, records: QueueRecords) -> QueueState:
+    async def _checked_state(self, queue: str, records: QueueRecords) -> QueueState:
+        """Returns a queue's state. Raises `ResourceLocked` if another connection owns the queue."""
         state = await records.current(queue)
         owner = state.marks.get(OWNER)
         if owner is not None and owner.value.decode() != self._id:
@@ -169,46 +198,48 @@ class Declarations:
             raise ResourceLocked(f"{text}, until that closes or its lease ends")
         return state
 
-    async def look(self, queue: str, seconds: float) -> QueueState:
-        """The state of a queue that this connection is about to use. Raises ResourceLocked."""
-        return await self._unlocked(queue, QueueRecords(self._location, seconds))
+    async def checked_state(self, queue: str, seconds: float) -> QueueState:
+        """Returns a queue's state. Raises `ResourceLocked` if another connection owns the queue."""
+        return await self._checked_state(queue, QueueRecords(self._location, seconds))
 
     async def use(self, queue: str, seconds: float) -> None:
-        """A message is about to be fetched, which puts off `x-expires`. Raises ResourceLocked."""
-        if self._lasting(queue) is None:
+        """Restarts a queue's `x-expires` period, because a message is about to be fetched.
+
+        Raises `ResourceLocked` if another connection owns the queue.
+        """
+        if self._permanent_record(queue) is None:
             records = QueueRecords(self._location, seconds)
-            state = await self._unlocked(queue, records)
+            state = await self._checked_state(queue, records)
             if (record := state.alive) is not None:
                 self._remember(record)
+                # Renew only the mark for `x-expires`, without taking ownership of the queue.
                 await self._mark(queue, record.properties._replace(exclusive=False), state, records)
 
     async def delete(self, queue: str, seconds: float) -> None:
-        """Ends a queue whose messages were purged, with the bindings of all connections."""
-        async with self._changing:
+        """Deletes a queue and all its bindings. The caller has already purged its messages."""
+        async with self._change_lock:
             properties = self.queues.pop(queue, Properties())
-            own = self._bindings.pop(queue, set())
+            own_bindings = self._bindings.pop(queue, set())
             self._held.pop(queue, None)
             self._cached.pop(queue, None)
-            self._owed.discard(queue)
+            self._pending.discard(queue)
             for listener in self.listeners.pop(queue, {}).values():
                 listener.pause()
             if only_listens(queue, properties):
                 return
-            bindings, records = (
-                Bindings(self._location, seconds),
-                QueueRecords(self._location, seconds),
-            )
-            bound = {*own, *(binding for binding, _ in await bindings.of_queue(queue))}
-            await asyncio.gather(*(bindings.remove(one) for one in bound if one.queue))
+            bindings = Bindings(self._location, seconds)
+            records = QueueRecords(self._location, seconds)
+            bound = {*own_bindings, *(binding for binding, _ in await bindings.of_queue(queue))}
+            await asyncio.gather(*(bindings.remove(binding) for binding in bound if binding.queue))
             state = await records.read(queue)
             if (record := state.alive) is not None:
-                await records.store(record._replace(ended=True), None)
+                await records.store(record._replace(ended=True), version=None)
             await asyncio.gather(*(records.unmark(queue, mark) for mark in state.marks))
 
     # --- binding ---------------------------------------------------------------------------------
 
     async def bind(self, queue: str, exchange: str, routing_key: str, seconds: float) -> None:
-        """From now on the queue gets these messages of the exchange."""
+        """Binds a queue to an exchange, so that it receives the messages that match the key."""
         bindings = Bindings(self._location, seconds)
         binding = await self._binding(queue, exchange, routing_key, bindings)
         if binding.queue:
@@ -217,15 +248,15 @@ class Declarations:
             version = await bindings.add_stream(binding)
             listener = StreamListener(self._location, binding.stream, version, self._wake)
             self.listeners.setdefault(queue, {})[binding] = listener
-            self._keep()
+            self._start_renewing()
         self._bindings[queue].add(binding)
         self._note_cluster()
 
     async def unbind(self, queue: str, exchange: str, routing_key: str, seconds: float) -> None:
-        """The reverse of `bind`, also if another connection has bound the queue."""
+        """Removes a binding, even if another connection created it."""
         bindings = Bindings(self._location, seconds)
         binding = await self._binding(queue, exchange, routing_key, bindings)
-        async with self._changing:
+        async with self._change_lock:
             self._bindings[queue].discard(binding)
             if listener := self.listeners.get(queue, {}).pop(binding, None):
                 listener.pause()
@@ -235,6 +266,7 @@ class Declarations:
     async def _binding(
         self, queue: str, exchange: str, routing_key: str, bindings: Bindings
     ) -> Binding:
+        """Builds a binding. Its field `queue` is empty if the queue listens to a stream."""
         kind = self.kind_of(exchange)
         if not kind:
             known = await bindings.exchange(exchange)
@@ -248,23 +280,31 @@ class Declarations:
     # --- publishing ------------------------------------------------------------------------------
 
     def known_record(self, queue: str) -> QueueRecord | None:
-        """The record of a lasting queue that this connection has declared, unless `restore` has
-        something to do. For any thread."""
+        """Returns the record of a permanent queue that this connection has declared.
+
+        Returns None for other queues, and whenever declarations still have to be sent. Any thread
+        may call this method.
+        """
         properties = self.queues.get(queue)
-        if properties is None or properties.is_temporary or self._owed or self._has_moved():
+        if (
+            properties is None
+            or properties.is_temporary
+            or self._pending
+            or self._has_cluster_changed()
+        ):
             return None
         return QueueRecord(queue, properties)
 
     async def record_of(self, queue: str, seconds: float) -> QueueRecord | None:
-        """The record of a queue to which a message is about to go. It may have ended."""
-        if (record := self._lasting(queue)) is None:
+        """Returns a queue's record, or None. The record may belong to a deleted queue."""
+        if (record := self._permanent_record(queue)) is None:
             record = (await QueueRecords(self._location, seconds).current(queue)).record
             if record is not None and not record.ended:
                 self._remember(record)
         return record
 
-    def _lasting(self, queue: str) -> QueueRecord | None:
-        """The record of a queue that is known not to end by itself."""
+    def _permanent_record(self, queue: str) -> QueueRecord | None:
+        """Returns a queue's record if the queue is known to be permanent. Sends no request."""
         if (properties := self.queues.get(queue)) is not None:
             return None if properties.is_temporary else QueueRecord(queue, properties)
         if time.monotonic() > self._cached_until:
@@ -275,31 +315,36 @@ class Declarations:
     def _remember(self, record: QueueRecord) -> None:
         if not record.properties.is_temporary:
             self._cached[record.queue] = record
-        self._seen(record)
+        self._on_queue_use(record)
 
     async def restore(self, seconds: float) -> bool:
-        """Declares what the cluster has not heard of. Returns whether there was anything."""
-        if self._has_moved():
+        """Sends the declarations that the cluster lacks. Returns whether any queue was declared."""
+        if self._has_cluster_changed():
             cluster_id = self._location.client.channel.cluster_id
             for name, exchange in list(self._exchanges.items()):
                 await self.declare_exchange(name, exchange, seconds)
             for queue in {*self.queues, *self._bindings}:
                 is_temporary = self.queues.get(queue, Properties()).is_temporary
                 if not is_temporary or queue in self._held or self.listens(queue):
-                    self._owed.add(queue)
+                    self._pending.add(queue)
             self._cluster_id = cluster_id
-        owed = list(self._owed)
-        for queue in owed:
+        pending = list(self._pending)
+        for queue in pending:
             await self._declare_again(queue, seconds)
-        return bool(owed)
+        return bool(pending)
 
     async def restore_route(self, exchange: str, routing_key: str, seconds: float) -> None:
-        """Declares this connection's queues for a routing key again. They may have expired, or
-        another connection has deleted them."""
+        """Repeats the declarations of this connection's queues that match a routing key.
+
+        The queues may have expired, or another connection may have deleted them.
+        """
         if not exchange:
             await self._declare_again(routing_key, seconds)
         for queue, bindings in list(self._bindings.items()):
-            if any(one.exchange == exchange and one.matches(routing_key) for one in bindings):
+            if any(
+                binding.exchange == exchange and binding.matches(routing_key)
+                for binding in bindings
+            ):
                 await self._declare_again(queue, seconds)
 
     async def _declare_again(self, queue: str, seconds: float) -> None:
@@ -308,11 +353,14 @@ class Declarations:
             await self._declare(queue, properties, QueueRecords(self._location, seconds))
         bindings = Bindings(self._location, seconds)
         for binding in list(self._bindings.get(queue, ())):
-            await (bindings.add(binding) if binding.queue else bindings.add_stream(binding))
-        self._owed.discard(queue)
+            if binding.queue:
+                await bindings.add(binding)
+            else:
+                await bindings.add_stream(binding)
+        self._pending.discard(queue)
 
-    def _has_moved(self) -> bool:
-        """Whether the client works with another cluster than that of the declarations."""
+    def _has_cluster_changed(self) -> bool:
+        """Returns whether the client has connected to a new cluster since the declarations."""
         return self._cluster_id not in ("", self._location.client.channel.cluster_id)
 
     def _note_cluster(self) -> None:
@@ -321,25 +369,34 @@ class Declarations:
     # --- consuming -------------------------------------------------------------------------------
 
     async def add_consumer(self, queue: str, seconds: float) -> None:
-        """A temporary queue stays while it has a consumer. Raises ResourceLocked."""
-        self._keep()
+        """Registers a consumer, which keeps a temporary queue alive.
+
+        Raises `ResourceLocked` if another connection owns the queue.
+        """
+        self._start_renewing()
         properties = self.queues.get(queue, Properties())
-        if only_listens(queue, properties) or self._lasting(queue) is not None:
+        if only_listens(queue, properties) or self._permanent_record(queue) is not None:
             return
         records = QueueRecords(self._location, seconds)
-        async with self._changing:
-            if (record := (await self._unlocked(queue, records)).alive) is not None:
-                properties = record.properties
+        async with self._change_lock:
+            state = await self._checked_state(queue, records)
+            if state.alive is not None:
+                properties = state.alive.properties
             if properties.is_temporary:
                 self._held[queue] = properties
                 await self._renew(queue, seconds, consumes=True)
                 self._consumers[queue] += 1
 
     async def remove_consumer(self, queue: str, seconds: float) -> None:
-        """After its last consumer a queue with `auto_delete` ends, and `x-expires` begins."""
-        async with self._changing:
-            self._consumers -= Counter([queue])
-            if self._consumers[queue] or (properties := self._held.get(queue)) is None:
+        """Unregisters a consumer.
+
+        When the last consumer leaves, an `auto_delete` queue is deleted, and the `x-expires` period
+        of an expiring queue begins.
+        """
+        async with self._change_lock:
+            self._consumers -= Counter([queue])  # subtracts one, but never goes below zero
+            properties = self._held.get(queue)
+            if self._consumers[queue] or properties is None:
                 return
             if not properties.exclusive:
                 del self._held[queue]
@@ -349,56 +406,62 @@ class Declarations:
             await records.unmark(queue, CONSUMER + self._id)
             state = await records.current(queue)
             if state.alive is not None:
-                self._seen(state.alive)
+                self._on_queue_use(state.alive)
             elif self._held.pop(queue, None) is not None:
                 await self._disown(queue, records)
 
     async def close(self, seconds: float) -> None:
-        """Ends the exclusive queues, and renews nothing any more."""
-        if self._keeping is not None:
-            self._keeping.cancel()
+        """Stops all renewals, and deletes the connection's exclusive queues."""
+        if self._renewal_task is not None:
+            self._renewal_task.cancel()
         records = QueueRecords(self._location, seconds)
-        async with self._changing:
-            held, self._held, self._keeping = self._held, {}, None
+        async with self._change_lock:
+            held = self._held
+            self._held = {}
+            self._renewal_task = None
             self._consumers.clear()
             for queue in held:
                 await records.unmark(queue, CONSUMER + self._id)
                 await self._disown(queue, records)
-                await records.current(queue)
+                await records.current(queue)  # deletes the queue if nothing keeps it alive
 
     async def _disown(self, queue: str, records: QueueRecords) -> None:
+        """Removes a queue's owner mark if the mark belongs to this connection."""
         owner = (await records.read(queue)).marks.get(OWNER)
         if owner is not None and owner.value.decode() == self._id:
             await records.unmark(queue, OWNER, owner.version)
 
     # --- renewing --------------------------------------------------------------------------------
 
-    def _keep(self) -> None:
-        if self._keeping is None:
-            self._keeping = asyncio.create_task(self._keep_alive())
+    def _start_renewing(self) -> None:
+        if self._renewal_task is None:
+            self._renewal_task = asyncio.create_task(self._keep_alive())
 
     async def _keep_alive(self) -> None:
+        """Renews marks and stream bindings periodically, until the connection closes."""
         interval = self._lease / _RENEWALS_PER_LEASE
-        marks_at = streams_at = time.monotonic()
+        marks_renewed_at = time.monotonic()
+        streams_renewed_at = marks_renewed_at
         while True:
-            await real_sleep_async(min(interval, _LOOK_SECONDS))
+            await real_sleep_async(min(interval, _POLL_SECONDS))
             now = time.monotonic()
             try:
-                if await self.restore(TIMEOUT_SECONDS) or now >= marks_at + interval:
+                if await self.restore(TIMEOUT_SECONDS) or now >= marks_renewed_at + interval:
                     for queue in list(self._held):
                         await self._renew_if_held(queue)
-                    marks_at = now
-                if now >= streams_at + _STREAM_RENEW_SECONDS:
+                    marks_renewed_at = now
+                if now >= streams_renewed_at + _STREAM_RENEW_SECONDS:
                     bindings = Bindings(self._location, TIMEOUT_SECONDS)
-                    for binding in {one for some in self.listeners.values() for one in some}:
+                    stream_bindings: set[Binding] = set().union(*self.listeners.values())
+                    for binding in stream_bindings:
                         await bindings.add_stream(binding)
-                    streams_at = now
+                    streams_renewed_at = now
             except (TaskqError, ResourceLocked) as error:
                 _log.warning("temporary queues and bindings were not renewed: %s", error)
                 await real_sleep_async(interval)
 
     async def _renew_if_held(self, queue: str) -> None:
-        async with self._changing:
+        async with self._change_lock:
             if queue not in self._held:
                 return
             try:
@@ -408,8 +471,13 @@ class Declarations:
                 _log.warning("this connection was out of contact for too long: %s", error)
 
     async def _renew(self, queue: str, seconds: float, *, consumes: bool) -> None:
-        """The marks come first: if they ran out and nobody has seen it, no message is lost."""
-        properties, records = self._held[queue], QueueRecords(self._location, seconds)
+        """Renews a temporary queue's marks, and declares the queue again if it was deleted.
+
+        The marks are written first. If they had expired but no process had noticed yet, the queue
+        survives with all its messages.
+        """
+        properties = self._held[queue]
+        records = QueueRecords(self._location, seconds)
         if consumes:
             await records.mark(queue, CONSUMER + self._id, self._lease)
             if properties.expires_ms is not None:
@@ -417,11 +485,11 @@ class Declarations:
         state = await records.read(queue)
         owner = state.marks.get(OWNER)
         if properties.exclusive and (owner is None or owner.value.decode() == self._id):
-            await records.mark(queue, OWNER, self._lease, self._id, owner.version if owner else 0)
-        if (record := state.alive) is None:
-            if consumes or properties.expires_ms is None:
-                await self._declare_again(queue, seconds)
-                state = await records.read(queue)
-            record = state.alive
+            owner_version = owner.version if owner else 0
+            await records.mark(queue, OWNER, self._lease, self._id, owner_version)
+        if state.alive is None and (consumes or properties.expires_ms is None):
+            await self._declare_again(queue, seconds)
+            state = await records.read(queue)
+        record = state.alive
         if consumes and record is not None and not record.consumed:
             await records.store(record._replace(consumed=True), state.version)

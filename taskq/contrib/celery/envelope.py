@@ -1,7 +1,10 @@
-"""A message of kombu as a task.
+"""Converts kombu messages to taskq tasks and back, for the Celery transport.
 
-The payload is one line of JSON with headers and properties, and then the body as it is. The task
-has an id of its own, because Celery sends its id again for a retry.
+A task's payload is one line of JSON with the message's headers and properties, followed by the
+unchanged body.
+
+The task does not use Celery's task id as its own id. Celery reuses that id for a retry, which the
+cluster would discard as a duplicate.
 """
 
 from __future__ import annotations
@@ -25,31 +28,40 @@ from taskq.contrib.celery.location import Options
 from taskq.limits import DURATION_MS_MAX, HEADER_SIZE_MAX, HIDE_ARGS_HEADER, TASK_NAME_SIZE_MAX
 from taskq.text.call import CELERY_ID_HEADER
 
+# The task header that holds Celery's task id. Every task that this transport submits has it.
 HEADER = CELERY_ID_HEADER
-# Milliseconds from the submit until a message goes to its queue's dead-letter exchange.
+# The task header that holds the number of milliseconds from submission until the message expires.
+# It is used only in queues with a dead-letter exchange.
 LIFETIME_HEADER = "celery-lifetime"
-TRANSIENT = 1  # a delivery mode of AMQP
+# The AMQP delivery mode of messages that need not be persistent.
+TRANSIENT = 1
 
+# The message property in which `publishing` remembers a failed attempt.
 _FAILED_PROPERTY = "taskq_failed"
+# Only properties of these types are sent.
 _PLAIN = (str, bytes, int, float, dict, list, tuple, datetime, UUID, type(None))
+# Inside `sent_once`, the ids for the next tasks.
 _fixed_ids: ContextVar[Iterator[bytes] | None] = ContextVar("fixed_ids", default=None)
 
 
 class Outgoing(NamedTuple):
-    """A message on its way. `task` names no queue yet. `avoided`: queues that must not get it."""
+    """A message that is ready to be routed."""
 
-    task: SubmitTask
+    task: SubmitTask  # its queue is filled in during routing
     exchange: str
     routing_key: str
-    is_task: bool
+    is_task: bool  # True for a Celery task, False for an event, a command or a reply
     is_transient: bool
-    avoided: frozenset[str] = frozenset()
+    avoided: frozenset[str] = frozenset()  # the queues that must not receive it
 
 
 @contextmanager
 def sent_once(seed: bytes) -> Iterator[None]:
-    """Messages of the block get ids that follow from `seed`, a task id. If any process runs the
-    same block again, the cluster knows them and makes no second task."""
+    """Gives deterministic ids to the Celery tasks that are published inside the block.
+
+    The ids are derived from `seed`, which has the format of a task id. If any process repeats the
+    block with the same seed, the cluster recognizes the ids and creates no duplicates.
+    """
     token = _fixed_ids.set(derived_id(seed, str(number)) for number in itertools.count())
     try:
         yield
@@ -58,7 +70,10 @@ def sent_once(seed: bytes) -> Iterator[None]:
 
 
 def derived_id(task_id: bytes, text: str) -> bytes:
-    """Another id with the time, version and variant of `task_id`."""
+    """Returns a new id that is determined by `task_id` and `text`.
+
+    The first nine bytes are kept, because they hold the UUID's timestamp, version and variant.
+    """
     return task_id[:9] + sha256(task_id + text.encode()).digest()[:7]
 
 
@@ -66,45 +81,48 @@ def derived_id(task_id: bytes, text: str) -> bytes:
 def publishing(
     message: dict[str, Any], exchange: str, routing_key: str, options: Options
 ) -> Iterator[Outgoing]:
-    """A message for a block that publishes it.
+    """Prepares a message, and yields it to a block that publishes it.
 
-    Each publish has a new id, also of the same message. Only after a failure the next try has the
-    same, because the cluster may have the task. kombu passes the same properties then.
+    Every publish gets a new task id, even for the same message. The exception is a retry after a
+    failure, which reuses the id because the cluster may already have the task. The failed attempt
+    is remembered in the message's properties, since kombu passes the same dictionary to the retry.
     """
     properties = message["properties"]
     failed: Outgoing | None = properties.pop(_FAILED_PROPERTY, None)
-    sent = outgoing(message, exchange, routing_key, options, new_task_id())
-    if failed is not None and failed.task.payload == sent.task.payload:
-        sent = failed
-    elif sent.is_task and (fixed := _fixed_ids.get()) is not None:
-        sent = sent._replace(task=sent.task._replace(id=next(fixed)))
+    prepared = outgoing(message, exchange, routing_key, options, new_task_id())
+    fixed_ids = _fixed_ids.get()
+    if failed is not None and failed.task.payload == prepared.task.payload:
+        prepared = failed
+    elif prepared.is_task and fixed_ids is not None:
+        prepared = prepared._replace(task=prepared.task._replace(id=next(fixed_ids)))
     try:
-        yield sent
+        yield prepared
     except BaseException:
-        properties[_FAILED_PROPERTY] = sent
+        properties[_FAILED_PROPERTY] = prepared
         raise
 
 
 def outgoing(
     message: dict[str, Any], exchange: str, routing_key: str, options: Options, task_id: bytes
 ) -> Outgoing:
-    """A message as it goes to an exchange."""
+    """Prepares a message for routing, and records the route in its `delivery_info`."""
     properties = message["properties"]
     properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
     task = _as_task(message, task_id, options)
-    # Version 1 of Celery's protocol has all fields of a task in the body.
+    # Version 1 of Celery's protocol has no task headers, so look for a task field in the body.
     is_task = _is_task(message) or ("reply_to" in properties and b"taskset" in task.payload)
     is_transient = properties.get("delivery_mode") == TRANSIENT and not is_task
     return Outgoing(task, exchange, routing_key, is_task, is_transient)
 
 
 def _is_task(message: dict[str, Any]) -> bool:
-    """Whether Celery sends a task, and not an event, a command or a reply."""
+    """Returns whether a message is a Celery task rather than an event, a command or a reply."""
     return "task" in message["headers"]
 
 
 def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> SubmitTask:
-    headers, properties = message["headers"], message["properties"]
+    headers = message["headers"]
+    properties = message["properties"]
     task_headers = {HEADER: str(headers.get("id", ""))[:HEADER_SIZE_MAX]}
     if HIDE_ARGS_HEADER in headers:
         task_headers[HIDE_ARGS_HEADER] = "1"
@@ -116,7 +134,7 @@ def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> Submi
         priority=options.priority_of(properties.get("priority")),
         run_at_wall_ms=eta_of(message),
         ttl_ms=_ttl_ms(message),
-        max_retries=1,  # for the first requeue
+        max_retries=1,  # `Leases.requeue` implements the first requeue as a retry
         backoff_ms=0,
         headers=task_headers,
         keep_result=False,
@@ -124,7 +142,7 @@ def _as_task(message: dict[str, Any], task_id: bytes, options: Options) -> Submi
 
 
 def unpack(payload: bytes) -> dict[str, Any]:
-    """The message of a payload. Raises ValueError if it is none."""
+    """Decodes a task's payload. Raises `ValueError` if it is not a kombu message."""
     head, _, body = payload.partition(b"\n")
     try:
         message: dict[str, Any] = json.loads(head)
@@ -139,17 +157,23 @@ def unpack(payload: bytes) -> dict[str, Any]:
 
 
 def _pack(message: dict[str, Any]) -> bytes:
-    # kombu makes a property of each argument that it does not know. RabbitMQ ignores those, so a
-    # program may pass any object.
-    properties = message["properties"].items()
-    head = {**message, "properties": {k: v for k, v in properties if isinstance(v, _PLAIN)}}
+    """Encodes a message as a task's payload."""
+    # kombu turns every unknown argument into a property. RabbitMQ ignores such properties, so
+    # programs may pass objects that cannot be encoded. Leave those objects out.
+    properties = {
+        name: value for name, value in message["properties"].items() if isinstance(value, _PLAIN)
+    }
+    head = {**message, "properties": properties}
     del head["body"]
     return b"\n".join((json.dumps(head).encode(), str_to_bytes(message["body"] or b"")))
 
 
 def eta_of(message: dict[str, Any]) -> int | None:
-    """Until when the cluster keeps a task. None for a date that is invalid or has no time zone: the
-    worker decides what it means."""
+    """Returns a Celery task's `eta` in milliseconds since the epoch.
+
+    Returns None if the `eta` is missing, is invalid or has no time zone. The cluster then delivers
+    the task immediately, and leaves the `eta` to the Celery worker.
+    """
     text = message["headers"].get("eta") if _is_task(message) else None
     try:
         return None if text is None else wall_ms(datetime.fromisoformat(text), "eta")
@@ -158,7 +182,10 @@ def eta_of(message: dict[str, Any]) -> int | None:
 
 
 def _ttl_ms(message: dict[str, Any]) -> int | None:
+    """Returns the time after which the cluster may drop a message, or None for no limit."""
     if _is_task(message):
-        return None  # a worker must see that it has expired, or its result and chord never end
+        # An expired Celery task must still reach a worker, which stores its result and notifies
+        # its chord.
+        return None
     expiration = message["properties"].get("expiration")
     return None if expiration is None else min(max(1, int(expiration)), DURATION_MS_MAX)

@@ -1,8 +1,12 @@
-"""Routes the messages of one of kombu's connections to queues and streams. Runs on the client's
-loop.
+"""Routes the messages that one kombu connection publishes.
 
-The publisher does what an exchange does: it reads the bindings, and gives each message the
-properties of the queue to which it goes.
+The cluster has no AMQP exchanges, so the publisher does their work. It reads the bindings, and
+applies the properties of each target queue to the message. A message for a queue is submitted as a
+taskq task. A binding may also lead to a stream, which is a short-lived log of messages that many
+listeners can read (see `streams.py`).
+
+The code runs on the taskq client's event loop. A parameter named `seconds` is the timeout of each
+request.
 """
 
 from __future__ import annotations
@@ -28,18 +32,22 @@ from taskq.contrib.celery.records import QueueRecord
 from taskq.errors import QueueFull, TaskqError
 from taskq.text.refusal_text import is_cap_refusal
 
-# A transient message must not wait for ever in a queue that may never end: it counts as a waiting
-# task, and its reader is probably gone.
+# The TTL of a transient message in a queue that may never be deleted. The consumer has probably
+# gone, and without a TTL the message would count as a waiting task forever.
 TRANSIENT_TTL_MS = 86_400_000
-# Events that wait to be sent. If the cluster is away for long, the oldest are dropped.
+# The maximum number of unsent events. In a long outage, the oldest events are dropped.
 EVENT_COUNT_MAX = 10_000
-_EVENT_ROUND_COUNT = 200
+_EVENT_BATCH_SIZE = 200
 
 _log = logging.getLogger("taskq.celery")
 
 
 class Exchanges:
-    """Publishes the messages of one connection. `expect` is `Upkeep.expect`."""
+    """Publishes the messages of one connection.
+
+    `expect` is `Upkeep.expect`. It is called before sending a message that must go to a dead-letter
+    exchange when it expires.
+    """
 
     def __init__(
         self,
@@ -56,8 +64,11 @@ class Exchanges:
         self._sending: asyncio.Task[None] | None = None
 
     def direct_task(self, message: Outgoing) -> SubmitTask | None:
-        """The task for a message that names its queue, if `publish` would do nothing but submit it.
-        That is how Celery usually sends. For any thread."""
+        """Returns the task to submit if a message needs no routing, and otherwise None.
+
+        This is the fast path for Celery's usual messages, which name their queue directly. Any
+        thread may call this method.
+        """
         record = None if message.exchange else self._declarations.known_record(message.routing_key)
         if record is None:
             return None
@@ -65,11 +76,11 @@ class Exchanges:
         return None if LIFETIME_HEADER in task.headers else task
 
     async def publish(self, message: Outgoing, seconds: float) -> bool:
-        """Sends a message wherever it is routed. False if that is nowhere."""
+        """Routes and sends a message. Returns whether any queue or stream received it."""
         declarations = self._declarations
         await declarations.restore(seconds)
         bindings = await self._route(message, seconds)
-        if await declarations.restore(seconds):  # the answer came from a new cluster
+        if await declarations.restore(seconds):  # routing has revealed a new cluster
             bindings = await self._route(message, seconds)
         if await self._send(message, bindings, seconds):
             return True
@@ -77,7 +88,8 @@ class Exchanges:
             await declarations.restore_route(message.exchange, message.routing_key, seconds)
         elif not (message.exchange and bindings):
             return False
-        # Queues may be back now, or bindings gone so that an alternate exchange applies.
+        # Route again. Queues may have been restored, or stale bindings may have been removed so
+        # that an alternate exchange now applies.
         if await self._send(message, await self._route(message, seconds), seconds):
             return True
         if message.exchange or message.avoided:
@@ -87,9 +99,14 @@ class Exchanges:
         return True
 
     async def submit(self, task: SubmitTask, seconds: float) -> None:
-        """Puts a message into the queue that it names. A worker does not wait at a cap: the room
-        that it needs for a retry or for the rest of a chain may be its own to make."""
-        send, request = self._location.client.send, as_request(task)
+        """Submits a task, and retries while its queue is full.
+
+        If a Celery worker reaches a queue's cap on waiting tasks, it exceeds the cap and does not
+        wait. The worker may be the only process that can drain the queue, so waiting to send a
+        retry or the rest of a chain could deadlock.
+        """
+        send = self._location.client.send
+        request = as_request(task)
         if is_worker():
             try:
                 await send(task, seconds)
@@ -100,9 +117,12 @@ class Exchanges:
         await send(request, seconds, retry_full=True)
 
     def publish_event(self, event: Outgoing) -> None:
-        """As `publish`, in order, but nobody waits: a worker sends three events for each task."""
+        """Publishes an event in the background, keeping the order of events.
+
+        A worker sends three events for each task, so waiting for each event would be too slow.
+        """
         self._events.append(event)
-        sending = self._sending  # after a fork it is that of the parent's loop
+        sending = self._sending  # after a fork, this task belongs to the parent's event loop
         if (
             sending is None
             or sending.done()
@@ -111,53 +131,64 @@ class Exchanges:
             self._sending = asyncio.create_task(self._send_events())
 
     async def close(self, seconds: float) -> None:
-        """Gives the last events some time."""
+        """Waits up to `seconds` for the remaining events to be sent, and then stops sending."""
         if self._sending is not None:
             await asyncio.wait([self._sending], timeout=seconds)
             self._sending.cancel()
         self._sending = None
 
     async def _route(self, message: Outgoing, seconds: float) -> list[Binding]:
-        """The bindings that match. If there are none, those of the alternate exchange."""
-        name, key = message.exchange, message.routing_key
+        """Returns the bindings that match a message, trying alternate exchanges if none does."""
+        name = message.exchange
+        key = message.routing_key
         if not name:
-            return [Binding("", "direct", key, key, None)] if key else []
-        bindings, tried = Bindings(self._location, seconds), set()
+            # On the default exchange, the routing key is the name of the queue.
+            if not key:
+                return []
+            return [Binding(exchange="", kind="direct", routing_key=key, queue=key, ttl_ms=None)]
+        bindings = Bindings(self._location, seconds)
+        tried = set()
         while name not in tried:
             tried.add(name)
+            # For a direct exchange, read only the bindings that have this routing key.
             prefix = f"{key}\n" if self._declarations.kind_of(name) == "direct" else ""
-            if found := [
-                one for one in await bindings.of_exchange(name, prefix) if one.matches(key)
-            ]:
-                return found
-            if (exchange := await bindings.exchange(name)) is not None and exchange.alternate:
+            candidates = await bindings.of_exchange(name, prefix)
+            matching = [binding for binding in candidates if binding.matches(key)]
+            if matching:
+                return matching
+            exchange = await bindings.exchange(name)
+            if exchange is not None and exchange.alternate:
                 name = exchange.alternate
         return []
 
     async def _send(self, message: Outgoing, bindings: list[Binding], seconds: float) -> bool:
-        """A queue gets the message once, however many of its bindings match."""
-        targets = {one.queue or one.stream: one for one in bindings}
-        ways = [one for one in targets.values() if one.queue not in message.avoided]
-        if len(ways) == 1:  # the usual case needs no task of its own
-            return await self._send_by(message, ways[0], seconds)
-        return any(await asyncio.gather(*(self._send_by(message, one, seconds) for one in ways)))
+        """Sends a message once to each target of the bindings. Returns whether any received it."""
+        targets = {binding.queue or binding.stream: binding for binding in bindings}
+        routes = [binding for binding in targets.values() if binding.queue not in message.avoided]
+        if len(routes) == 1:  # in the usual case, avoid creating an asyncio task
+            return await self._send_by(message, routes[0], seconds)
+        sends = (self._send_by(message, binding, seconds) for binding in routes)
+        return any(await asyncio.gather(*sends))
 
     async def _send_by(self, message: Outgoing, binding: Binding, seconds: float) -> bool:
+        """Sends a message through a binding. Returns False if its temporary queue is gone."""
         task = message.task
         assert task.id is not None
         if not binding.queue:
             ttl_ms = max(binding.ttl_ms or 0, streams.TTL_MS)
-            location, change_id = self._location, derived_id(task.id, binding.stream)
+            location = self._location
+            change_id = derived_id(task.id, binding.stream)
             await streams.append(location, binding.stream, task.payload, change_id, ttl_ms, seconds)
             return True
         record = await self._declarations.record_of(binding.queue, seconds)
         if record is not None and record.ended:
             if record.properties.is_temporary:
                 return False
-            record = None  # it was deleted, and a queue comes into being with its first message
-        if record is None and binding.ttl_ms:  # version 0.2.0 has declared it
+            record = None  # a deleted permanent queue is created again by its next message
+        if record is None and binding.ttl_ms:  # version 0.2.0 stored the TTL only in the binding
             record = QueueRecord(binding.queue, Properties(ttl_ms=binding.ttl_ms))
         if binding.exchange:
+            # The message may go to several queues, and each copy needs its own task id.
             message = message._replace(task=task._replace(id=derived_id(task.id, binding.queue)))
         await self._send_to(message, binding.queue, record, seconds)
         return True
@@ -171,16 +202,21 @@ class Exchanges:
         await self.submit(task, seconds)
 
     def _task_for(self, message: Outgoing, queue: str, record: QueueRecord | None) -> SubmitTask:
-        """A message with the properties of its queue."""
+        """Returns the task for a message, with the queue's TTL and maximum priority applied."""
         task = message.task
-        headers, priority = task.headers, task.priority
+        headers = task.headers
+        priority = task.priority
         properties = Properties() if record is None else record.properties
         ttl_ms = min(filter(None, (task.ttl_ms, properties.ttl_ms)), default=None)
         if ttl_ms is not None and properties.dead_letter_exchange is not None:
-            # As a TTL does, the lifetime of a delayed task begins when it is due.
-            ttl_ms += max(0, (task.run_at_wall_ms or 0) - int(time.time() * 1000))
-            headers, ttl_ms = {**headers, LIFETIME_HEADER: str(ttl_ms)}, None
-        elif ttl_ms is None and message.is_transient and _may_be_forgotten(record):
+            # The cluster would drop the payload when a TTL ends, so a header holds the lifetime
+            # instead. Like a TTL, the lifetime of a delayed task begins when the task is due.
+            now_ms = int(time.time() * 1000)
+            delay_ms = max(0, (task.run_at_wall_ms or 0) - now_ms)
+            ttl_ms += delay_ms
+            headers = {**headers, LIFETIME_HEADER: str(ttl_ms)}
+            ttl_ms = None
+        elif ttl_ms is None and message.is_transient and _may_be_abandoned(record):
             ttl_ms = TRANSIENT_TTL_MS
         if properties.max_priority is not None and self._options.priorities == "amqp":
             priority = min(priority, properties.max_priority)
@@ -190,25 +226,35 @@ class Exchanges:
     async def _send_events(self) -> None:
         bindings = Bindings(self._location, TIMEOUT_SECONDS)
         while self._events:
-            count = min(len(self._events), _EVENT_ROUND_COUNT)
+            count = min(len(self._events), _EVENT_BATCH_SIZE)
             events = [self._events.popleft() for _ in range(count)]
             try:
                 names = {event.exchange for event in events}
                 tables = {name: await bindings.of_exchange(name) for name in names}
-                queues = {one.queue for table in tables.values() for one in table if one.queue}
-                for queue in queues:  # or each event would ask, and they could change places
+                queues = {
+                    binding.queue for table in tables.values() for binding in table if binding.queue
+                }
+                # Cache the records first. Otherwise each event would query them, which could
+                # reorder the events.
+                for queue in queues:
                     await self._declarations.record_of(queue, TIMEOUT_SECONDS)
-                await asyncio.gather(*(self._send_event(one, tables) for one in events))
+                await asyncio.gather(*(self._send_event(event, tables) for event in events))
             except TaskqError as error:
                 _log.warning("up to %d events were not sent: %s", count, error)
 
     async def _send_event(self, event: Outgoing, tables: dict[str, list[Binding]]) -> None:
-        found = [one for one in tables[event.exchange] if one.matches(event.routing_key)]
-        await self._send(event, found, TIMEOUT_SECONDS)
+        matching = [
+            binding for binding in tables[event.exchange] if binding.matches(event.routing_key)
+        ]
+        await self._send(event, matching, TIMEOUT_SECONDS)
 
 
-def _may_be_forgotten(record: QueueRecord | None) -> bool:
-    """Whether a queue is unknown, or ends only after a consumer that may never come."""
+def _may_be_abandoned(record: QueueRecord | None) -> bool:
+    """Returns whether a queue could be abandoned without ever being deleted.
+
+    That applies to an undeclared queue. It also applies to a plain `auto_delete` queue, which is
+    deleted only after it has had a consumer.
+    """
     if record is None:
         return True
     properties = record.properties

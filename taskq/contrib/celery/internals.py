@@ -1,7 +1,9 @@
-"""The private parts of Celery and kombu that this package leans on.
+"""Inspects and patches the private parts of Celery and kombu that this package depends on.
 
-A release of either may rename them. `check` says so at import, instead of an AttributeError in
-the middle of a chord.
+A new release of either library may rename those parts. `check` detects that at import time, which
+is better than an `AttributeError` in the middle of a task.
+
+Each patched function gets the attribute `knows_taskq`, so that it is not patched twice.
 """
 
 from __future__ import annotations
@@ -23,7 +25,8 @@ from celery.signals import worker_ready
 
 from taskq.contrib.celery.location import SCHEMES, masked
 
-# Module -> names in it. `.ci/celery` runs the tests with the oldest and the newest Celery.
+# The private names that this package uses, by module. `.ci/celery` runs the tests with the oldest
+# and the newest supported Celery.
 _USED = {
     "celery.backends.base": (
         "KeyValueStoreBackend._ensure_not_eager",
@@ -36,7 +39,7 @@ _USED = {
     "kombu.pools": ("ProducerPool.prepare",),
     "kombu.transport.virtual": ("Channel._purge", "Channel._size"),
 }
-# Only workers load these modules, and only there they are used.
+# The private names that are used only in workers. Other processes do not load these modules.
 _USED_BY_WORKERS = {
     "celery.worker.consumer": ("Gossip.compatible_transports", "Mingle.compatible_transports"),
     "celery.worker.request": ("Request._already_cancelled", "Request._context", "Request._payload"),
@@ -50,14 +53,15 @@ _USED_BY_WORKERS = {
     ),
 }
 
+# Set if this process is a worker with a prefork pool.
 _has_pool_processes = threading.Event()
-# The connections that an app's pool of producers has given to one of that app's tasks.
+# The connections that running tasks have taken from their own app's producer pool.
 _connections_of_apps: WeakSet[Any] = WeakSet()
 _log = logging.getLogger("taskq.celery")
 
 
 def check() -> None:
-    """Raises ImportError if Celery or kombu lacks something that is used."""
+    """Raises `ImportError` if Celery or kombu lacks a private name that this package uses."""
     loaded = {name: used for name, used in _USED_BY_WORKERS.items() if _is_loaded(name)}
     missing = [
         f"{module}.{name}"
@@ -73,105 +77,127 @@ def check() -> None:
 
 
 def _is_loaded(name: str) -> bool:
-    """False also while the module is being imported."""
+    """Returns whether a module has been imported completely."""
     spec = getattr(sys.modules.get(name), "__spec__", None)
     return spec is not None and not getattr(spec, "_initializing", False)
 
 
 def _has(module: str, name: str) -> bool:
+    """Returns whether a module defines `name`, which may have the form "Class.attribute"."""
     try:
         found: Any = import_module(module)
     except ImportError:
         return False
     owner, _, attribute = name.rpartition(".")
-    if owner and (found := getattr(found, owner, None)) is None:
-        return False
-    set_by_constructor = getattr(getattr(found.__init__, "__code__", None), "co_names", ())
+    if owner:
+        found = getattr(found, owner, None)
+        if found is None:
+            return False
+    # Instance attributes are not on the class, so also search the names that `__init__` uses.
+    constructor_code = getattr(found.__init__, "__code__", None)
+    set_by_constructor = getattr(constructor_code, "co_names", ())
     return hasattr(found, attribute) or attribute in set_by_constructor
 
 
 def is_worker() -> bool:
-    """Whether this process is a worker, or one of its pool."""
+    """Returns whether this process is a Celery worker or one of its pool processes."""
     return "celery.worker.consumer" in sys.modules
 
 
 def is_service() -> bool:
-    """Whether this process is a worker or beat. No person waits for it."""
+    """Returns whether this process is a worker or Celery beat, where no user waits for a reply."""
     return is_worker() or "celery.apps.beat" in sys.modules
 
 
 def is_stopping() -> bool:
-    """Whether this process is a worker that was told to stop."""
+    """Returns whether this process is a worker that is shutting down."""
     state = sys.modules.get("celery.worker.state")
-    # Each is an exit code, which may be 0.
+    # During a shutdown, one of these variables holds the exit code, which may be 0.
     codes = getattr(state, "should_stop", None), getattr(state, "should_terminate", None)
     return any(code is not None and code is not False for code in codes)
 
 
 def _note_pool(sender: Any, **_: Any) -> None:
+    """Records whether the worker has a prefork pool. Receives the signal `worker_ready`."""
     prefork = sys.modules.get("celery.concurrency.prefork")
     if prefork is not None and isinstance(sender.pool, prefork.TaskPool):
         _has_pool_processes.set()
 
 
 def may_hold_ack(task_name: str) -> bool:
-    """Whether this process is a worker with a pool of processes, and has a task of that name with
-    `acks_late`. In other pools the next task may block or end the process that holds the ack."""
+    """Returns whether a task's acknowledgement may be delayed, to be sent in a batch.
+
+    The task must have `acks_late`, and the worker must have a prefork pool. With other pools, the
+    next task could block or kill the process that holds the acknowledgement.
+    """
     if not task_name or not _has_pool_processes.is_set():
         return False
     return bool(getattr(celery.current_app.tasks.get(task_name), "acks_late", False))
 
 
 def reserved_count() -> int:
-    """How many tasks wait for the pool of this process, which is a worker."""
+    """Returns the number of tasks that this worker has received but not started."""
     state = sys.modules["celery.worker.state"]
     return max(0, len(state.reserved_requests) - len(state.active_requests))
 
 
 def begin_warm_shutdown() -> None:
-    """If this process is a worker, it finishes its tasks and exits with 0, as after SIGTERM."""
+    """Makes a worker finish its tasks and exit with code 0, as after SIGTERM.
+
+    Does nothing if this process is not a worker.
+    """
     state: Any = sys.modules.get("celery.worker.state")
     if state is not None and not is_stopping():
         state.should_stop = 0
 
 
 def allow_mingle_and_gossip(driver_type: str) -> None:
-    """Celery has a list of the transports with fan-out. Without mingle a new worker would not
-    learn which tasks are revoked."""
+    """Enables Celery's mingle and gossip features for a transport.
+
+    Celery uses them only with transports that it knows to support fanout. Without mingle, a new
+    worker would not learn which tasks are revoked.
+    """
     consumer = sys.modules.get("celery.worker.consumer")
     for name in ("Mingle", "Gossip"):
         if (step := getattr(consumer, name, None)) is not None:
             step.compatible_transports = {*step.compatible_transports, driver_type}
 
 
-def requeue_time_outs_of_outages() -> None:
-    """In an outage a task waits to send its retry, its result or the rest of its chain. At its hard
-    time limit, Celery would acknowledge it without them. With `acks_late` it goes back instead,
-    unless it has its own `on_timeout`, which may send it again."""
-    kind = import_module("celery.worker.request").Request
-    fail, time_out = kind.on_failure, kind.on_timeout
-    if hasattr(fail, "knows_taskq"):
+def requeue_timeouts_in_outages() -> None:
+    """Patches Celery to requeue a task that reaches its hard time limit during an outage.
+
+    While the cluster is unreachable, a task waits to send its retry, its result or the rest of its
+    chain. At the time limit, Celery would acknowledge the task, and those messages would be lost.
+
+    Only tasks with `acks_late` are requeued. A task with a custom `on_timeout` is left alone,
+    because that handler may send the task again itself.
+    """
+    request_class = import_module("celery.worker.request").Request
+    original_on_failure = request_class.on_failure
+    original_on_timeout = request_class.on_timeout
+    if hasattr(original_on_failure, "knows_taskq"):
         return
 
-    @wraps(fail)
+    @wraps(original_on_failure)
     def on_failure(request: Any, exc_info: Any, *arguments: Any, **options: Any) -> Any:
-        is_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
-        is_ours = is_by_pool and type(request).on_timeout is kind.on_timeout
-        if is_ours and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
+        is_reported_by_pool = _has_pool_processes.is_set() and not options.get("return_ok")
+        may_requeue = is_reported_by_pool and type(request).on_timeout is request_class.on_timeout
+        if may_requeue and exc_info.type is TimeLimitExceeded and _requeue_in_outage(request):
             return None
-        return fail(request, exc_info, *arguments, **options)
+        return original_on_failure(request, exc_info, *arguments, **options)
 
-    @wraps(time_out)
+    @wraps(original_on_timeout)
     def on_timeout(request: Any, soft: bool, timeout: float) -> None:
         if soft or not hasattr(request, "taskq_requeued"):
-            time_out(request, soft, timeout)
+            original_on_timeout(request, soft, timeout)
 
     on_failure.__dict__["knows_taskq"] = True
-    kind.on_failure, kind.on_timeout = on_failure, on_timeout
+    request_class.on_failure = on_failure
+    request_class.on_timeout = on_timeout
 
 
 def _requeue_in_outage(request: Any) -> bool:
-    """Returns whether the message has gone back."""
+    """Requeues a request if the cluster is unreachable. Returns whether it has been requeued."""
     is_cut_off = getattr(request.message.channel, "is_cut_off", None)
     if not request.acknowledged and is_cut_off and is_cut_off():
         _log.warning("%s has timed out in an outage, and will run again.", request.humaninfo())
@@ -182,7 +208,7 @@ def _requeue_in_outage(request: Any) -> bool:
 
 
 def note_connections_of_apps() -> None:
-    """Makes kombu's pools of producers record what `is_connection_of_app` needs."""
+    """Patches kombu's producer pools to record their connections for `is_connection_of_app`."""
     prepare = kombu.pools.ProducerPool.prepare
     if hasattr(prepare, "knows_taskq"):
         return
@@ -200,14 +226,20 @@ def note_connections_of_apps() -> None:
 
 
 def is_connection_of_app(connection: Any) -> bool:
-    """Whether a worker's app sends on this connection for its tasks: their retries, the rest of
-    their chains, and their calls of `delay()`. False for one that a task has opened itself."""
+    """Returns whether a running task has taken this connection from its app's producer pool.
+
+    Such a connection carries retries, the rest of a chain, and calls of `delay()`. The result is
+    False for a connection that a task has opened itself.
+    """
     return connection in _connections_of_apps
 
 
 def skip_repeated_declarations() -> None:
-    """Celery declares the queue of each task that it sends. With retries, kombu copies the queue
-    twice before it finds that it was declared. Producers on taskq look that up first."""
+    """Patches kombu's producers to return early if a queue is already declared on taskq.
+
+    Celery declares the queue of each task that it sends. If retries are enabled, kombu copies the
+    queue object twice before it checks its cache of declarations. The patch checks the cache first.
+    """
     declare = kombu.Producer.maybe_declare
     if hasattr(declare, "knows_taskq"):
         return
@@ -229,16 +261,21 @@ def _is_declared(entity: Any, transport: Any) -> bool:
 
 
 def mask_urls_in_reports() -> None:
-    """`celery report` and `inspect conf` hide the password of the backend's URL. Before Celery 5.7
-    that fails if the URL has several ports, and no version hides a key without a colon."""
+    """Patches `celery report` and `celery inspect conf` to hide the API key in a taskq URL.
+
+    Celery's own masking is not enough. Before Celery 5.7, it fails on a URL with several ports. In
+    all versions, it hides a key only if a colon precedes the key.
+    """
     reports = import_module("celery.app.utils")
     for name in ("maybe_sanitize_url", "sanitize_url"):
         sanitize = getattr(reports, name, None)
         if sanitize is not None and not hasattr(sanitize, "knows_taskq"):
-            setattr(reports, name, _knowing_taskq(sanitize))
+            setattr(reports, name, _wrap_sanitizer(sanitize))
 
 
-def _knowing_taskq(sanitize: Any) -> Any:
+def _wrap_sanitizer(sanitize: Any) -> Any:
+    """Wraps one of Celery's URL sanitizers, so that it also masks taskq URLs."""
+
     @wraps(sanitize)
     def sanitized(url: Any, *arguments: Any, **options: Any) -> Any:
         if isinstance(url, str) and url.startswith(SCHEMES):
@@ -250,14 +287,23 @@ def _knowing_taskq(sanitize: Any) -> Any:
 
 
 def is_sent_to_fanout(name: str) -> bool:
-    """Whether the running `send_task`, or the queues of its app, say that this exchange is a
-    fanout. Celery does not declare the exchange of a broadcast, nor tell the transport its type."""
+    """Returns whether the current `send_task` call treats the exchange `name` as a fanout.
+
+    Celery neither declares the exchange of a broadcast nor passes its type to the transport. This
+    function therefore finds `send_task` on the stack, and inspects its route and its app's queues.
+    """
     for frame, _ in traceback.walk_stack(None):
         if frame.f_code.co_qualname == "Celery.send_task":
-            app, route = frame.f_locals["self"], frame.f_locals["options"]
+            app = frame.f_locals["self"]
+            route = frame.f_locals["options"]
             queues = [route.get("queue"), *app.amqp.queues.values()]
-            known = [route.get("exchange"), *(getattr(one, "exchange", None) for one in queues)]
-            kinds = {one.type for one in known if one and getattr(one, "name", None) == name}
+            exchanges = [route.get("exchange")]
+            exchanges.extend(getattr(queue, "exchange", None) for queue in queues)
+            kinds = {
+                exchange.type
+                for exchange in exchanges
+                if exchange and getattr(exchange, "name", None) == name
+            }
             return "fanout" in {route.get("exchange_type"), *kinds}
     return False
 

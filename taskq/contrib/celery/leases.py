@@ -1,13 +1,17 @@
-"""The messages that one channel holds: it is a worker of the cluster, and they are its leases.
+"""Claims messages for one kombu channel, and holds them until they are acknowledged.
 
-    claimed --> in `inbox` --taken by the channel--> delivered --ack, reject--> reported
+To the cluster, a channel is a worker and a message is a task. Claiming a task gives the worker a
+lease on it, identified by a token. A message passes through these states:
 
-A keeper extends the lease in all these states. It runs on the client's loop, as all methods here
-do, so it goes on while the program's own thread is busy. Other threads only take from `inbox`, add
-to `acks`, and read `error`, `asked` and `is_halted`.
+    claimed --> in `inbox` --> delivered by the channel --> acknowledged or rejected
 
-With a prefetch count, that many messages are claimed ahead. Without one, a single message is
-claimed while the program waits for it.
+A `Keeper` sends the claims, and extends the leases with heartbeats. With a prefetch count, that
+many messages are claimed in advance. Without one, a single message is claimed while the program
+waits for it.
+
+The keeper and the methods of `Leases` run on the taskq client's event loop, so heartbeats continue
+while the program's thread is busy. Other threads only take from `inbox`, add to `acks`, collect
+`error`, and read `asked` and `is_halted`.
 """
 
 from __future__ import annotations
@@ -38,11 +42,12 @@ from taskq.errors import TaskqError
 from taskq.limits import CLAIM_QUEUE_COUNT_MAX, LEASES_PER_WORKER_MAX
 from taskq.results import ClaimedTask
 
-# Twice as many as a worker of ours sends: tasks may share the interpreter with the client's loop.
+# This is twice the rate of `taskq worker`, because Celery tasks may run in the same interpreter as
+# the client's event loop and delay its heartbeats.
 HEARTBEATS_PER_LEASE = 6
-# A retry without delay is ready a moment later. The next `get` waits at most this long for it.
+# A requeued task takes a moment to become ready. The next `get` waits at most this long for it.
 RETRY_SECONDS = 1.0
-# A program that stops waiting for a message is usually back at once. Its claim stays this long.
+# How long a claim stays open after the program stops waiting. Most programs wait again at once.
 LINGER_SECONDS = 0.5
 
 _log = logging.getLogger("taskq.celery")
@@ -50,50 +55,61 @@ _log = logging.getLogger("taskq.celery")
 _channel_numbers = itertools.count(1)
 
 
-# The longest that an acknowledgement is held. If the worker is killed meanwhile, its task runs
-# again.
+# The maximum delay of a batched acknowledgement. If the worker is killed during that time, the
+# task runs again.
 HOLD_SECONDS = 0.025
 
 
 class Leases:
-    """Claims messages for one channel, and keeps their leases until they are settled. `wake` is
-    called when `inbox` or `error` has something new."""
+    """Claims messages for one channel, and keeps their leases alive.
+
+    `wake` is called when a task is added to `inbox`, or when `error` is set.
+    """
 
     def __init__(self, location: Location, options: Options, wake: Callable[[], None]) -> None:
-        # The name of the worker; `records.py` tells it from one of version 0.2.0.
+        # The worker's name in the cluster. `records.py` relies on the channel number at the end,
+        # which the names of version 0.2.0 lack.
         self.name = f"celery@{socket.gethostname()[:150]}-{os.getpid()}.{next(_channel_numbers)}"
-        self.members = Members(location)
-        self.inbox: deque[ClaimedTask] = deque()
-        self.acks = _HeldAcks(self.settle)
-        self.error: TaskqError | None = None  # why claiming has stopped
-        self.asked = False  # without a prefetch count: the program waits for a message
         self._client = location.client
         self._options = options
         self._wake = wake
-        self._keeper: Keeper | None = None  # from the first claim until `close`
-        self._prefetch = 0  # how many may be unacknowledged; 0: any number
-        self._linger = LINGER_SECONDS
-        self._lingering: asyncio.TimerHandle | None = None
-        self._has_tasks = False  # it has claimed tasks of Celery for a consumer
-        self._retried: set[str] = set()  # queues
-        self._prefetched: set[int] = set()  # tokens that count towards the prefetch count
-        self._watched: dict[int, asyncio.Task[None]] = {}  # members of chords that run
-        self._member_answers: dict[int, asyncio.Future[Answer]] = {}
-        self._abandoned = False  # a lease is meant to expire
-        self._closing: asyncio.Task[None] | None = None
+        self._keeper: Keeper | None = None  # exists from the first claim until `close`
+
+        # Claiming and acknowledging.
+        self.inbox: deque[ClaimedTask] = deque()  # claimed tasks that are not delivered yet
+        self.acks = _HeldAcks(self.settle)
+        self.error: TaskqError | None = None  # the error that has stopped the claiming
+        self._prefetch = 0  # the limit on unacknowledged messages, or 0 for no limit
+        self._prefetched: set[int] = set()  # the tokens that count towards that limit
+        self._has_tasks = False  # whether any claimed message was a call of a Celery task
+        self._retried: set[str] = set()  # the queues with a requeue since their last `get`
+
+        # Claiming without a prefetch count.
+        self.asked = False  # whether the program is waiting for a message
+        self._linger = LINGER_SECONDS  # how long the claim stays open after `stop_waiting`
+        self._lingering: asyncio.TimerHandle | None = None  # withdraws the claim after that time
+
+        # Running chord members, whose leases are kept until they end. The keys are tokens.
+        self.members = Members(location)
+        self._watched: dict[int, asyncio.Task[None]] = {}  # the calls of `_watch` in progress
+        self._member_answers: dict[int, asyncio.Future[Answer]] = {}  # awaited replies to acks
+        self._abandoned = False  # whether an interrupted member's lease was left to expire
+        self._closing: asyncio.Task[None] | None = None  # stops the keeper after the last member
 
     @property
     def is_halted(self) -> bool:
-        """Whether these are the tasks of a worker that was told to stop. It starts no more."""
+        """Whether this channel feeds a Celery worker that is stopping and starts no more tasks."""
         return self._has_tasks and is_stopping()
 
-    def _started(self) -> Keeper:
+    def _ensure_keeper(self) -> Keeper:
+        """Returns the keeper, and starts it on first use."""
         if self._keeper is None:
             lease = self._options.lease
-            # The cluster declares a worker dead after two intervals.
-            link = SessionLink(self._client, self.name, self._prefetch or 1, lease / 2, lease)
+            # The cluster declares a worker dead after two intervals without a heartbeat.
+            interval = lease / 2
+            link = SessionLink(self._client, self.name, self._prefetch or 1, interval, lease)
             holder = Holder(
-                room=self._room,
+                room=self._capacity,
                 take=self._take,
                 stop=self._stop,
                 answered=self._answered,
@@ -106,29 +122,31 @@ class Leases:
         return self._keeper
 
     def consume(self, queues: Queues, prefetch: int) -> None:
-        """Claims from these queues from now on. Undelivered tasks of others go back."""
+        """Sets the queues to claim from, and releases the undelivered tasks of other queues."""
         self._prefetch = min(prefetch, LEASES_PER_WORKER_MAX)
         order = self._options.queue_order
         if order == "sorted":
             queues = tuple(sorted(queues))
+        # A claim can name only a limited number of queues, so split them into groups.
         starts = range(0, len(queues), CLAIM_QUEUE_COUNT_MAX)
         groups = [queues[start : start + CLAIM_QUEUE_COUNT_MAX] for start in starts]
         self._release([task for task in self.inbox.copy() if task.queue not in queues])
         if groups or self._keeper is not None:
-            self._started().claim_from(*groups, rotate=order not in ("priority", "sorted"))
+            is_round_robin = order not in ("priority", "sorted")
+            self._ensure_keeper().claim_from(*groups, rotate=is_round_robin)
 
     async def flush(self, seconds: float = TIMEOUT_SECONDS) -> None:
-        """Waits until the cluster has the outcomes, and withdrawn claims get nothing more."""
+        """Waits until the cluster has received all outcomes and all withdrawals of claims."""
         self.acks.send()
         if self._keeper is not None:
             await self._keeper.flush(seconds)
 
     async def is_cut_off(self) -> bool:
-        """See `Keeper`."""
+        """Sends a heartbeat, and returns whether the cluster failed to answer it."""
         return self._keeper is not None and await self._keeper.is_cut_off()
 
     def ask(self) -> None:
-        """A program without a prefetch count waits for a message."""
+        """Requests one message, for a channel without a prefetch count."""
         if self._lingering is not None:
             self._lingering.cancel()
         self.asked = not self.inbox
@@ -136,7 +154,7 @@ class Leases:
             self._keeper.changed.set()
 
     def stop_waiting(self) -> None:
-        """The program waits no longer. Its claim stays for a moment, in case it comes back."""
+        """Withdraws the request for a message, unless the program calls `ask` again soon."""
         if self._lingering is not None:
             self._lingering.cancel()
         self._lingering = asyncio.get_running_loop().call_later(self._linger, self._stop_asking)
@@ -145,12 +163,17 @@ class Leases:
         self.asked = False
         if self._prefetch:
             return
-        if self.inbox:  # a program that polls slowly must get its message in the end
+        if self.inbox:
+            # The program did not collect its message in time. Wait longer next time, so that even
+            # a program that polls slowly receives the message eventually.
             self._linger *= 2
         self._release_all()
 
     async def _release_when_halted(self) -> None:
-        """A solo worker may run its last task for long."""
+        """Releases the undelivered tasks once the Celery worker is stopping.
+
+        This cannot wait for `close`, because a solo worker's last task may run for a long time.
+        """
         while True:
             await real_sleep_async(self._options.lease / HEARTBEATS_PER_LEASE)
             if self.is_halted:
@@ -167,7 +190,7 @@ class Leases:
                 self.settle(Nack(task.task_id, task.token))
 
     def _take_back(self, task: ClaimedTask) -> bool:
-        """Removes a task from the inbox. False if the channel has taken it."""
+        """Removes a task from the inbox. Returns False if the channel has already taken it."""
         try:
             self.inbox.remove(task)
         except ValueError:
@@ -175,21 +198,26 @@ class Leases:
         return True
 
     async def get(self, queue: str) -> ClaimedTask | None:
-        """The next task of a queue, without waiting for one."""
+        """Claims the next task of a queue. Returns None if the queue is empty."""
         await self.flush()
         wait = RETRY_SECONDS if queue in self._retried else 0
         self._retried.discard(queue)
-        return await self._started().claim_once(queue, wait, TIMEOUT_SECONDS)
+        return await self._ensure_keeper().claim_once(queue, wait, TIMEOUT_SECONDS)
 
     def settle(self, outcome: Ack | Nack | TaskResult) -> None:
-        """Ends a lease."""
+        """Ends a lease by reporting its outcome to the cluster."""
         self._prefetched.discard(outcome.token)
         if self._keeper is not None:
-            self._keeper.report(TaskResult(*outcome, True) if isinstance(outcome, Ack) else outcome)
+            if isinstance(outcome, Ack):
+                outcome = TaskResult(outcome.task_id, outcome.token, ok=True)
+            self._keeper.report(outcome)
 
     def requeue(self, task: ClaimedTask) -> None:
-        """Gives a task back so that the next consumer sees `redelivered`. A release leaves no
-        trace, so the first time it is a retry."""
+        """Returns a task to its queue, so that the next consumer sees it as `redelivered`.
+
+        That flag is derived from the attempt number, which a `Nack` does not increase. The first
+        requeue is therefore reported as a failure, which the cluster retries.
+        """
         if task.attempt > 1:
             self.settle(Nack(task.task_id, task.token))
         else:
@@ -197,7 +225,10 @@ class Leases:
             self.settle(TaskResult(task.task_id, task.token, ok=False, error="requeued"))
 
     def settle_member(self, task: ClaimedTask, request: Any) -> None:
-        """Makes room at once, but acknowledges when the request has ended; see `members.py`."""
+        """Frees a chord member's prefetch slot now, and acknowledges the member when it ends.
+
+        `request` is Celery's request for the running member. `members.py` explains the delay.
+        """
         self._prefetched.discard(task.token)
         if self._keeper is not None:
             self._keeper.changed.set()
@@ -205,31 +236,35 @@ class Leases:
             self._watched[task.token] = asyncio.create_task(watch)
 
     async def _watch(self, keeper: Keeper, task: ClaimedTask, request: Any) -> None:
+        """Acknowledges a chord member when it ends, or abandons its lease if it is interrupted."""
         try:
             if not await self.members.watch(task, request):
                 self._abandoned = True
                 keeper.forget(task.token)
             elif keeper.report(completed(task)):
-                answer = self._member_answers[task.token] = asyncio.Future()
+                answer: asyncio.Future[Answer] = asyncio.Future()
+                self._member_answers[task.token] = answer
                 if not isinstance(await answer, TaskqError):
                     await self.members.unmark(task)
         finally:
             del self._watched[task.token]
 
     async def close(self, seconds: float) -> None:
-        """Releases what was not acknowledged."""
-        self.consume((), 0)
+        """Stops claiming, and releases the messages that were not acknowledged."""
+        self.consume(queues=(), prefetch=0)
         self.acks.send()
         if self._watched:
             await asyncio.wait(self._watched.values(), timeout=seconds)
-        keeper, self._keeper = self._keeper, None
+        keeper = self._keeper
+        self._keeper = None
         self._prefetched.clear()
         if keeper is None:
             return
         if not (self._watched or self._abandoned):
             await keeper.close(TIMEOUT_SECONDS, seconds)
             return
-        # Deregistering would release members as if they had never started.
+        # `keeper.close` would also release the chord members, as if they had never started.
+        # Release only the other tasks.
         for holding in keeper.held.unfinished():
             if holding.task.token not in self._watched:
                 keeper.report(Nack(holding.task.task_id, holding.task.token))
@@ -240,40 +275,46 @@ class Leases:
         await asyncio.gather(*self._watched.values(), return_exceptions=True)
         await keeper.abandon()
 
-    # --- what the keeper asks and tells -----------------------------------------------------------
+    # --- callbacks of the keeper ------------------------------------------------------------------
 
-    def _room(self) -> int:
+    def _capacity(self) -> int:
+        """Returns how many more tasks may be claimed now."""
         if self.is_halted:
             return 0
         if self._prefetch:
             return max(0, self._prefetch - len(self._prefetched))
-        return int(self.asked and not self.inbox)
+        return 1 if self.asked and not self.inbox else 0
 
     def _take(self, tasks: list[ClaimedTask]) -> None:
-        # The limit may have been lowered meanwhile, or other queues have used the room.
+        """Puts newly claimed tasks into the inbox, and releases those that exceed the capacity.
+
+        Since the claim was sent, the prefetch count may have been lowered, or tasks from other
+        queues may have used the capacity.
+        """
         self._has_tasks = self._has_tasks or any(task.name for task in tasks)
-        room = self._room()
-        for task in tasks[room:]:
+        capacity = self._capacity()
+        for task in tasks[capacity:]:
             self.settle(Nack(task.task_id, task.token))
-        if taken := tasks[:room]:
+        if taken := tasks[:capacity]:
             self._prefetched.update(task.token for task in taken)
             self.inbox.extend(taken)
             self.asked = False
             self._wake()
 
     def _stop(self, task: ClaimedTask, is_lost: bool) -> None:
-        """A message that was delivered cannot be taken back."""
+        """Gives up a task at the keeper's request, unless the task was already delivered."""
         if self._take_back(task):
             self.settle(Nack(task.task_id, task.token))
         elif is_lost:
-            _log.warning("The lease of %s was lost; another worker may run it.", _shown(task))
+            _log.warning("The lease of %s was lost; another worker may run it.", _describe(task))
 
     def _answered(self, holding: Holding, report: Report, answer: Answer) -> None:
+        """Handles the cluster's reply to a reported outcome."""
         if (waiter := self._member_answers.pop(report.token, None)) is not None:
             waiter.set_result(answer)
         if isinstance(answer, TaskqError) and not isinstance(report, Nack):
-            shown = _shown(holding.task)
-            _log.warning("%s was not acknowledged, and may run again: %s", shown, answer)
+            label = _describe(holding.task)
+            _log.warning("%s was not acknowledged, and may run again: %s", label, answer)
 
     def _dismissed(self) -> None:
         _log.warning("An operator has stopped this worker; it gets no more messages.")
@@ -286,27 +327,33 @@ class Leases:
         self._wake()
 
 
-def _shown(task: ClaimedTask) -> str:
+def _describe(task: ClaimedTask) -> str:
     return f"{task.name or 'message'} {UUID(bytes=task.task_id)}"
 
 
 class _HeldAcks:
-    """Gathers the acknowledgements of finished tasks while a worker has a backlog.
+    """Batches the acknowledgements of finished tasks while a worker has a backlog.
 
-    Each acknowledgement makes room for a claim, and both cost the cluster as much for one task as
-    for several. So they are held while more tasks wait in the worker than are held: its pool does
-    not run dry, and a worker without a backlog holds none. `settle` sends one, on the client's
-    loop.
+    Each acknowledgement is followed by a claim. Both requests cost the cluster about as much for
+    one task as for several, so batching saves work.
+
+    A batch is sent as soon as it is as large as the worker's backlog. The worker's pool therefore
+    never runs out of tasks, and a worker without a backlog acknowledges immediately.
+
+    `settle` sends one acknowledgement. It is called on the client's event loop.
     """
 
     def __init__(self, settle: Callable[[Ack], None]) -> None:
         self._settle = settle
         self._acks: deque[Ack] = deque()
         self._timer: asyncio.TimerHandle | None = None
-        self._is_timed = False  # the timer runs, or the loop was asked to start it
+        self._is_timed = False  # whether the timer is running or about to be started
 
     def add(self, ack: Ack, waiting_count: int) -> None:
-        """For any thread. `waiting_count`: tasks that the worker has and has not started."""
+        """Adds an acknowledgement to the batch. Any thread may call this method.
+
+        `waiting_count` is the number of tasks that the worker has received but not started.
+        """
         self._acks.append(ack)
         if len(self._acks) >= waiting_count:
             loop_thread().loop.call_soon_threadsafe(self.send)
@@ -319,9 +366,11 @@ class _HeldAcks:
             self._timer = asyncio.get_running_loop().call_later(HOLD_SECONDS, self.send)
 
     def send(self) -> None:
-        """Sends all that are held. On the client's loop."""
+        """Sends the batch. Must be called on the client's event loop."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._is_timed = None, False  # first: `add` may run at the same time
+        # Reset the timer before sending, because another thread may call `add` meanwhile.
+        self._timer = None
+        self._is_timed = False
         while self._acks:
             self._settle(self._acks.popleft())

@@ -1,10 +1,13 @@
-"""What Celery's settings mean: the cluster, the names of queues and maps in it, and the options.
+"""Parses the URL and the options of the Celery transport and result backend.
 
     taskq://:KEY@host1:6379,host2:6379/PREFIX?lease=30&priorities=redis
 
-It is the URL of every client, with an optional prefix and options. The colon before the key is
-optional, too; Celery hides a key in its reports only if it looks like a password. The options of
-the transport may also stand in `broker_transport_options`.
+This is an ordinary taskq URL with two optional additions. `PREFIX` is put before the names of all
+queues and maps (the cluster's key-value tables). The query holds transport options, which may also
+be set in `broker_transport_options`.
+
+The colon before the API key is optional. It makes the key look like a password, which Celery hides
+in its reports.
 """
 
 from __future__ import annotations
@@ -37,9 +40,10 @@ from taskq.primitives.tracebacks import hides_variables
 
 Reply = TypeVar("Reply")
 
-# Errors that say nothing about the request: the cluster cannot be reached, or has no leader.
+# Errors which mean that the cluster is unreachable or has no leader. The request may be valid.
 OUTAGES = (ConnectionFailed, OutcomeUnknown, Unavailable)
-# How long a worker waits for the cluster: nearly as long as repeats are recognised.
+# How long a worker retries a request. This is slightly shorter than the period in which the
+# cluster recognizes a repeated request.
 WORKER_TIMEOUT_SECONDS = 500.0
 
 SCHEMES = ("taskq://", "taskqs://")
@@ -48,33 +52,39 @@ _OPTIONS = ("lease", "priorities", "unroutable")
 _is_name = re.compile(QUEUE_NAME_PATTERN).fullmatch
 
 
-# A worker's heartbeat interval is half of it, and may be an hour at most.
+# A worker's heartbeat interval is half of its lease, and may be at most an hour.
 _LEASE_SECONDS_MAX = 7_200
 _REDIS_PRIORITY_MAX = 9
-# A program that has one of these options was written for the priorities of Redis.
-_OF_REDIS = ("priority_steps", "queue_order_strategy", "sep")
+# These options show that a program was written for Redis, where priority 0 comes first.
+_REDIS_OPTIONS = ("priority_steps", "queue_order_strategy", "sep")
 
 
 @dataclass(frozen=True)
 class Location:
-    """`url` is that of a client. `prefix` goes before the names of all queues and maps."""
+    """A parsed URL, which identifies a cluster and the names that Celery uses in it."""
 
-    url: str = field(repr=False)
-    prefix: str
-    options: dict[str, str]
+    url: str = field(repr=False)  # for the taskq client; it may contain an API key
+    prefix: str  # put before the names of all queues and maps
+    options: dict[str, str]  # the transport options from the URL's query
 
     @property
     def client(self) -> AsyncClient:
-        """All of kombu's connections and all backends of a process share it."""
+        """The client for this URL. All connections and backends of a process share it."""
         return _client(self.url)
 
-    def call(self, command: Any, seconds: float, **how: Any) -> Any:
-        """Sends one command and waits for its reply. That costs less than `wait_for`, because the
-        caller's thread usually does it alone. `how`: see `Channel.request`."""
-        return self.client.channel.request(command, seconds, **how)
+    def call(self, command: Any, seconds: float, **options: Any) -> Any:
+        """Sends one command, and waits up to `seconds` for its reply.
+
+        This is cheaper than `wait_for`, because it usually needs no switch to another thread.
+        `options` are passed to the client's `Channel.request`.
+        """
+        return self.client.channel.request(command, seconds, **options)
 
     def name(self, text: str) -> str:
-        """The name in the cluster of one of Celery's queues or maps."""
+        """Returns the cluster's name for one of Celery's queues or maps.
+
+        An invalid name is cleaned up and shortened, and gets a hash that keeps it unique.
+        """
         name = self.prefix + text
         if _is_name(name):
             return name
@@ -82,82 +92,102 @@ class Location:
         return f"{readable}:{sha256(name.encode()).hexdigest()[:16]}"
 
     def map(self, text: str) -> AsyncMap:
-        """One of Celery's maps."""
+        """Returns the map "celery.<text>", with the prefix applied."""
         return self.client.maps[self.name(f"celery.{text}")]
 
 
 @hides_variables
 def locate(url: str, global_keyprefix: str = "") -> Location:
-    """Reads a URL, or several with `;` between them. Raises ValueError."""
+    """Parses a URL, or several URLs separated by `;`. Raises `ValueError` if they are invalid."""
     bare, key = split_key(joined(url.split(";")))
     scheme, hosts, path, query = _parts(bare)
     if path and not re.fullmatch(NAME_PATTERN, path):
         raise ValueError("url: the prefix must be 1 to 64 characters from A-Z a-z 0-9 . _ -")
-    options, files = {}, []
+    options = {}
+    tls_parameters = []
     for part in filter(None, query.split("&")):
         name, _, value = part.partition("=")
         if name in _OPTIONS:
             options[name] = value
         elif name in TlsFiles._fields:
-            files.append(part)
+            tls_parameters.append(part)
         else:
             allowed = ", ".join((*_OPTIONS, *TlsFiles._fields))
             raise ValueError(f"url: a query parameter must be one of {allowed}")
     credential = f"{quote(key, safe='')}@" if key else ""
-    plain = f"{scheme}://{credential}{hosts or '127.0.0.1'}?{'&'.join(files)}".removesuffix("?")
-    parse_url(plain)
-    # "/0" is what URLs of Redis end with by habit.
-    return Location(plain, ("" if path in ("", "0") else f"{path}.") + global_keyprefix, options)
+    hosts = hosts or "127.0.0.1"
+    tls_query = "&".join(tls_parameters)
+    client_url = f"{scheme}://{credential}{hosts}?{tls_query}".removesuffix("?")
+    parse_url(client_url)  # only validates
+    # Redis URLs usually end with "/0", so that path is not treated as a prefix.
+    prefix = "" if path in ("", "0") else f"{path}."
+    return Location(client_url, prefix + global_keyprefix, options)
 
 
 def joined(urls: list[str]) -> str:
-    """The first URL with the hosts of all."""
+    """Merges URLs into one that lists all their hosts. The other parts come from the first URL."""
     bare, key = split_key(urls[0].strip())
     scheme, _, path, query = _parts(bare)
-    hosts = dict.fromkeys(_parts(split_key(url.strip())[0])[1] for url in urls if url)
+    bare_urls = [split_key(url.strip())[0] for url in urls if url]
+    hosts = dict.fromkeys(_parts(url).hosts for url in bare_urls)  # removes duplicates, in order
     url = f"{scheme}://{','.join(hosts)}/{path}".removesuffix("/")
     return with_key(f"{url}?{query}" if query else url, key)
 
 
 def split_key(url: str) -> tuple[str, str]:
-    """The URL without its key, and the key. A user name before the key means nothing."""
+    """Returns the URL without its credentials, and the API key. A user name is ignored."""
     scheme, _, rest = url.partition("://")
     credential, _, rest = rest.rpartition("@")
-    return f"{scheme}://{rest}", unquote(credential.split(":", 1)[-1])
+    key = credential.split(":", maxsplit=1)[-1]
+    return f"{scheme}://{rest}", unquote(key)
 
 
 def with_key(url: str, key: str | None) -> str:
-    """The reverse of `split_key`."""
+    """Inserts an API key into a URL that has no credentials."""
     return url.replace("://", f"://:{quote(key, safe='*')}@", 1) if key else url
 
 
 def masked(url: str) -> str:
-    """The URL as it may be shown."""
+    """Returns the URL with each API key replaced by `**`."""
     parts = map(split_key, filter(None, url.split(";")))
-    return ";".join(with_key(bare, key and "**") for bare, key in parts)
+    return ";".join(with_key(bare, "**") if key else bare for bare, key in parts)
 
 
 def wait_for(coroutine: Coroutine[Any, Any, Reply], seconds: float = TIMEOUT_SECONDS) -> Reply:
-    """Runs a coroutine on the event loop of the process's clients. `seconds`: the deadline of its
-    requests, and so how long to wait if that loop has stalled."""
+    """Runs a coroutine on the client's event loop, and returns its result.
+
+    Pass the timeout of the coroutine's requests as `seconds`. It limits the wait if the event loop
+    has stalled.
+    """
     return loop_thread().run(coroutine, StallTimeout(seconds, is_deadline=False))
 
 
 def request_timeout(seconds: float = TIMEOUT_SECONDS) -> float:
-    """The deadline of a request: `seconds`, except in a task. A task waits long: it would lose its
-    result, or the rest of its chain."""
+    """Returns `seconds`, or a much longer timeout if the caller is a task in a worker.
+
+    A task that gave up during an outage would lose its result or the rest of its chain.
+    """
     try:
         in_worker = current_task and not current_task.request.called_directly
-    except SystemError:  # Celery asks greenlet, which has shut down when uWSGI ends a worker
+    except SystemError:
+        # `current_task` uses greenlet, which has already shut down when uWSGI stops a worker.
         in_worker = False
     return WORKER_TIMEOUT_SECONDS if in_worker else seconds
 
 
-def _parts(bare: str) -> tuple[str, str, str, str]:
+class _UrlParts(NamedTuple):
+    scheme: str
+    hosts: str
+    path: str
+    query: str
+
+
+def _parts(bare: str) -> _UrlParts:
+    """Splits a URL that has no credentials."""
     scheme, _, rest = bare.partition("://")
     rest, _, query = rest.partition("?")
     hosts, _, path = rest.partition("/")
-    return scheme, hosts, path.strip("/"), query
+    return _UrlParts(scheme, hosts, path.strip("/"), query)
 
 
 @cache
@@ -167,64 +197,72 @@ def _client(url: str) -> AsyncClient:
 
 
 class Options(NamedTuple):
-    """`lease`: seconds after which the messages of a silent consumer go to others. `priorities`:
-    "amqp" if greater numbers come first, "redis" if 0 does. `queue_order`: "round_robin",
-    "priority" (as listed) or "sorted". `unroutable`: "error" or "warn", for a task that no queue
-    gets. `connect_seconds`, `answer_seconds`: how long a caller waits for a connection, and for an
-    answer on one. The last three are None if the options do not say."""
+    """The validated options of the transport. None means that an option is not set."""
 
+    # The seconds after which the messages of an unresponsive consumer go to other consumers.
     lease: float
+    # "amqp" if greater numbers come first, or "redis" if 0 comes first.
     priorities: str
+    # The order in which queues are served: "round_robin", "priority" (as listed) or "sorted".
     queue_order: str
+    # How to report a task that reaches no queue: "error" or "warn".
     unroutable: str | None
+    # The timeout for connecting.
     connect_seconds: float | None
+    # The timeout for a reply on an open connection.
     answer_seconds: float | None
 
     def priority_of(self, number: int | str | None) -> int:
-        """The priority of a task whose message has this one."""
+        """Converts the priority of a kombu message to a taskq priority."""
         priority = max(0, int(number or 0))
         if self.priorities == "redis":
             return max(0, _REDIS_PRIORITY_MAX - priority)
         return min(priority, PRIORITY_MAX)
 
 
-def read_options(given: Mapping[str, Any]) -> Options:
-    """Options of other transports are left alone. Raises ValueError naming the option."""
-    lease = given.get("lease", LEASE_MS_DEFAULT / 1000)
+def read_options(settings: Mapping[str, Any]) -> Options:
+    """Validates the transport's options, ignoring those that belong to other transports.
+
+    Raises `ValueError` with the name of an invalid option.
+    """
+    lease = settings.get("lease", LEASE_MS_DEFAULT / 1000)
     try:
         seconds = float(str(lease).removesuffix("s"))
     except ValueError:
         seconds = 0
     if not 1 <= seconds <= _LEASE_SECONDS_MAX:
         raise ValueError(f"lease: must be 1 to {_LEASE_SECONDS_MAX} seconds, not {lease!r}")
-    usual = "redis" if any(name in given for name in _OF_REDIS) else "amqp"
-    priorities = given.get("priorities", usual)
+    default_priorities = "redis" if any(name in settings for name in _REDIS_OPTIONS) else "amqp"
+    priorities = settings.get("priorities", default_priorities)
     if priorities not in ("amqp", "redis"):
         raise ValueError(
             f"priorities: must be amqp (9 before 0) or redis (0 first), not {priorities!r}"
         )
-    unroutable = given.get("unroutable")
+    unroutable = settings.get("unroutable")
     if unroutable not in (None, "error", "warn"):
         raise ValueError(f"unroutable: must be error or warn, not {unroutable!r}")
     return Options(
         lease=seconds,
         priorities=priorities,
-        queue_order=given.get("queue_order_strategy", "round_robin"),
+        queue_order=settings.get("queue_order_strategy", "round_robin"),
         unroutable=unroutable,
-        connect_seconds=shortest(given, "socket_connect_timeout"),
-        answer_seconds=shortest(given, "socket_timeout", "read_timeout", "write_timeout"),
+        connect_seconds=shortest(settings, "socket_connect_timeout"),
+        answer_seconds=shortest(settings, "socket_timeout", "read_timeout", "write_timeout"),
     )
 
 
-def shortest(given: Mapping[str, Any], *names: str) -> float | None:
-    """The shortest of these time-outs in seconds; None and 0 mean none. Raises ValueError."""
-    found = []
+def shortest(settings: Mapping[str, Any], *names: str) -> float | None:
+    """Returns the shortest of the named timeouts in seconds, or None if none is set.
+
+    A value of None or 0 counts as not set. Raises `ValueError` for an invalid value.
+    """
+    timeouts = []
     for name in names:
         try:
-            seconds = float(given.get(name) or 0)
+            seconds = float(settings.get(name) or 0)
         except (TypeError, ValueError):
             seconds = -1
-        if not seconds >= 0:
-            raise ValueError(f"{name}: must be a number of seconds, not {given[name]!r}")
-        found.append(min(seconds, DURATION_MS_MAX / 1000))
-    return min(filter(None, found), default=None)
+        if not seconds >= 0:  # also rejects NaN
+            raise ValueError(f"{name}: must be a number of seconds, not {settings[name]!r}")
+        timeouts.append(min(seconds, DURATION_MS_MAX / 1000))
+    return min(filter(None, timeouts), default=None)

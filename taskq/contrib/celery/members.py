@@ -1,9 +1,13 @@
-"""Ends a chord whose member was lost with its whole worker.
+"""Fails a Celery chord when the worker that runs one of its members is killed.
 
-Without `acks_late` Celery acknowledges a task when it starts. If the worker is killed then, the
-task must not run again, and nobody is left to tell its chord. So the early acknowledgement of a
-member only sets a mark, and the lease is kept until the member ends. A worker that gets a marked
-message does not run it: it reports `WorkerLostError`, as Celery does for a lost pool process.
+A chord runs a callback after all its member tasks have ended. Without `acks_late`, Celery
+acknowledges a task when the task starts. If the whole worker is then killed, the task must not run
+again, but no process is left to notify the chord. The chord would wait forever.
+
+The transport therefore delays the acknowledgement until the member ends. When the member starts,
+the transport only stores a mark in the cluster. If the worker dies, the message is delivered to
+another worker. That worker finds the mark, and reports `WorkerLostError` instead of running the
+task. Celery reports the same error for a lost pool process.
 """
 
 from __future__ import annotations
@@ -22,26 +26,34 @@ from taskq.contrib.celery.location import WORKER_TIMEOUT_SECONDS, Location, wait
 from taskq.errors import TaskqError
 from taskq.results import ClaimedTask
 
-# A mark that a worker could not delete.
+# The TTL of a mark, in case its worker fails to delete it.
 MARK_SECONDS = 7 * 86_400
-# Celery's main process sends no signal at the end of a task, so it is looked for.
-LOOK_SECONDS = 0.1
+# How often to check whether a member has ended. Celery's main process has no signal for that.
+POLL_SECONDS = 0.1
 
 _log = logging.getLogger("taskq.celery")
 
 
 def running_member(celery_id: str) -> Any:
-    """Celery's request, if this process runs the task now, a chord waits for it, and it is
-    acknowledged early. Otherwise None."""
+    """Returns Celery's request for a task whose acknowledgement must be delayed, or None.
+
+    Such a task is running in this worker, belongs to a chord, and does not have `acks_late`.
+    """
     state = sys.modules.get("celery.worker.state")
     request = None if state is None else state.requests.get(celery_id)
     if request is None or request.task.acks_late or not _is_active(request):
         return None
     if not getattr(request.task.backend, "counts_members_once", False):
         return None
+    # The payload holds the args, the kwargs, and the embedded chain and chord.
     embedded = request._payload[2] or {}
-    later = (step.get("options", {}) for step in embedded.get("chain") or ())
-    return request if any(one.get("chord") for one in (embedded, *later)) else None
+    if embedded.get("chord"):
+        return request
+    # A chord also depends on this task if a later task of its chain is a member.
+    for later_task in embedded.get("chain") or ():
+        if later_task.get("options", {}).get("chord"):
+            return request
+    return None
 
 
 def _is_active(request: Any) -> bool:
@@ -49,13 +61,17 @@ def _is_active(request: Any) -> bool:
 
 
 class Members:
-    """The marks of members that have started."""
+    """Stores and checks the marks of chord members that have started."""
 
     def __init__(self, location: Location) -> None:
         self._marks = location.map("started")
 
     async def watch(self, task: ClaimedTask, request: Any) -> bool:
-        """Marks a member and waits for its end. False if a cold shutdown has cut it short."""
+        """Marks a member as started, and waits until it ends.
+
+        Returns whether to acknowledge the message. The result is False if a cold shutdown of the
+        worker interrupted the member.
+        """
         try:
             key = task.task_id.hex()
             await self._marks.set(key, b"", ttl=MARK_SECONDS, timeout=WORKER_TIMEOUT_SECONDS)
@@ -63,18 +79,21 @@ class Members:
             _log.warning("could not mark chord member %s as started: %s", request.id, error)
             return True
         while _is_active(request):
-            await real_sleep_async(LOOK_SECONDS)
+            await real_sleep_async(POLL_SECONDS)
         return not request._already_cancelled
 
     async def unmark(self, task: ClaimedTask) -> None:
-        """The member's message was acknowledged."""
+        """Deletes a member's mark after its message was acknowledged."""
         try:
             await self._marks.delete(task.task_id.hex())
         except TaskqError as error:
             _log.debug("could not delete the mark of a chord member; it will expire: %s", error)
 
     def report_if_lost(self, task: ClaimedTask, message: Any) -> bool:
-        """Whether a message that is delivered again had started. Then its chord is told."""
+        """Notifies the chord if a redelivered member had already started on another worker.
+
+        Returns True in that case, and the caller must not run the task.
+        """
         worker = sys.modules.get("celery.worker.request")
         if worker is None or task.name not in current_app.tasks:
             return False
@@ -84,8 +103,9 @@ class Members:
         try:
             request = worker.Request(message, app=current_app)
         except (SerializationError, SerializerNotInstalled, InvalidTaskError):
-            return False  # the consumer meets the same error, and reports it
-        backend, context = request.task.backend, request._context
+            return False  # Celery's consumer will get the same error, and report it
+        backend = request.task.backend
+        context = request._context
         meta = backend.get_task_meta(request.id)
         if meta["status"] != states.SUCCESS:
             _log.error("%s[%s] was lost with its worker", task.name, request.id)

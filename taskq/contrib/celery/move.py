@@ -2,8 +2,8 @@
 
     python -m taskq.contrib.celery.move -A shop redis://localhost taskq://q1,q2,q3
 
-A task is removed from the source only when the target has it. If the program is killed, nothing is
-lost, and the task that was on its way may be in both.
+A task is removed from the source only after the target has stored it. If the program is killed, no
+task is lost, but the task that was being moved may be in both brokers.
 """
 
 from __future__ import annotations
@@ -29,18 +29,24 @@ from taskq.contrib.celery.envelope import HEADER, unpack
 from taskq.errors import ErrorCode, RequestRefused, TaskqError
 from taskq.limits import FRAME_SIZE_MAX
 
-# What a message keeps. Other properties belong to the broker that had it.
+# The message properties that are copied. The others are specific to the source broker.
 _PROPERTIES = ("correlation_id", "reply_to", "delivery_mode")
 
-# A message, and what removes it from the source.
-Found = Iterator[tuple[Any, Callable[[], Any]]]
+# Yields each message together with a function that removes it from the source.
+Messages = Iterator[tuple[Any, Callable[[], Any]]]
 
 
 def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> int:
-    """Moves what a queue holds now between two of kombu's connections; returns how many."""
-    producer, count, too_large = target.Producer(), 0, []
+    """Moves the current messages of a queue, and returns how many were moved.
+
+    `source` and `target` are kombu connections, and `queue` is a `kombu.Queue`. Setting `stop` ends
+    the move after the current message.
+    """
+    producer = target.Producer()
+    count = 0
+    too_large = []
     queue(producer.channel).declare()
-    # Delayed tasks first: one that becomes ready meanwhile is found among the others.
+    # Move delayed tasks first. If one becomes due meanwhile, it is moved with the ready tasks.
     for message, remove in chain(_delayed(source, queue), _ready(source, queue)):
         try:
             _publish(producer, message, queue.name)
@@ -55,8 +61,9 @@ def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> i
             count += 1
         if stop.is_set():
             break
-    for message in too_large:  # only now, or they would be read again
-        if message.delivery_tag:
+    # Requeue these messages last, so that the loop above does not read them again.
+    for message in too_large:
+        if message.delivery_tag:  # a delayed task has no tag, and never left its queue
             message.requeue()
     return count
 
@@ -64,7 +71,8 @@ def move_queue(source: Any, target: Any, queue: Any, stop: threading.Event) -> i
 def _publish(producer: Any, message: Any, queue: str) -> None:
     properties = message.properties
     headers = dict(message.headers)
-    # kombu has unpacked the body, unless that failed.
+    # kombu has decompressed the body, so it must be compressed again. If decompression failed, the
+    # body and its header are copied unchanged.
     compression = None if message.errors else headers.pop("compression", None)
     producer.publish(
         message.body,
@@ -79,7 +87,8 @@ def _publish(producer: Any, message: Any, queue: str) -> None:
     )
 
 
-def _ready(source: Any, queue: Any) -> Found:
+def _ready(source: Any, queue: Any) -> Messages:
+    """Yields the messages that are ready for a consumer."""
     bound = queue(source.default_channel)
     for _ in range(bound.queue_declare().message_count):
         if (message := bound.get(no_ack=False)) is None:
@@ -87,22 +96,28 @@ def _ready(source: Any, queue: Any) -> Found:
         yield message, message.ack
 
 
-def _delayed(source: Any, queue: Any) -> Found:
-    """Only taskq keeps delayed tasks apart. They cannot be claimed: they are read and cancelled."""
+def _delayed(source: Any, queue: Any) -> Messages:
+    """Yields the delayed tasks of a taskq queue. Other brokers do not store those separately.
+
+    A delayed task cannot be consumed yet. It is read with a query, and removed by cancelling it.
+    """
     if source.transport.driver_type != "taskq":
         return
-    location, channel = source.transport.session.location, source.default_channel
+    location = source.transport.session.location
+    channel = source.default_channel
     with Client(location.url) as client:
         for task in client.tasks(queue=location.name(queue.name), state="scheduled"):
             payload = client.call(DescribeTask(task.id.bytes, FRAME_SIZE_MAX // 2)).payload
-            if HEADER in task.headers and len(payload or b"") == task.size:
+            is_complete = len(payload or b"") == task.size
+            is_from_celery = HEADER in task.headers
+            if is_from_celery and is_complete:
                 fields = unpack(payload)
                 fields["properties"]["delivery_tag"] = 0
                 yield channel.Message(fields, channel=channel), partial(client.cancel, task.id)
 
 
-def _left(source: Any, queues: list[Any]) -> int:
-    """Tasks that the source still has: new ones, and those that workers hold."""
+def _count_remaining(source: Any, queues: list[Any]) -> int:
+    """Counts the tasks that remain in the source, such as new tasks and those held by workers."""
     kind = source.transport.driver_type
     if kind == "taskq":
         location = source.transport.session.location
@@ -113,7 +128,8 @@ def _left(source: Any, queues: list[Any]) -> int:
         return sum(queue.ready + queue.scheduled + queue.retrying + queue.leased for queue in found)
     channel = source.default_channel
     held = 0
-    if kind == "redis":  # kombu puts its prefix only before the commands that it uses itself
+    if kind == "redis":
+        # kombu adds its key prefix only to the Redis commands that it uses itself, so add it here.
         held = channel.client.hlen(channel.global_keyprefix + channel.unacked_key)
         if held:
             advice = "Stop them, or add --unacked if they were killed."
@@ -122,48 +138,55 @@ def _left(source: Any, queues: list[Any]) -> int:
 
 
 def _other_queues(source: Any, queues: list[Any]) -> list[str]:
-    """Further queues that have tasks; they may be another app's. RabbitMQ lists none."""
-    kind, names = source.transport.driver_type, {queue.name for queue in queues}
+    """Returns the names of the source's other queues that have tasks.
+
+    They may belong to another app. The result is empty for RabbitMQ, whose queues kombu cannot
+    list.
+    """
+    kind = source.transport.driver_type
+    names = {queue.name for queue in queues}
     if kind == "taskq":
         location = source.transport.session.location
+        waiting = set()
         with Client(location.url) as client:
-            waiting = {
-                task.queue.removeprefix(location.prefix)
-                for queue in client.queues()
-                if queue.name.startswith(location.prefix)
-                for state in ("ready", "scheduled")
-                for task in client.tasks(queue=queue.name, state=state, limit=1)
-                if task.headers.get(HEADER)
-            }
+            for queue in client.queues():
+                if not queue.name.startswith(location.prefix):
+                    continue
+                for state in ("ready", "scheduled"):
+                    for task in client.tasks(queue=queue.name, state=state, limit=1):
+                        if task.headers.get(HEADER):  # Celery sent the task
+                            waiting.add(task.queue.removeprefix(location.prefix))
         return sorted(waiting - names)
     if kind != "redis":
         return []
     channel = source.default_channel
     with channel.conn_or_acquire() as client:
+        # kombu stores each exchange's bindings under a Redis key with this prefix.
         prefix = channel.global_keyprefix + channel.keyprefix_queue % ""
         exchanges = [key.decode().removeprefix(prefix) for key in client.scan_iter(f"{prefix}*")]
-    # Events and remote control have queues, too.
-    own = [one for one in exchanges if not one.endswith((".pidbox", "celeryev"))]
-    bound = {row[-1] for exchange in own for row in channel.get_table(exchange)}
+    # Skip the exchanges for remote control and events.
+    task_exchanges = [name for name in exchanges if not name.endswith((".pidbox", "celeryev"))]
+    # Each row is a binding, whose last field is the name of the queue.
+    bound = {row[-1] for exchange in task_exchanges for row in channel.get_table(exchange)}
     return sorted(name for name in bound - names if channel._size(name))
 
 
 def _restore_unacknowledged(source: Any) -> None:
-    """Redis would keep the tasks of killed workers until its visibility time-out."""
+    """Requeues the tasks that killed workers held, without waiting for the visibility timeout."""
     if source.transport.driver_type != "redis":
         raise click.UsageError("--unacked applies only to Redis; other brokers requeue such tasks")
     channel = source.default_channel
     channel.qos.visibility_timeout = 0
-    channel.qos.restore_visible(num=1 << 31, interval=1)
+    channel.qos.restore_visible(num=1 << 31, interval=1)  # `num` is effectively unlimited
 
 
 def _queues(app: Any, names: tuple[str, ...]) -> list[Any]:
-    """Those named, or all that the app declares or sends a task to."""
+    """Returns the named queues. The default is all queues that the app declares or routes to."""
     if names:
         return [app.amqp.queues[name] for text in names for name in text.split(",") if name]
     app.loader.import_default_modules()
     for name, task in app.tasks.items():
-        # Routing enters the queues that it meets.
+        # Routing a task adds its queue to `app.amqp.queues`.
         app.amqp.router.route({"queue": getattr(task, "queue", None)}, name, task_type=task)
     return [queue for queue in app.amqp.queues.values() if not queue.auto_delete]
 
@@ -172,8 +195,16 @@ def _queues(app: Any, names: tuple[str, ...]) -> list[Any]:
 @click.argument("source_url", metavar="SOURCE")
 @click.argument("target_url", metavar="TARGET")
 @click.option("-A", "--app", "app_name", help="The Celery app, for its queues and broker options.")
-@click.option("-Q", "--queues", "names", multiple=True, help="Default: all queues of the app.")
-@click.option("--unacked", is_flag=True, help="From Redis, also take what killed workers held.")
+@click.option(
+    "-Q",
+    "--queues",
+    "names",
+    multiple=True,
+    help="The queues to move. Default: all queues of the app.",
+)
+@click.option(
+    "--unacked", is_flag=True, help="Also move the tasks that killed workers held (Redis only)."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the counts as JSON.")
 def main(
     source_url: str,
@@ -213,10 +244,11 @@ def main(
                 moved[queue.name] = 0 if stop.is_set() else move_queue(source, target, queue, stop)
                 if not as_json:
                     click.echo(f"{queue.name}: {moved[queue.name]} moved")
-            left = _left(source, queues)
-            # Only a hint: the move has succeeded, even if the source forbids a listing.
+            left = _count_remaining(source, queues)
+            # This only prints a hint. The move has succeeded even if the source forbids a listing.
             with suppress(*errors, *source.channel_errors):
-                if not names and (others := _other_queues(source, queues)):
+                others = [] if names else _other_queues(source, queues)
+                if others:
                     advice = f"To move them, add -Q {shlex.quote(','.join(others))}"
                     click.echo(f"Other queues have tasks, too. {advice}", err=True)
     except errors as error:
@@ -224,7 +256,9 @@ def main(
             f"{error}\nNo task was lost. Run the command again to continue."
         ) from None
     click.echo(json.dumps({"moved": moved, "left": left}) if as_json else f"Left: {left}")
-    raise SystemExit(130 if stop.is_set() else int(left > 0))
+    if stop.is_set():
+        raise SystemExit(130)  # the shell's exit code for an interrupted command
+    raise SystemExit(1 if left > 0 else 0)
 
 
 if __name__ == "__main__":

@@ -1,15 +1,21 @@
-"""What the cluster knows of each declared queue, and how a temporary queue ends. Runs on the
-client's loop.
+"""Stores the declarations of AMQP queues, and deletes temporary queues that are no longer used.
 
-    unknown --declared--> alive --its marks run out--> due --cleared--> ended --a day--> unknown
+The data is in the map `queues`, a key-value table in the cluster. Each declared queue has a record.
+A temporary queue also has marks, which are keys with a TTL. The connections that use the queue
+renew its marks, so the marks expire if those processes are killed.
 
-The map `queues` has a record for each queue. Beside it are marks with a TTL, which those renew who
-keep the queue alive. So a queue also becomes due if their processes are killed.
+    <queue> record          the queue's name and properties
+    <queue> owner           a mark with the id of the connection that declared it `exclusive`
+    <queue> used            a mark that expires `x-expires` after the last use
+    <queue> consumer <id>   a mark for each connection that consumes the queue
 
-    <queue> record            name and properties
-    <queue> owner             the connection that has declared it `exclusive`
-    <queue> used              lasts `x-expires` from the last use
-    <queue> consumer <id>     a connection that consumes
+A temporary queue passes through three states:
+
+- alive: it has been declared.
+- due: its marks are gone, so it must be deleted.
+- ended: its messages and bindings have been removed. The record is kept for another day.
+
+The coroutines run on the taskq client's event loop.
 """
 
 from __future__ import annotations
@@ -30,59 +36,67 @@ from taskq.limits import DURATION_MS_MAX
 from taskq.messages.maps import Pair
 from taskq.results import TaskState
 
-OWNER, USED, CONSUMER = "owner", "used", "consumer "
-# Replies to a queue that has ended are dropped for this long. Later they wait, with a TTL.
+# The names of the marks. `CONSUMER` is followed by the id of a connection.
+OWNER = "owner"
+USED = "used"
+CONSUMER = "consumer "
+# How long the record of an ended queue is kept. During that time, replies to the queue are dropped.
+# Afterwards the queue is unknown, and replies wait in it until their TTL ends.
 _ENDED_SECONDS = 86_400
 _RECORD = "record"
-# In the order in which a task passes them when its consumer goes away.
+# The states of unfinished tasks. When its consumer disappears, a task moves through them in this
+# order, so a scan in the same order does not miss it.
 _UNFINISHED = (TaskState.LEASED, TaskState.RETRYING, TaskState.SCHEDULED, TaskState.READY)
 _PAGE_COUNT = 500
-# Consumers of version 0.2.0 set no marks. Their names lack the number of the channel.
+# Consumers of version 0.2.0 set no marks. They are recognized by their worker names, which end
+# with the process id instead of a channel number.
 _is_unmarked_consumer = re.compile(r"celery@.*-\d+").fullmatch
 
 
 class QueueRecord(NamedTuple):
-    """`queue` is kombu's name. `consumed`: it has had a consumer."""
+    """The stored declaration of a queue."""
 
-    queue: str
+    queue: str  # kombu's name for the queue
     properties: Properties
-    consumed: bool = False
-    ended: bool = False
+    consumed: bool = False  # whether the queue has ever had a consumer
+    ended: bool = False  # whether the queue has been deleted
 
 
 class QueueState(NamedTuple):
-    """A queue at one moment. `version` is that of its record, 0 without one."""
+    """A snapshot of a queue's record and marks."""
 
     record: QueueRecord | None
-    version: int
-    marks: dict[str, Pair]
+    version: int  # the record's version in the map, or 0 if there is no record
+    marks: dict[str, Pair]  # the map's entries, by the name of the mark
 
     @property
     def alive(self) -> QueueRecord | None:
-        """The record, unless the queue has ended."""
+        """The record, or None if the queue is unknown or has ended."""
         return None if self.record is None or self.record.ended else self.record
 
     @property
     def consumer_count(self) -> int:
-        """Connections that consume; only temporary queues count them."""
-        return sum(mark.startswith(CONSUMER) for mark in self.marks)
+        """The number of consuming connections. It is tracked only for temporary queues."""
+        return sum(1 for mark in self.marks if mark.startswith(CONSUMER))
 
     @property
     def is_due(self) -> bool:
         """Whether RabbitMQ would have deleted the queue by now."""
-        if (record := self.alive) is None or self.consumer_count:
+        record = self.alive
+        if record is None or self.consumer_count:
             return False
         properties = record.properties
-        return (
-            (properties.exclusive and OWNER not in self.marks)
-            or (properties.auto_delete and record.consumed)
-            or (properties.expires_ms is not None and USED not in self.marks)
-        )
+        has_lost_owner = properties.exclusive and OWNER not in self.marks
+        has_lost_consumers = properties.auto_delete and record.consumed
+        has_expired = properties.expires_ms is not None and USED not in self.marks
+        return has_lost_owner or has_lost_consumers or has_expired
 
 
 class QueueRecords:
-    """Reads and writes the records and marks of queues, and ends those that are due. `seconds`:
-    the deadline of each request."""
+    """Reads and writes the records and marks of queues, and deletes the queues that are due.
+
+    `seconds` is the timeout of each request.
+    """
 
     def __init__(self, location: Location, seconds: float) -> None:
         self._location = location
@@ -90,12 +104,12 @@ class QueueRecords:
         self._map = location.map("queues")
 
     async def read(self, queue: str) -> QueueState:
-        """The state of a queue, which may be due."""
+        """Returns a queue's state, without deleting the queue if it is due."""
         pairs = self._map.pairs(prefix=self._key(queue, ""), timeout=self._seconds)
         return _state([pair async for pair in pairs])
 
     async def current(self, queue: str) -> QueueState:
-        """The state of a queue. If it is due, it is ended first."""
+        """Deletes a queue if it is due, and then returns its state."""
         state = await self.read(queue)
         if state.record and state.is_due and not await self._has_unmarked_consumer(state.record):
             await self._end(queue, state)
@@ -103,15 +117,16 @@ class QueueRecords:
         return state
 
     async def due(self) -> list[str]:
-        """All queues that are due."""
+        """Returns the names of all queues that are due for deletion."""
         by_queue = defaultdict(list)
         async for pair in self._map.pairs(timeout=self._seconds):
-            by_queue[pair.key.partition(" ")[0]].append(pair)
+            name, _, _ = pair.key.partition(" ")
+            by_queue[name].append(pair)
         states = map(_state, by_queue.values())
         return [state.record.queue for state in states if state.record and state.is_due]
 
     async def store(self, record: QueueRecord, version: int | None) -> bool:
-        """Stores a record. False if the stored one has another version."""
+        """Stores a record. Returns False if `version` is given and is not the stored version."""
         fields = {**record._asdict(), "properties": record.properties._asdict()}
         stored = await self._map.set(
             self._key(record.queue, _RECORD),
@@ -126,27 +141,37 @@ class QueueRecords:
     async def mark(
         self, queue: str, mark: str, seconds: float, value: str = "", version: int | None = None
     ) -> bool:
-        """Sets a mark for some seconds. False if the stored one has another version."""
-        key, ttl = self._key(queue, mark), min(seconds, DURATION_MS_MAX / 1000)
+        """Sets a mark that expires after `seconds`.
+
+        Returns False if `version` is given and is not the stored version.
+        """
+        key = self._key(queue, mark)
+        ttl = min(seconds, DURATION_MS_MAX / 1000)
         stored = await self._map.set(
             key, value.encode(), ttl=ttl, if_version=version, timeout=self._seconds
         )
         return stored is not None
 
     async def use(self, queue: str, seconds: float, version: int | None) -> bool:
-        """Sets the mark `USED`, unless another connection has just done so. False if the mark that
-        had `version` has run out meanwhile."""
-        return (
-            await self.mark(queue, USED, seconds, version=version)
-            or await self._map.get(self._key(queue, USED), timeout=self._seconds) is not None
-        )
+        """Sets the mark `USED` for `seconds`, unless another connection has just renewed it.
+
+        `version` is the version of the mark that the caller read. Returns False if that mark has
+        expired since.
+        """
+        if await self.mark(queue, USED, seconds, version=version):
+            return True
+        newer_mark = await self._map.get(self._key(queue, USED), timeout=self._seconds)
+        return newer_mark is not None
 
     async def unmark(self, queue: str, mark: str, version: int | None = None) -> None:
         """Removes a mark."""
         await self._map.delete(self._key(queue, mark), if_version=version, timeout=self._seconds)
 
     async def claimants(self, queue: str) -> list[str]:
-        """The names of the workers whose last claim may have been for this queue."""
+        """Returns the names of the workers that may be consuming a queue.
+
+        A worker whose list of queues is truncated is always included.
+        """
         name = self._location.name(queue)
         return [
             worker.name
@@ -155,39 +180,45 @@ class QueueRecords:
             if name in worker.queues or worker.queue_count > len(worker.queues)
         ]
 
-    async def _end(self, queue: str, due: QueueState) -> None:
-        """Removes messages and bindings. Another process may end the queue at the same time, and
-        declare it anew. So only that is removed which was seen before the queue was still due."""
+    async def _end(self, queue: str, due_state: QueueState) -> None:
+        """Removes the messages and bindings of a due queue, and records that it has ended.
+
+        Another process may delete the queue concurrently and declare it again. To protect the new
+        queue, this method first lists the items, then confirms that the queue is still due, and
+        only then removes them.
+        """
         bindings = Bindings(self._location, self._seconds)
         for task_state in _UNFINISHED:
-            question = ListTasks(self._location.name(queue), task_state, limit=_PAGE_COUNT)
+            query = ListTasks(self._location.name(queue), task_state, limit=_PAGE_COUNT)
             while True:
-                page = await self._location.client.send(question, self._seconds)
-                if page.tasks and not await self._is_still(queue, due):
+                page = await self._location.client.send(query, self._seconds)
+                if page.tasks and not await self._is_still_due(queue, due_state):
                     return
                 await asyncio.gather(*(self._cancel(task.task_id) for task in page.tasks))
                 if page.after is None:
                     break
-                question = question._replace(after=page.after)
+                query = query._replace(after=page.after)
         bound = await bindings.of_queue(queue)
-        if due.record is not None and await self._is_still(queue, due):
-            await asyncio.gather(*(bindings.remove(*one) for one in bound))
-            await self.store(due.record._replace(ended=True), due.version)
+        if due_state.record is not None and await self._is_still_due(queue, due_state):
+            await asyncio.gather(*(bindings.remove(binding, version) for binding, version in bound))
+            await self.store(due_state.record._replace(ended=True), due_state.version)
 
-    async def _is_still(self, queue: str, due: QueueState) -> bool:
+    async def _is_still_due(self, queue: str, due_state: QueueState) -> bool:
         state = await self.read(queue)
-        return state.is_due and state.version == due.version
+        return state.is_due and state.version == due_state.version
 
     async def _cancel(self, task_id: bytes) -> None:
         try:
             await self._location.client.send(CancelTask(task_id), self._seconds)
         except NotFound:
-            pass  # it has ended, and is not kept
+            pass  # the task has already finished and been removed
 
     async def _has_unmarked_consumer(self, record: QueueRecord) -> bool:
-        queue, properties = record.queue, record.properties
+        """Returns whether a consumer of version 0.2.0, which sets no marks, may use the queue."""
+        queue = record.queue
+        properties = record.properties
         if properties.exclusive or is_for_results(queue, properties):
-            return False  # only the program that has declared it consumes it
+            return False  # only the declaring program consumes such a queue
         return any(map(_is_unmarked_consumer, await self.claimants(queue)))
 
     def _key(self, queue: str, mark: str) -> str:
@@ -195,9 +226,14 @@ class QueueRecords:
 
 
 def _state(pairs: Iterable[Pair]) -> QueueState:
-    marks = {pair.key.partition(" ")[2]: pair for pair in pairs}
-    if (stored := marks.pop(_RECORD, None)) is None:
-        return QueueState(None, 0, marks)
+    """Builds a queue's state from its entries in the map."""
+    marks = {}
+    for pair in pairs:
+        _, _, mark = pair.key.partition(" ")
+        marks[mark] = pair
+    stored = marks.pop(_RECORD, None)
+    if stored is None:
+        return QueueState(record=None, version=0, marks=marks)
     fields = json.loads(stored.value)
     properties = Properties(*(fields["properties"][name] for name in Properties._fields))
     record = QueueRecord(fields["queue"], properties, fields["consumed"], fields["ended"])

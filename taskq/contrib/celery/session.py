@@ -1,4 +1,9 @@
-"""What the channels of one of kombu's connections share."""
+"""Holds the state that all channels of one kombu connection share.
+
+The Celery transport creates a `Session` for each connection. Network requests run on the taskq
+client's event loop, in a background thread. The session also lets that thread wake the program's
+thread when a message arrives.
+"""
 
 from __future__ import annotations
 
@@ -24,21 +29,27 @@ _log = logging.getLogger("taskq.celery")
 
 
 class Session:
-    """`connect_timeout` is Celery's `broker_connection_timeout`."""
+    """The shared components and timeouts of one connection.
+
+    `connect_timeout` is Celery's setting `broker_connection_timeout`.
+    """
 
     def __init__(self, location: Location, options: Options, connect_timeout: float | None) -> None:
         self.location = location
         self.options = options
-        self.declarations = Declarations(location, options.lease, self.wake, self._seen)
+        self.declarations = Declarations(location, options.lease, self.wake, self._on_queue_use)
         self.exchanges = Exchanges(location, options, self.declarations, self._expect)
         self.dead_letters = DeadLetters(location, options, self.exchanges)
         self.upkeep = Upkeep(location, self.dead_letters)
         self._connect_timeout = connect_timeout or TIMEOUT_SECONDS
-        self._tidying: set[asyncio.Task[None]] = set()
+        self._cleanup_tasks: set[asyncio.Task[None]] = set()
         self._pid = os.getpid()
+        # The reading and writing ends of the socket pair that `wake` uses. See `alarm`.
         self._sockets: tuple[socket.socket, socket.socket] | None = None
 
-    def _seen(self, record: QueueRecord) -> None:
+    # These two callbacks forward to `upkeep`, which is created after the objects that call them.
+
+    def _on_queue_use(self, record: QueueRecord) -> None:
         self.upkeep.watch(record)
 
     async def _expect(self, queue: str, lifetime: float, seconds: float) -> None:
@@ -50,70 +61,88 @@ class Session:
         return min(self._connect_timeout, self.options.connect_seconds or self._connect_timeout)
 
     def seconds(self) -> float:
-        """The deadline of a request. kombu decides whether to try again after it."""
+        """Returns the timeout of a request. After a timeout, kombu decides whether to retry."""
         if is_service():
             return request_timeout()
         if self.location.client.channel.connected:
             return request_timeout(self.options.answer_seconds or self._connect_timeout)
         return request_timeout(min(self.connect_seconds, self.options.answer_seconds or math.inf))
 
-    def tidy(self, work: Coroutine[Any, Any, None]) -> None:
-        """Gives up something that would also run out by itself. A worker does not wait for it: it
-        may be in a signal handler."""
+    def clean_up(self, work: Coroutine[Any, Any, None]) -> None:
+        """Runs an optional clean-up, such as removing a consumer that would expire anyway.
+
+        A failure is only logged. A worker does not wait for the clean-up, because the call may come
+        from a signal handler.
+        """
         if is_service():
-            loop_thread().loop.call_soon_threadsafe(self._begin_tidying, work)
+            loop_thread().loop.call_soon_threadsafe(self._start_cleanup, work)
         else:
             wait_for(_logging_failure(work))
 
-    def _begin_tidying(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(_logging_failure(work))
-        self._tidying.add(task)
-        task.add_done_callback(self._tidying.discard)
+        self._cleanup_tasks.add(task)
+        task.add_done_callback(self._cleanup_tasks.discard)
 
     @property
     def is_inherited(self) -> bool:
-        """Whether this is a forked child. It must leave the parent's leases and events alone."""
+        """Whether this process inherited the session through a fork.
+
+        Such a process must not touch the messages and events that its parent holds.
+        """
         return self._pid != os.getpid()
 
     def alarm(self) -> socket.socket:
-        """A socket that is readable after each later `wake`. Event loops and green threads can
-        wait for it. Connections that only publish never need one."""
+        """Returns a socket that becomes readable whenever `wake` is called.
+
+        Both event loops and green threads can wait for a socket. It is created on first use,
+        because a connection that only publishes does not need it.
+        """
         if self._sockets is None:
             reader, writer = socket.socketpair()
             writer.setblocking(False)
             self._sockets = reader, writer
-        return self._sockets[0]
+        reader, _ = self._sockets
+        return reader
 
     def wake(self) -> None:
-        """There may be something to deliver. For any thread."""
+        """Signals that there may be a message to deliver. Any thread may call this method."""
         sockets = self._sockets
         try:
             if sockets is not None:
-                sockets[1].send(b"!")
+                _, writer = sockets
+                writer.send(b"!")
         except OSError:
-            pass  # full, so the reader wakes anyway; or just closed
+            pass  # the socket is closed, or it is full and the reader will wake anyway
 
     def sleep(self, seconds: float | None) -> None:
-        """Until `wake` is called, or was since the last sleep."""
+        """Waits up to `seconds` for a call of `wake`.
+
+        Returns immediately if `wake` was called since the last sleep.
+        """
         alarm = self.alarm()
         alarm.settimeout(seconds)
         try:
             alarm.recv(4096)
         except (TimeoutError, BlockingIOError):
-            pass  # the caller looks at its clock
+            pass  # the caller checks its own deadline
 
     def close(self, seconds: float) -> None:
-        """Sends the last events, and ends exclusive queues. `seconds`: for each request."""
+        """Sends the remaining events, and deletes the connection's exclusive queues.
+
+        `seconds` is the timeout of each request.
+        """
         if self.is_inherited:
             return
         wait_for(self._close(seconds))
-        sockets, self._sockets = self._sockets, None
-        for one in sockets or ():
-            one.close()
+        sockets = self._sockets
+        self._sockets = None
+        for endpoint in sockets or ():
+            endpoint.close()
 
     async def _close(self, seconds: float) -> None:
         self.upkeep.close()
-        await asyncio.gather(*self._tidying)
+        await asyncio.gather(*self._cleanup_tasks)
         await asyncio.gather(
             self.exchanges.close(seconds), _logging_failure(self.declarations.close(seconds))
         )

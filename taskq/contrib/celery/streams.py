@@ -1,11 +1,13 @@
-"""Streams carry remote control, its replies, events and broadcasts.
+"""Implements streams, which carry Celery's events, broadcasts and remote control messages.
 
-A stream is a map to which messages are appended with a TTL. All listeners with the same binding
-read it. So an event is stored once however many workers hear it, and is no task: it is in no
-statistics, passes when the queues are full, and leaves nothing behind if a listener is killed.
+A stream is a map (a key-value table in the cluster) to which messages are appended with a TTL. All
+listeners with the same AMQP binding read the same stream, so a message is stored only once.
 
-A message that is too large for one value is stored in parts, in the map `parts`. The stream then
-gets a reference to them.
+These messages are not tasks. They do not appear in queue statistics, they can be sent while the
+queues are full, and a killed listener leaves nothing behind.
+
+A message that is too large for one value is split into parts, which are stored in the map `parts`.
+The stream then holds a reference to the parts.
 """
 
 from __future__ import annotations
@@ -23,16 +25,17 @@ from taskq.errors import ErrorCode, InvalidRequest
 from taskq.limits import KIB, MIB
 from taskq.messages.maps import GetKeys, ListKeys, SetKey, appended_key
 
-# Messages stay in a stream at least this long: a listener misses none in a change of leader.
+# The minimum TTL of a message. It lets listeners catch up after the cluster changes its leader.
 TTL_MS = 60_000
-# A question that was given up waits at the node until then.
+# How long the server holds a query for new messages, even if the listener has cancelled it.
 WAIT_SECONDS = 10
+# How long a listener pauses during an outage, or while its buffer is full.
 PAUSE_SECONDS = 0.5
-# What a listener keeps for a program that is busy, such as a solo worker in a long task.
+# How many bytes a listener buffers for a busy program, such as a solo worker in a long task.
 KEPT_SIZE_MAX = 16 * MIB
-# What a value may have by default. If the cluster allows less, smaller parts are tried.
+# The part sizes to try, in order. The first is the cluster's default limit on the size of a value.
 _PART_SIZES = (MIB, 64 * KIB, 4 * KIB)
-# The payload of a message begins with a brace.
+# The prefix of a reference to parts. It is unambiguous, because a real message begins with "{".
 _REFERENCE = b"parts "
 
 _log = logging.getLogger("taskq.celery")
@@ -41,7 +44,11 @@ _log = logging.getLogger("taskq.celery")
 async def append(
     location: Location, stream: str, payload: bytes, change_id: bytes, ttl_ms: int, seconds: float
 ) -> None:
-    """Appends a message of any size, once for each `change_id`."""
+    """Appends a message of any size to a stream.
+
+    The cluster ignores a repeated `change_id`. `seconds` is the timeout of each request.
+    """
+    # Without a key, the cluster appends the value under a new key that contains its version.
     command = SetKey(location.map(stream).name, None, payload, ttl_ms, change_id=change_id)
     for size in _PART_SIZES:
         try:
@@ -60,8 +67,9 @@ async def append(
 async def _store_parts(
     location: Location, name: str, payload: bytes, size: int, ttl_ms: int, seconds: float
 ) -> int:
+    """Stores a payload in parts of `size` bytes, and returns the number of parts."""
     parts = [payload[start : start + size] for start in range(0, len(payload), size)]
-    ttl = (ttl_ms + TTL_MS) / 1000  # they outlast the reference
+    ttl = (ttl_ms + TTL_MS) / 1000  # the parts must outlive the reference to them
     for number, part in enumerate(parts):
         key = f"{name} {number}"
         await location.map("parts").set(key, part, ttl=ttl, timeout=seconds, retry_full=True)
@@ -69,8 +77,10 @@ async def _store_parts(
 
 
 class StreamListener:
-    """Gets what was appended after `version`. `wake` is called, in any thread, when `take` has
-    something new."""
+    """Reads the messages that are appended to a stream after the map version `version`.
+
+    `wake` is called when `take` has a new message or an error. The call may come from any thread.
+    """
 
     def __init__(
         self, location: Location, stream: str, version: int, wake: Callable[[], None]
@@ -82,31 +92,37 @@ class StreamListener:
         self._cluster_id = self._client.channel.cluster_id
         self._wake = wake
         self._payloads: deque[bytes] = deque()
-        self._read_size = self._taken_size = 0  # each is changed by one thread
-        self._following: Future[None] | None = None
+        # The bytes that were added to `_payloads`, and the bytes that were taken out. With two
+        # counters, each is changed by only one thread.
+        self._read_size = 0
+        self._taken_size = 0
+        # The background reader, or None while the listener is paused.
+        self._reader: Future[None] | None = None
 
     def take(self) -> bytes | None:
-        """The next payload that has arrived. From now on the stream is read in the background."""
-        if self._following is not None and self._following.done():
-            following, self._following = self._following, None
-            following.result()
-        if self._following is None:
-            self._following = asyncio.run_coroutine_threadsafe(self._follow(), loop_thread().loop)
-            self._following.add_done_callback(lambda _: self._wake())
+        """Returns the next buffered payload, or None. Starts the background reader if needed."""
+        if self._reader is not None and self._reader.done():
+            reader = self._reader
+            self._reader = None
+            reader.result()  # raises the error that stopped the reader
+        if self._reader is None:
+            self._reader = asyncio.run_coroutine_threadsafe(self._follow(), loop_thread().loop)
+            self._reader.add_done_callback(lambda _: self._wake())
         return self._next()
 
     def get(self) -> bytes | None:
-        """The next payload that the cluster has now."""
+        """Returns the next payload, or None. Queries the cluster if the buffer is empty."""
         self.pause()
         if not self._payloads:
-            wait_for(self._read(0))
+            wait_for(self._read(seconds=0))
         return self._next()
 
     def pause(self) -> None:
         """Stops reading until the next `take`."""
-        following, self._following = self._following, None
-        if following is not None:
-            following.cancel()
+        reader = self._reader
+        self._reader = None
+        if reader is not None:
+            reader.cancel()
 
     def _next(self) -> bytes | None:
         if not self._payloads:
@@ -128,20 +144,26 @@ class StreamListener:
                 self._wake()
 
     async def _read(self, seconds: int) -> None:
-        if (cluster_id := self._client.channel.cluster_id) != self._cluster_id:
+        """Adds new messages to the buffer, waiting up to `seconds` for the first one."""
+        cluster_id = self._client.channel.cluster_id
+        if cluster_id != self._cluster_id:
             # A new cluster at the same address counts versions from the beginning.
-            now = await self._client.send(GetKeys(self._map, [self._after]))
-            self._after, self._cluster_id = min(self._after, appended_key(now.version)), cluster_id
-        question = ListKeys(self._map, after=self._after, wait_ms=seconds * 1000)
-        for pair in (await self._client.send(question, wait=seconds)).pairs:
-            whole = not pair.value.startswith(_REFERENCE)
-            payload = pair.value if whole else await self._join(pair.value)
+            current = await self._client.send(GetKeys(self._map, [self._after]))
+            self._after = min(self._after, appended_key(current.version))
+            self._cluster_id = cluster_id
+        query = ListKeys(self._map, after=self._after, wait_ms=seconds * 1000)
+        page = await self._client.send(query, wait=seconds)
+        for pair in page.pairs:
+            payload = pair.value
+            if payload.startswith(_REFERENCE):
+                payload = await self._join(payload)
             self._after = pair.key
             if payload is not None:
                 self._read_size += len(payload)
                 self._payloads.append(payload)
 
     async def _join(self, reference: bytes) -> bytes | None:
+        """Reassembles a large message from its parts. Returns None if they have expired."""
         name, _, count = reference.removeprefix(_REFERENCE).decode(errors="replace").partition(" ")
         parts = {pair.key: pair.value async for pair in self._parts.pairs(prefix=f"{name} ")}
         if str(len(parts)) != count:

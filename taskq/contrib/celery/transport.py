@@ -1,7 +1,7 @@
-"""kombu's transport for `taskq://` and `taskqs://`.
+"""The kombu transport through which Celery uses `taskq://` and `taskqs://` brokers.
 
-The client follows the leader by itself, so kombu sees no lost connection when a node dies, and
-Celery's worker neither restarts its consumer nor gives back what it holds.
+When a node fails, the taskq client finds the cluster's new leader by itself. kombu never sees a
+lost connection, so a Celery worker keeps its consumer and its unacknowledged messages.
 """
 
 from __future__ import annotations
@@ -36,20 +36,24 @@ from taskq.contrib.celery.session import Session
 from taskq.errors import ErrorCode, RequestRefused, Unavailable
 from taskq.primitives.tracebacks import hides_variables
 
-# How often a node that knows no leader is asked again.
+# The pause between two pings while the cluster has no leader.
 _LEADER_PAUSE_SECONDS = 0.1
 
+# The connected transports, which are closed when the process exits.
 _open: WeakSet[Transport] = WeakSet()
 
 
 class Transport(virtual.Transport):
-    """One of kombu's connections: it makes the channels, and delivers their messages in turns.
-    `client` is kombu's `Connection`."""
+    """Implements one kombu connection. It creates the channels and delivers their messages.
+
+    `client` is kombu's `Connection` object.
+    """
 
     Channel = Channel
     can_parse_url = True
     default_port = PORT_DEFAULT
-    driver_type = driver_name = "taskq"
+    driver_type = "taskq"
+    driver_name = "taskq"
     connection_errors = (*virtual.Transport.connection_errors, *OUTAGES)
     channel_errors = (*virtual.Transport.channel_errors, RequestRefused)
     implements = virtual.Transport.implements.extend(
@@ -60,20 +64,20 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         _normalise(client)
-        given = client.transport_options
+        settings = client.transport_options
         url = with_key(client.hostname, client.password)
-        location = locate(url, given.get("global_keyprefix", ""))
+        location = locate(url, settings.get("global_keyprefix", ""))
         if client.ssl and not url.startswith("taskqs://"):
             raise ValueError("broker_use_ssl: use a taskqs:// URL with ?ca_file=FILE instead")
-        options = read_options({**given, **location.options})
+        options = read_options({**settings, **location.options})
         self.session = Session(location, options, client.connect_timeout)
-        self._hub: Any = None
-        self._turn = 0
+        self._hub: Any = None  # kombu's event loop, if the transport is registered with one
+        self._turn = 0  # the position in the round-robin order of `_deliver_one`
         self._is_closed = False
         if internals.is_service():
-            internals.check()  # its modules may have been loaded after ours
+            internals.check()  # Celery's worker modules may have been loaded since the first check
         if internals.is_worker():
-            internals.requeue_time_outs_of_outages()
+            internals.requeue_timeouts_in_outages()
         internals.allow_mingle_and_gossip(self.driver_type)
 
     def driver_version(self) -> str:
@@ -90,12 +94,14 @@ class Transport(virtual.Transport):
         # A web server may have forked after it used the connection.
         if self.session.is_inherited or self._is_closed:
             self.channels.clear()
-            location, options = self.session.location, self.session.options
+            location = self.session.location
+            options = self.session.options
             self.session = Session(location, options, self.client.connect_timeout)
             self._is_closed = False
         seconds = self.session.connect_seconds
         if internals.is_connection_of_app(self.client):
-            # A pool process connects when a task first sends. Giving up would lose that message.
+            # A pool process connects when one of its tasks first sends a message. Use the long
+            # timeout, because giving up would lose that message.
             seconds = request_timeout(seconds)
         wait_for(_reach_leader(self.session.location, seconds), seconds)
         _open.add(self)
@@ -109,24 +115,28 @@ class Transport(virtual.Transport):
         self.session.close(min(CLOSE_SECONDS, self.session.seconds()))
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
-        """Delivers one message, so that a worker hears a signal before the next. Raises
-        TimeoutError."""
+        """Waits for one message and delivers it. Raises `TimeoutError` if none arrives in time.
+
+        Returning after each message lets a worker react to a shutdown signal before the next one.
+        """
         deadline = None if timeout is None else time.monotonic() + timeout
-        self.session.alarm()
+        self.session.alarm()  # creates the wake-up socket before the first check for messages
         try:
             while not self._deliver_one():
-                rest = None
+                remaining = None
                 if deadline is not None:
-                    due = (channel.answer_due_at for channel in self.channels)
-                    if (rest := max([deadline, *due]) - time.monotonic()) <= 0:
+                    # A channel that has just requested a message may extend the deadline.
+                    extensions = (channel.answer_due_at for channel in self.channels)
+                    remaining = max([deadline, *extensions]) - time.monotonic()
+                    if remaining <= 0:
                         raise TimeoutError
-                self.session.sleep(rest)
+                self.session.sleep(remaining)
         finally:
             if self._hub is None:
                 for channel in list(self.channels):
                     channel.stop_waiting()
         if self._hub is not None:
-            self.session.wake()  # the sleep may have taken what was meant for the hub
+            self.session.wake()  # `sleep` may have consumed a wake-up meant for the event loop
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         self._hub = loop
@@ -134,59 +144,80 @@ class Transport(virtual.Transport):
         self.session.wake()
 
     def unregister_from_event_loop(self, connection: Any, loop: Any) -> None:
-        hub, self._hub = self._hub, None
+        hub = self._hub
+        self._hub = None
         if hub is not None and not self.session.is_inherited:
             hub.remove(self.session.alarm())
 
     def _on_alarm(self) -> None:
-        """One message in a round of the hub: a solo worker runs it here, and must hear signals."""
-        self.session.sleep(0)
-        more = True  # also if a consumer raises
+        """Delivers one message when kombu's event loop finds the wake-up socket readable.
+
+        A solo worker runs the task inside this call. Returning after each message lets it react to
+        shutdown signals.
+        """
+        self.session.sleep(0)  # empties the socket
+        may_have_more = True  # stays True if a consumer raises an exception
         try:
-            more = self._deliver_one()
+            may_have_more = self._deliver_one()
         finally:
-            if more:
+            if may_have_more:
                 self.session.wake()
 
     def _deliver_one(self) -> bool:
-        """Channels, and their streams and queues, take turns."""
+        """Delivers one message. Returns False if no channel has a message.
+
+        Channels are served in round-robin order. Each channel gets one turn for its queues, and one
+        for its other messages, such as events and remote control commands.
+        """
         channels = list(self.channels)
         for _ in range(2 * len(channels)):
             self._turn += 1
-            channel = channels[self._turn // 2 % len(channels)]
-            if channel.deliver_heard() if self._turn % 2 else channel.deliver():
+            channel = channels[(self._turn // 2) % len(channels)]
+            is_turn_of_queues = self._turn % 2 == 0
+            delivered = channel.deliver() if is_turn_of_queues else channel.deliver_unleased()
+            if delivered:
                 return True
         return False
 
 
 def _normalise(connection: Any) -> None:
-    """Makes `hostname` one URL with all nodes, and moves the key to `password`. Celery shows every
-    other field to Flower and `inspect stats`."""
+    """Rewrites a kombu connection so that `hostname` is a single URL that lists all nodes.
+
+    The API key is moved to `password`, because Celery reveals every other field to Flower and to
+    `celery inspect stats`.
+    """
     url = connection.hostname or "127.0.0.1"
-    if "://" not in url:  # given in parts, or taken apart by kombu's failover
+    if "://" not in url:  # the program passed separate fields, or kombu's failover split the URL
         scheme = "taskqs" if connection.transport_cls == "taskqs" else "taskq"
         host = f"[{url}]" if ":" in url else url
         path = (connection.virtual_host or "").strip("/")
         url = f"{scheme}://{host}:{connection.port or PORT_DEFAULT}/{path}"
-    if connection.alt and all(one.startswith(SCHEMES) for one in connection.alt if one):
+    alternates = [alternate for alternate in connection.alt or () if alternate]
+    if connection.alt and all(alternate.startswith(SCHEMES) for alternate in alternates):
         url = joined([url, *connection.alt])
-        connection.alt, connection.cycle = [], None
+        # Disable kombu's failover, because the taskq client does that itself.
+        connection.alt = []
+        connection.cycle = None
     connection.hostname, key = split_key(url)
     connection.password = key or connection.password or connection.userid
     connection.userid = None
 
 
 async def _reach_leader(location: Location, seconds: float) -> None:
-    """A cluster without a leader counts as not connected, so that kombu's retries apply."""
+    """Waits up to `seconds` until the cluster has a leader.
+
+    Otherwise raises `Unavailable`, which kombu retries like a failed connection.
+    """
     deadline = time.monotonic() + seconds
     while not (await location.client.send(Ping(), seconds)).leader:
         await real_sleep_async(_LEADER_PAUSE_SECONDS)
-        if (seconds := deadline - time.monotonic()) <= 0:
+        seconds = deadline - time.monotonic()
+        if seconds <= 0:
             raise Unavailable(ErrorCode.NO_LEADER, "the cluster has no leader")
 
 
 @atexit.register
 def _close_all() -> None:
-    """Acknowledgements and events are sent in the background, and a program may just end."""
+    """Closes all connections at exit, so that pending acknowledgements and events are sent."""
     for transport in list(_open):
         transport.close_connection(transport)

@@ -1,11 +1,14 @@
-"""What RabbitMQ does when a time is over: it ends queues, and sends expired messages to dead-letter
-exchanges. Runs on the client's loop.
+"""Deletes expired AMQP queues, and forwards expired messages to dead-letter exchanges.
 
-A connection watches the queues that it uses, if they need prompt action. A connection that
-consumes also looks after those of others, whose processes may be gone.
+RabbitMQ does this work on the server. With taskq, the kombu connections do it in the background, on
+the client's event loop. Each connection watches those of its own queues that need prompt action. A
+consuming connection also maintains all other queues, because their users may have exited. Its
+periodic search for queues to delete is called a sweep.
 
-    map upkeep    expiring <queue>    a queue that has a dead-letter exchange and expiring messages
-                  sweep               taken for a while by the one that looks for due queues
+Connections coordinate through the map `upkeep`, a key-value table in the cluster:
+
+    expiring <queue>   lists a queue that has a dead-letter exchange and expiring messages
+    sweep              an expiring lock, taken by the connection that performs the sweep
 """
 
 from __future__ import annotations
@@ -32,40 +35,48 @@ from taskq.errors import TaskqError
 from taskq.limits import FRAME_SIZE_MAX
 from taskq.results import ClaimedTask, TaskState, TaskView
 
+# The interval between two rounds of maintenance.
 ROUND_SECONDS = 5.0
-# A queue that expires sooner is watched by all that use it; others are found by the sweep.
+# The interval between two sweeps. A queue with a shorter `x-expires` is also watched by every
+# connection that uses it.
 SWEEP_SECONDS = 30.0
 _PAUSE_SECONDS_MIN = 0.1
-_EXPIRING, _SWEEP = "expiring ", "sweep"
+_EXPIRING = "expiring "
+_SWEEP = "sweep"
+_PAGE_COUNT = 100
+# The length in bytes of the timestamp at the start of a task id.
+_TIME_SIZE = 6
 
 _log = logging.getLogger("taskq.celery")
 
 
-_PAGE_COUNT = 100
-_TIME_SIZE = 6  # the first bytes of a task id
-
-
 class Upkeep:
-    """The background tasks of one connection that end queues and expire messages."""
+    """Runs one connection's background jobs, which delete queues and expire messages."""
 
     def __init__(self, location: Location, dead_letters: DeadLetters) -> None:
         self._location = location
         self._dead_letters = dead_letters
-        self._running: dict[tuple[str, str], asyncio.Task[None]] = {}  # by duty and queue
+        # The running jobs, by the kind of job and the queue.
+        self._running: dict[tuple[str, str], asyncio.Task[None]] = {}
+        # For each queue, the timer of the next check for expired messages, and the event it sets.
         self._alarms: dict[str, asyncio.TimerHandle] = {}
         self._woken: dict[str, asyncio.Event] = {}
-        self._listed: set[tuple[str, str]] = set()  # cluster id and queue
+        # The cluster id and the queue of each `expiring` key that this connection has written.
+        self._listed: set[tuple[str, str]] = set()
         self._closed = False
 
     def watch(self, record: QueueRecord) -> None:
-        """The connection uses this queue."""
+        """Starts watching a queue that the connection uses, if its `x-expires` is short."""
         expires_ms = record.properties.expires_ms
         if expires_ms is not None and expires_ms <= SWEEP_SECONDS * 1000:
             self._start("end", record.queue, self._end_when_due(record.queue))
 
     async def expect(self, queue: str, lifetime: float, seconds: float) -> None:
-        """A message is about to go to a queue with a dead-letter exchange, for `lifetime`
-        seconds."""
+        """Schedules a check for a message that will expire in `lifetime` seconds.
+
+        Called before the message is sent to a queue with a dead-letter exchange. `seconds` is the
+        request timeout.
+        """
         listed = self._location.client.channel.cluster_id, queue
         if listed not in self._listed:
             key = _EXPIRING + self._location.name(queue)
@@ -74,43 +85,54 @@ class Upkeep:
         self._start("expire", queue, self._expire_messages(queue))
         self._wake_in(queue, lifetime)
 
-    def look_after_all(self) -> None:
-        """The connection consumes."""
+    def maintain_all_queues(self) -> None:
+        """Starts the periodic maintenance of all queues. Called when the connection consumes."""
         self._start("rounds", "", self._make_rounds())
 
     def close(self) -> None:
-        """Stops. What is half done is finished by the next one that looks."""
+        """Cancels all jobs. The next connection that checks a queue completes unfinished work."""
         self._closed = True
         for task in self._running.values():
             task.cancel()
         for alarm in self._alarms.values():
             alarm.cancel()
 
-    def _start(self, duty: str, queue: str, work: Coroutine[Any, Any, None]) -> None:
-        if self._closed or (duty, queue) in self._running:
+    def _start(self, kind: str, queue: str, work: Coroutine[Any, Any, None]) -> None:
+        """Starts a background job, unless one of the same kind is running for the queue."""
+        if self._closed or (kind, queue) in self._running:
             work.close()
             return
-        task = self._running[duty, queue] = asyncio.create_task(work)
-        task.add_done_callback(lambda _: self._running.pop((duty, queue)))
+        task = asyncio.create_task(work)
+        self._running[kind, queue] = task
+        task.add_done_callback(lambda _: self._running.pop((kind, queue)))
 
     def _wake_in(self, queue: str, seconds: float) -> None:
-        loop, alarm = asyncio.get_running_loop(), self._alarms.get(queue)
+        """Schedules a check for expired messages, unless an earlier check is already scheduled."""
+        loop = asyncio.get_running_loop()
+        alarm = self._alarms.get(queue)
         when = loop.time() + max(seconds, _PAUSE_SECONDS_MIN)
-        if self._closed or (alarm is not None and loop.time() < alarm.when() <= when):
+        has_earlier_check = alarm is not None and loop.time() < alarm.when() <= when
+        if self._closed or has_earlier_check:
             return
         if alarm is not None:
             alarm.cancel()
-        self._alarms[queue] = loop.call_at(when, self._woken.setdefault(queue, asyncio.Event()).set)
+        woken = self._woken.setdefault(queue, asyncio.Event())
+        self._alarms[queue] = loop.call_at(when, woken.set)
 
     async def _end_when_due(self, queue: str) -> None:
+        """Checks a queue twice in each `x-expires` period, until the queue is deleted."""
         records = QueueRecords(self._location, TIMEOUT_SECONDS)
-        with suppress(TaskqError):  # then it is left to the sweep
-            while (record := (await records.current(queue)).alive) is not None:
-                if (expires_ms := record.properties.expires_ms) is None:
+        with suppress(TaskqError):  # after an error, a sweep will delete the queue
+            while True:
+                state = await records.current(queue)  # deletes the queue if it has expired
+                record = state.alive
+                if record is None or record.properties.expires_ms is None:
                     return
-                await real_sleep_async(max(expires_ms / 2000, 5 * _PAUSE_SECONDS_MIN))
+                period = record.properties.expires_ms / 1000
+                await real_sleep_async(max(period / 2, 5 * _PAUSE_SECONDS_MIN))
 
     async def _expire_messages(self, queue: str) -> None:
+        """Forwards a queue's expired messages for as long as it has a dead-letter exchange."""
         records = QueueRecords(self._location, TIMEOUT_SECONDS)
         woken = self._woken.setdefault(queue, asyncio.Event())
         while True:
@@ -122,8 +144,10 @@ class Upkeep:
                     await self._unlist(queue)
                     return
                 soonest = await self._dead_letters.expire_waiting(record, TIMEOUT_SECONDS)
-                # A message that comes just now expires after the queue's TTL.
-                pause = min(pause, soonest, (record.properties.ttl_ms or pause * 1000) / 1000)
+                pause = min(pause, soonest)
+                if record.properties.ttl_ms:
+                    # A message that arrives right now will expire after the queue's TTL.
+                    pause = min(pause, record.properties.ttl_ms / 1000)
             except (TaskqError, ValueError) as error:
                 _log.warning("could not dead-letter expired messages of %r: %s", queue, error)
             self._wake_in(queue, pause)
@@ -142,24 +166,28 @@ class Upkeep:
             await real_sleep_async(ROUND_SECONDS)
 
     async def _make_round(self) -> None:
+        """Starts a job for each `expiring` key, and sweeps if the lock is free."""
         table = self._location.map("upkeep")
-        found = {pair.key: pair.value async for pair in table.pairs()}
-        for key, value in found.items():
+        entries = {pair.key: pair.value async for pair in table.pairs()}
+        for key, value in entries.items():
             if key.startswith(_EXPIRING):
                 self._start("expire", value.decode(), self._expire_messages(value.decode()))
-        if _SWEEP not in found and await table.set(_SWEEP, b"", ttl=SWEEP_SECONDS, if_version=0):
+        if _SWEEP not in entries and await table.set(_SWEEP, b"", ttl=SWEEP_SECONDS, if_version=0):
             records = QueueRecords(self._location, TIMEOUT_SECONDS)
             for queue in await records.due():
-                await records.current(queue)
+                await records.current(queue)  # deletes the queue
 
 
 class DeadLetters:
-    """Sends rejected and expired messages to their queue's dead-letter exchange.
+    """Forwards rejected and expired messages to their queue's dead-letter exchange.
 
-    The cluster forgets the payload of a task whose TTL ends. So a message of such a queue has no
-    TTL there, but a header with its lifetime. The process that first sees it expired sends it on: a
-    consumer that claims it, or one that looks after the queue. All use the same id for that, so it
-    arrives once. `seconds` is the deadline of each request.
+    The cluster discards a task's payload when its TTL ends. Messages that must be forwarded
+    therefore have no TTL. A header holds their lifetime instead.
+
+    Any process that finds an expired message forwards it, whether during a delivery or during
+    maintenance. All processes derive the same id for the forwarded message, so it arrives once.
+
+    A parameter named `seconds` is the timeout of each request.
     """
 
     def __init__(self, location: Location, options: Options, exchanges: Exchanges) -> None:
@@ -168,46 +196,59 @@ class DeadLetters:
         self._exchanges = exchanges
 
     async def reject(self, record: QueueRecord, task: ClaimedTask, seconds: float) -> bool:
-        """Sends a rejected message on. False if no queue has taken it."""
+        """Forwards a rejected message. Returns whether any queue received it."""
         return await self._send(record, task.payload, "rejected", new_task_id(), seconds)
 
     async def has_expired(self, task: ClaimedTask, seconds: float) -> bool:
-        """Whether the lifetime of a message is over, by the cluster's clock."""
+        """Returns whether a message has expired, according to the cluster's clock."""
         return _end_wall_ms(task) <= await self._now(task.queue, seconds)
 
     async def expire(
         self, record: QueueRecord, task: ClaimedTask | TaskView, payload: bytes, seconds: float
     ) -> bool:
-        """Sends an expired message on. False if no queue has taken it."""
-        # Queues are looked through in the order of ids, so the id tells when the message came.
-        time = int(_end_wall_ms(task)).to_bytes(_TIME_SIZE)
-        task_id = time + derived_id(task.task_id, "expired")[_TIME_SIZE:]
+        """Forwards an expired message. Returns whether any queue received it."""
+        # Queues are scanned in the order of task ids, which begin with a timestamp. Use the expiry
+        # time, because that is when the message enters the next queue.
+        timestamp = int(_end_wall_ms(task)).to_bytes(_TIME_SIZE)
+        task_id = timestamp + derived_id(task.task_id, "expired")[_TIME_SIZE:]
         return await self._send(record, payload, "expired", task_id, seconds)
 
     async def expire_waiting(self, record: QueueRecord, seconds: float) -> float:
-        """Sends on the expired messages at the front of a queue. Returns the seconds until the
-        next one expires; infinity if none is known."""
-        name, soonest = self._location.name(record.queue), math.inf
-        question = ListTasks(name, TaskState.READY, limit=_PAGE_COUNT)
+        """Forwards the expired messages at the front of a queue.
+
+        Returns the seconds until the next message expires, or infinity if none is known to expire.
+        """
+        name = self._location.name(record.queue)
+        soonest = math.inf
+        query = ListTasks(name, TaskState.READY, limit=_PAGE_COUNT)
         while True:
-            page = await self._location.client.send(question, seconds)
+            page = await self._location.client.send(query, seconds)
             if not page.tasks:
                 return soonest
             now = await self._now(name, seconds)
-            ends = [(_end_wall_ms(task) - now) / 1000 for task in page.tasks]
-            soonest = min([soonest, *(end for end in ends if end > 0)])
-            expired = [task for task, end in zip(page.tasks, ends, strict=True) if end <= 0]
-            await asyncio.gather(*(self._take_out(record, task, seconds) for task in expired))
+            expired = []
+            for task in page.tasks:
+                seconds_left = (_end_wall_ms(task) - now) / 1000
+                if seconds_left > 0:
+                    soonest = min(soonest, seconds_left)
+                else:
+                    expired.append(task)
+            await asyncio.gather(
+                *(self._forward_and_remove(record, task, seconds) for task in expired)
+            )
             if not expired or page.after is None:
                 return soonest
-            question = question._replace(after=page.after)
+            query = query._replace(after=page.after)
 
-    async def _take_out(self, record: QueueRecord, task: TaskView, seconds: float) -> None:
+    async def _forward_and_remove(
+        self, record: QueueRecord, task: TaskView, seconds: float
+    ) -> None:
+        """Forwards an expired message that is still waiting, and removes it from its queue."""
         client = self._location.client
         details = await client.send(DescribeTask(task.task_id, FRAME_SIZE_MAX // 2), seconds)
         if details.tasks[0].state != TaskState.READY:
             return
-        if len(details.payload or b"") != task.size:
+        if len(details.payload or b"") != task.size:  # the payload is hidden from queries
             text = "only a consumer can send hidden messages to its x-dead-letter-exchange"
             warn_once(f"queue {record.queue!r}: {text}")
             return
@@ -217,33 +258,41 @@ class DeadLetters:
         await client.send(CancelTask(task.task_id), seconds)
 
     async def _now(self, name: str, seconds: float) -> int:
+        """Returns the cluster's time in milliseconds, taken from a query about the queue `name`."""
         return int((await self._location.client.send(ExplainQueues([name]), seconds)).wall_ms)
 
     async def _send(
         self, record: QueueRecord, payload: bytes, reason: str, task_id: bytes, seconds: float
     ) -> bool:
-        exchange, key = (
-            record.properties.dead_letter_exchange,
-            record.properties.dead_letter_routing_key,
-        )
+        exchange = record.properties.dead_letter_exchange
+        key = record.properties.dead_letter_routing_key
         if exchange is None:
             return False
         message = unpack(payload)
         if key is None:
             key = message["properties"]["delivery_info"].get("routing_key") or ""
         deaths = _note_death(message, record.queue, reason)
-        sent = outgoing(message, exchange, key, self._options, task_id)
-        return await self._exchanges.publish(sent._replace(avoided=_circle(deaths)), seconds)
+        forwarded = outgoing(message, exchange, key, self._options, task_id)
+        return await self._exchanges.publish(
+            forwarded._replace(avoided=_queues_in_cycle(deaths)), seconds
+        )
 
 
 def _end_wall_ms(task: ClaimedTask | TaskView) -> float:
+    """Returns when a message expires, in milliseconds since the epoch, or infinity for never."""
     lifetime = task.headers.get(LIFETIME_HEADER, "")
-    return task.submitted_wall_ms + int(lifetime) if lifetime.isdecimal() else math.inf
+    if not lifetime.isdecimal():
+        return math.inf
+    return task.submitted_wall_ms + int(lifetime)
 
 
 def _note_death(message: dict[str, Any], queue: str, reason: str) -> list[dict[str, Any]]:
-    """Writes RabbitMQ's headers. Returns `x-death`, which has the last death first."""
-    headers, properties = message["headers"], message["properties"]
+    """Adds RabbitMQ's dead-letter headers to a message.
+
+    Returns the header `x-death`, which lists the message's rejections and expiries, newest first.
+    """
+    headers = message["headers"]
+    properties = message["properties"]
     route = properties["delivery_info"]
     death = {
         "count": 1,
@@ -256,14 +305,17 @@ def _note_death(message: dict[str, Any], queue: str, reason: str) -> list[dict[s
     if (expiration := properties.pop("expiration", None)) is not None:
         death["original-expiration"] = expiration
     earlier = headers.get("x-death")
+    if not isinstance(earlier, list):
+        earlier = []
     deaths = [death]
-    for one in earlier if isinstance(earlier, list) else ():
-        if not isinstance(one, dict):
+    for entry in earlier:
+        if not isinstance(entry, dict):
             continue
-        if (one.get("queue"), one.get("reason")) != (queue, reason):
-            deaths.append(one)
-        elif isinstance(one.get("count"), int):
-            deaths[0] = {**one, "count": one["count"] + 1}
+        if (entry.get("queue"), entry.get("reason")) != (queue, reason):
+            deaths.append(entry)
+        elif isinstance(entry.get("count"), int):
+            # The same queue and reason occurred before, so count it and move it to the front.
+            deaths[0] = {**entry, "count": entry["count"] + 1}
     headers["x-death"] = deaths
     for name in ("reason", "queue", "exchange"):
         headers.setdefault(f"x-first-death-{name}", death[name])
@@ -271,9 +323,11 @@ def _note_death(message: dict[str, Any], queue: str, reason: str) -> list[dict[s
     return deaths
 
 
-def _circle(deaths: list[dict[str, Any]]) -> frozenset[str]:
-    """The queues in which a message has expired since it was last rejected. If it went back to
-    one of them, it would go round for ever."""
+def _queues_in_cycle(deaths: list[dict[str, Any]]) -> frozenset[str]:
+    """Returns the queues in which a message has expired since it was last rejected.
+
+    Forwarding the message to one of those queues would create an endless cycle.
+    """
     queues = set()
     for death in deaths:
         if death.get("reason") == "rejected":
