@@ -1,8 +1,12 @@
-"""Agents of Pydantic AI in workflows: model and tool calls are steps, approvals are signals.
+"""Runs Pydantic AI agents durably inside taskq workflows.
 
     agent = Agent(model, name="support", capabilities=[TaskqDurability(), Approvals()])
 
-It imports only public names of that library. See docs/agents.md.
+`TaskqDurability` stores the result of each model request and tool call as a workflow step. After a
+crash, the agent continues from the stored results. `Approvals` suspends the workflow while a tool
+call waits for a person's decision.
+
+The package imports only public names from Pydantic AI. See `docs/agents.md`.
 """
 
 try:

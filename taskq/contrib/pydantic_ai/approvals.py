@@ -1,7 +1,10 @@
-"""Tool calls that wait for a person or another system. Each is answered by a signal of its own.
+"""Lets an agent's tool calls wait for an approval or a result from outside the workflow.
 
-In the workflow, `Approvals` stores a step `ask` for each such call, and waits for its signal. In
-any other program, `pending_calls` reads those steps.
+For each such call, `Approvals` stores a workflow step whose name contains "ask". The step describes
+the call, and names the signal that will answer it. A signal is a message that is sent to a
+workflow. The workflow is suspended until the signal arrives.
+
+Other programs use `pending_calls` to read those steps and find the unanswered calls.
 """
 
 from __future__ import annotations
@@ -41,8 +44,8 @@ from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of
 from taskq.contrib.pydantic_ai.durability import TaskqDurability
 from taskq.contrib.pydantic_ai.loop import is_shared, on_shared_loop
-from taskq.contrib.pydantic_ai.names import agent_runs, place_of, signal_name
-from taskq.contrib.pydantic_ai.replay import Asker, note_shown, shown_of
+from taskq.contrib.pydantic_ai.names import current_execution, place_of, signal_name
+from taskq.contrib.pydantic_ai.replay import Asker, approval_details, note_shown
 from taskq.contrib.pydantic_ai.steps import Data, step, unpacked, wait
 from taskq.errors import TaskqError
 from taskq.functions.hooks.around import is_coroutine
@@ -55,18 +58,22 @@ from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import opened_step
 
 _TIMED_OUT = "Nobody answered in time."
-# Noted for the calls whose wait the workflow's own code has cancelled.
+# The note that is stored for a call when the workflow's own code cancels the wait for its answer.
 _WITHDRAWN = "withdrawn"
+# Matches the name of an "ask" step, such as "support: ask 2.1 refund".
 _ASK = re.compile(r": ask \d+\.")
 
 
-# A misspelt "args" must not approve the call as it is.
+# Unknown fields are forbidden. Otherwise a misspelling of "args" would approve the call with its
+# original arguments.
 @pydantic.dataclasses.dataclass(frozen=True, config=pydantic.ConfigDict(extra="forbid"))
 class Decision:
-    """An answer to a request for approval, for which `True` or `False` is not enough.
+    """A detailed answer to a request for approval. A simple answer is just `True` or `False`.
 
-    The model is told the `reason` of a denial. `by` is kept in the agent's messages, and is not
-    checked. `args` replace the arguments of an approved call.
+    - `approved`: whether the tool may be called.
+    - `reason`: the explanation that the model receives if the call is denied.
+    - `by`: who decided. It is recorded in the agent's messages, and is not verified.
+    - `args`: replacement arguments for an approved call.
     """
 
     approved: pydantic.StrictBool
@@ -77,11 +84,16 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class PendingCall:
-    """A tool call that waits for a signal.
+    """A tool call that is waiting for an answer.
 
-    - `kind`: `approval`, or `external` or `question` if the signal is to bring the call's result.
-    - `metadata`: what the tool has given to `ApprovalRequired` or `CallDeferred`.
-    - `until`: when the wait ends; None without a time-out.
+    - `task_id`: the id of the waiting workflow.
+    - `signal_name`: the name of the signal that answers the call.
+    - `kind`: "approval" if the answer is a decision. "external" or "question" if the answer is the
+      call's result.
+    - `tool`: the tool's name.
+    - `args`: the call's arguments, as JSON data.
+    - `metadata`: the metadata that the tool passed to `ApprovalRequired` or `CallDeferred`.
+    - `until`: when the wait times out, or None if it has no timeout.
     """
 
     task_id: UUID
@@ -94,24 +106,42 @@ class PendingCall:
 
     @property
     def signal(self) -> Signal[Any]:
-        """What answers it: `call.signal.send(call.task_id, True)`."""
-        return Signal(self.signal_name, bool | Decision if self.kind == "approval" else Any)
+        """The signal that answers the call, as in `call.signal.send(call.task_id, True)`."""
+        answer_type: Any = (bool | Decision) if self.kind == "approval" else Any
+        return Signal(self.signal_name, answer_type)
 
 
-def _call_of(task_id: UUID, asked: Data) -> PendingCall:
-    """The call that a step has stored."""
-    until = asked["until"] and datetime.fromisoformat(asked["until"])
-    known = {key: asked[key] for key in ("kind", "tool", "args", "metadata")}
-    return PendingCall(task_id, asked["signal"], until=until, **known)
+def _pending_call(task_id: UUID, request: Data) -> PendingCall:
+    """Builds a `PendingCall` from the value of an "ask" step."""
+    until = request["until"]
+    if until:
+        until = datetime.fromisoformat(until)
+    return PendingCall(
+        task_id=task_id,
+        signal_name=request["signal"],
+        kind=request["kind"],
+        tool=request["tool"],
+        args=request["args"],
+        metadata=request["metadata"],
+        until=until,
+    )
 
 
 @dataclass(kw_only=True)
 class Approvals(AbstractCapability[AgentDepsT], Asker):
-    """Suspends the workflow while tool calls wait for their approval or an external result.
-    The agent also needs `TaskqDurability`. Outside a workflow it does nothing.
+    """Suspends the workflow while tool calls wait for an approval or an external result.
 
-    - `timeout`: after this time a call is denied, or fails if it waits for a result.
-    - `notify`: a function or coroutine function that is called with each `PendingCall`, in a step.
+    The agent must also have the capability `TaskqDurability`. Outside a workflow, `Approvals` has
+    no effect.
+
+        agent = Agent(model, name="support", capabilities=[TaskqDurability(), Approvals()])
+
+    - `timeout`: how long to wait for an answer. After that, a call that needs approval is denied,
+      and a call that needs a result fails. The default is to wait forever.
+    - `notify`: a function or coroutine function that is called with each new `PendingCall`. It runs
+      as a workflow step.
+
+    Raises `TypeError` or `ValueError` for an invalid option.
     """
 
     timeout: Duration | None = None
@@ -129,32 +159,38 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
         return None
 
     def get_ordering(self) -> CapabilityOrdering:
-        return CapabilityOrdering(position="innermost")  # others may answer without a wait
+        # Come last, because another capability may be able to answer without waiting.
+        return CapabilityOrdering(position="innermost")
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[AgentDepsT], *, requests: DeferredToolRequests
     ) -> DeferredToolResults | None:
+        """Stores and announces all the deferred calls, and then waits for their answers."""
         if current_workflow.get(None) is None:
             return None
-        run, runs = agent_runs()
+        run, agents = current_execution()
         if (durability := TaskqDurability.from_run_context(ctx)) is None:
             raise run.final(UserError("Approvals needs TaskqDurability among the capabilities"))
-        names, calls = runs.of(durability.name, ctx), {}
+        agent_run = agents.of(durability.name, ctx)
+        calls = {}
         for part in (*requests.approvals, *requests.calls):
             place = f"{place_of(ctx, part.tool_call_id)} {part.tool_name}"
-            asking = partial(self._ask, run.host.now, requests, part)
-            call = _call_of(run.context.id, await step(names.name(f"ask {place}"), asking))
+            describe = partial(self._ask, run.host.now, requests, part)
+            request = await step(agent_run.name(f"ask {place}"), describe)
+            call = _pending_call(run.context.id, request)
             calls[part.tool_call_id] = call
             note_shown(durability.name, ctx, part.tool_call_id, call.args)
             if self.notify is not None:
                 notify = partial(_notify, run, ctx.agent, self.notify, call)
-                await step(names.name(f"notify {place}"), notify)
+                await step(agent_run.name(f"notify {place}"), notify)
         results = DeferredToolResults()
         try:
             for call_id, call in calls.items():
-                await _answer(results, call_id, call)
+                await _wait_for_answer(results, call_id, call)
         except asyncio.CancelledError:
-            for name in [note_of(call.signal_name, _WITHDRAWN) for call in calls.values()]:
+            # Record that the calls were withdrawn, so that `pending_calls` stops listing them.
+            for call in calls.values():
+                name = note_of(call.signal_name, _WITHDRAWN)
                 if not (run.is_halted or name in run.history.steps):
                     run.steps.note_if_going_on(StepResult(name, NOTE))
             raise
@@ -163,11 +199,14 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
     async def _ask(
         self, now: Callable[[], datetime], requests: DeferredToolRequests, part: ToolCallPart
     ) -> Data:
-        call_id, until = part.tool_call_id, None
+        """Returns the value of a call's "ask" step."""
+        call_id = part.tool_call_id
+        until = None
         if self.timeout is not None:
             until = now() + timedelta(milliseconds=duration_ms(self.timeout, "timeout"))
         return {
-            **shown_of(requests, part),  # first: rows show the beginning
+            # The arguments come first, because step listings show only the start of a value.
+            **approval_details(requests, part),
             "signal": signal_name(part.tool_name),
             "kind": requests.kind(call_id),
             "tool": part.tool_name,
@@ -178,23 +217,34 @@ class Approvals(AbstractCapability[AgentDepsT], Asker):
 async def _notify(
     run: Run, agent: Any, notify: Callable[[PendingCall], object], call: PendingCall
 ) -> Data:
-    result = notify(call) if is_coroutine(notify) else await asyncio.to_thread(notify, call)
+    """Calls the user's `notify` function. A coroutine runs on the agent's event loop."""
+    if is_coroutine(notify):
+        result = notify(call)
+    else:
+        result = await asyncio.to_thread(notify, call)
     if inspect.iscoroutine(result):
-        await (on_shared_loop(run, lambda: result) if is_shared(run, agent) else result)
+        if is_shared(run, agent):
+            await on_shared_loop(run, lambda: result)
+        else:
+            await result
     return {}
 
 
-async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall) -> None:
+async def _wait_for_answer(results: DeferredToolResults, call_id: str, call: PendingCall) -> None:
+    """Waits for a call's signal, and adds the answer to `results`."""
     is_approval = call.kind == "approval"
     answer: Any
     try:
         answer = await wait(call.signal, call.until)
     except TimeoutError:
-        answer = Decision(False, _TIMED_OUT) if is_approval else ToolFailed(_TIMED_OUT)
+        if is_approval:
+            answer = Decision(approved=False, reason=_TIMED_OUT)
+        else:
+            answer = ToolFailed(_TIMED_OUT)
     if not is_approval:
         results.calls[call_id] = answer
         return
-    decision = answer if isinstance(answer, Decision) else Decision(answer is True)
+    decision = answer if isinstance(answer, Decision) else Decision(approved=answer is True)
     if decision.approved:
         results.approvals[call_id] = ToolApproved(override_args=decision.args)
     else:
@@ -207,47 +257,72 @@ async def _answer(results: DeferredToolResults, call_id: str, call: PendingCall)
 
 
 def pending_calls(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
-    """The tool calls of a workflow that wait for a signal, the oldest first.
+    """Returns the tool calls of a workflow that are waiting for an answer, oldest first.
 
-    Raises NotFound, DecryptionError, and TaskqError if the task has `hide_args`.
+        for call in pending_calls(handle):
+            call.signal.send(call.task_id, True)
+
+    - `handle`: the workflow's handle.
+
+    Raises `NotFound` if the workflow is unknown, and `DecryptionError` if its steps cannot be
+    decrypted. Raises `TaskqError` if the workflow has the option `hide_args`.
     """
     return _pending(handle, client_of(handle).steps.read(handle.id, value_size=WHOLE_VALUES))
 
 
 async def pending_calls_async(handle: Handle[Any] | AsyncHandle[Any]) -> list[PendingCall]:
-    """`pending_calls` for asyncio code."""
+    """The asynchronous version of `pending_calls`."""
     steps = awaited(client_of(handle)).steps
     return _pending(handle, await steps.read(handle.id, value_size=WHOLE_VALUES))
 
 
 def _pending(handle: Handle[Any] | AsyncHandle[Any], task: TaskSteps) -> list[PendingCall]:
+    """Finds the "ask" steps of a workflow that have not been answered."""
     if task.hidden:
         raise TaskqError(f"task {task.id} has hide_args, so only `notify` is told of its calls")
     if task.state in FINAL_STATES:
         return []
-    results = {one.name: one for one in task.steps if one.kind == STEP and one.outcome == OK}
+    results = {
+        entry.name: entry for entry in task.steps if entry.kind == STEP and entry.outcome == OK
+    }
 
-    def value(name: str) -> Any:
-        data, content_type = results[name].value or b"", results[name].content_type
-        if sealed.key_id_of(data):
+    def decoded_value(name: str) -> Any:
+        data = results[name].value or b""
+        content_type = results[name].content_type
+        if sealed.key_id_of(data):  # the value is encrypted
             app = app_of_handle(handle)
             encryption = None if app is None else app.encryption
             data = opened_step(encryption, data, task.id.bytes, name)
-        codec = codec_of(sealed.clear_type({CONTENT_TYPE_HEADER: content_type}) or None)
+        plain_type = sealed.clear_type({CONTENT_TYPE_HEADER: content_type})
+        codec = codec_of(plain_type or None)
         assert codec is not None, "a run writes its steps with a codec"
         return codec.decode(data)
 
+    answers = _count_answers(task)
+    # Calls from before a cancellation are no longer waiting. `made` gives the order of the entries.
+    cancelled_at = next((entry.made for entry in task.steps if entry.kind == CANCEL), 0)
+    calls = []
+    for name, entry in results.items():
+        if not _ASK.search(name) or entry.made <= cancelled_at:
+            continue
+        value = decoded_value(name)
+        if not isinstance(value, dict):
+            continue
+        request = unpacked(value, decoded_value)
+        if "signal" in request and not answers[request["signal"]]:
+            calls.append(_pending_call(task.id, request))
+    return calls
+
+
+def _count_answers(task: TaskSteps) -> Counter[str]:
+    """Counts the answers for each signal name. Timeouts and withdrawals count as answers."""
     answers: Counter[str] = Counter()
-    for one in task.steps:
-        signal, _, rest = one.name.partition(SEPARATOR)
-        is_over = one.kind in (SIGNAL, WAIT, TIMER) or one.name == note_of(signal, _WITHDRAWN)
-        if is_over and one.outcome == OK:
+    for entry in task.steps:
+        signal, _, suffix = entry.name.partition(SEPARATOR)
+        ends_wait = entry.kind in (SIGNAL, WAIT, TIMER) or entry.name == note_of(signal, _WITHDRAWN)
+        if ends_wait and entry.outcome == OK:
             answers[signal] += 1
-        elif rest.startswith("invalid "):  # a signal that the wait passes over
+        elif suffix.startswith("invalid "):
+            # The workflow ignored a signal with an invalid value, so that signal does not count.
             answers[signal] -= 1
-    cancel = next((one.made for one in task.steps if one.kind == CANCEL), 0)
-    asked = [value(name) for name in results if _ASK.search(name) and results[name].made > cancel]
-    calls = [unpacked(one, value) for one in asked if isinstance(one, dict)]
-    return [
-        _call_of(task.id, one) for one in calls if "signal" in one and not answers[one["signal"]]
-    ]
+    return answers

@@ -1,7 +1,11 @@
-"""Gives a validated value the data that it had before.
+"""Restores a tool's arguments or an agent's output to the values that were stored earlier.
 
-Validators and default factories run at each wake, and pydantic cannot load a value without them. So
-the value is validated anew, and then the parts that differ from the stored data are replaced.
+A workflow runs its code again each time it resumes, including pydantic's validators and default
+factories. Those may produce different values, such as a new UUID. But a tool must be called with
+exactly the arguments that a person approved.
+
+pydantic cannot load a value without running its validators. The value is therefore validated as
+usual, and this module then replaces the parts that differ from the stored JSON data.
 """
 
 from __future__ import annotations
@@ -18,71 +22,100 @@ from pydantic_core import PydanticSerializationError, to_jsonable_python
 
 from taskq.typed.reading import parts_of
 
-_NONE = object()
+# Returned by `_patched` when it fails. None cannot be used, because it is a valid value.
+_MISMATCH = object()
 
 
 def data_of(value: Any) -> Any:
-    """A value as JSON data, as the one who approves it sees it."""
+    """Converts a value to the JSON data that is stored and shown to the approver."""
     return to_jsonable_python(value, serialize_unknown=True, bytes_mode="base64")
 
 
-def holds_iterator(value: Any, owners: tuple[int, ...] = ()) -> bool:
-    """Whether `data_of` would use up a part of a value, such as a field that is an `Iterable`."""
-    parts = () if id(value) in owners else parts_of(value)
-    inner = (holds_iterator(one, (*owners, id(value))) for one in parts)
-    return isinstance(value, Iterator) or any(inner)
+def holds_iterator(value: Any, ancestor_ids: tuple[int, ...] = ()) -> bool:
+    """Returns whether a value is or contains an iterator, which `data_of` would exhaust.
+
+    pydantic creates an iterator for an `Iterable` field. `ancestor_ids` guards against cycles.
+    """
+    parts = () if id(value) in ancestor_ids else parts_of(value)
+    if isinstance(value, Iterator):
+        return True
+    return any(holds_iterator(part, (*ancestor_ids, id(value))) for part in parts)
 
 
 def restored_arguments(args: dict[str, Any], shown: dict[str, Any]) -> dict[str, Any]:
-    """The arguments of a tool as they were shown. Raises ValueError if that is impossible."""
-    return {
-        name: restored(one, shown[name]) if name in shown else one for name, one in args.items()
-    }
+    """Returns a tool's arguments, with the values that were `shown` to the approver.
+
+    Raises `ValueError` if a value cannot be restored.
+    """
+    result = dict(args)
+    for name, value in args.items():
+        if name in shown:
+            result[name] = restored(value, shown[name])
+    return result
 
 
 def restored(value: Any, data: Any, annotation: Any = None) -> Any:
-    """The value, or a copy that has this data. Raises ValueError if there can be none."""
+    """Returns a version of `value` whose JSON form equals `data`.
+
+    `annotation` is the value's declared type, if known. Raises `ValueError` if no such value can be
+    built.
+    """
     if isinstance(value, Iterator):
         return iter(restored(list(value), data))
-    if (found := _patched(value, data)) is not _NONE:
-        return found
+    result = _patched(value, data)
+    if result is not _MISMATCH:
+        return result
     if data is None:
         return None
-    kinds = [annotation, type(value), float if type(value) is int else None]
+    # Build a new value from the data, trying each plausible type.
+    candidate_types = [annotation] if annotation else []
     if type(value) is list and value:
-        kinds.insert(1, GenericAlias(list, type(value[0])))
-    for kind in filter(None, kinds):
+        candidate_types.append(GenericAlias(list, type(value[0])))
+    candidate_types.append(type(value))
+    if type(value) is int:
+        candidate_types.append(float)
+    for candidate_type in candidate_types:
         with suppress(ValueError, TypeError, PydanticUserError):
-            if (found := _patched(TypeAdapter(kind).validate_python(data), data)) is not _NONE:
-                return found
+            validated = TypeAdapter(candidate_type).validate_python(data)
+            result = _patched(validated, data)
+            if result is not _MISMATCH:
+                return result
     raise ValueError(f"no {type(value).__name__} has that data")
 
 
 def _patched(value: Any, data: Any) -> Any:
-    """The same if the value has the form of the data; otherwise _NONE."""
-    is_lazy = holds_iterator(value)  # then only its parts can be compared
-    now = data if is_lazy else data_of(value)
-    if now == data and not is_lazy:
+    """Restores a value part by part. Returns `_MISMATCH` if its structure differs from `data`."""
+    # A value that contains an iterator cannot be serialized for comparison. Assume that it has the
+    # structure of `data`, and compare only its parts.
+    is_lazy = holds_iterator(value)
+    current = data if is_lazy else data_of(value)
+    if current == data and not is_lazy:
         return value
     if isinstance(value, RootModel):
         root = restored(value.root, data, type(value).model_fields["root"].annotation)
         return value.model_copy(update={"root": root})
-    if isinstance(now, dict) and isinstance(data, dict):
+    if isinstance(current, dict) and isinstance(data, dict):
         if fields := _fields_of(value):
-            return _record(value, fields, None if is_lazy else now, data)
-        if type(value) is dict and now.keys() == data.keys():
-            pairs = zip(value.items(), now, strict=True)
-            return {key: restored(one, data[text]) for (key, one), text in pairs}
-    if isinstance(now, list) and isinstance(data, list) and len(now) == len(data):
+            return _restored_record(value, fields, None if is_lazy else current, data)
+        if type(value) is dict and current.keys() == data.keys():
+            # JSON keys are always strings, so pair each original key with its JSON form.
+            pairs = zip(value.items(), current, strict=True)
+            return {key: restored(item, data[json_key]) for (key, item), json_key in pairs}
+    if isinstance(current, list) and isinstance(data, list) and len(current) == len(data):
         if type(value) in (list, tuple) and len(value) == len(data):
             return type(value)(map(restored, value, data))
-        if isinstance(value, Set) and all(one in data for one in now):
-            return value  # each process has its own order
-    return value if isinstance(data, str) and not is_lazy and _is_opaque(value) else _NONE
+        if isinstance(value, Set) and all(item in data for item in current):
+            return value  # only the order differs, and a set's order varies between processes
+    if isinstance(data, str) and not is_lazy and _is_opaque(value):
+        return value
+    return _MISMATCH
 
 
 def _is_opaque(value: Any) -> bool:
-    """Whether only the `str` of a value is shown, which may have its address."""
+    """Returns whether a value has no JSON form, so that `data_of` falls back to `str`.
+
+    Such strings cannot be compared, because they may contain a memory address.
+    """
     try:
         to_jsonable_python(value, bytes_mode="base64")
     except PydanticSerializationError:
@@ -91,27 +124,45 @@ def _is_opaque(value: Any) -> bool:
 
 
 def _fields_of(value: Any) -> dict[str, tuple[str, Any]]:
-    """By their keys in the data, the names and annotations of the fields of a record."""
+    """Returns the name and annotation of each field of a model or dataclass, by its JSON key."""
     if fields := getattr(type(value), "__pydantic_fields__", None):
-        extra = value.model_extra or () if isinstance(value, BaseModel) else ()
-        named = {one.serialization_alias or at: (at, one.annotation) for at, one in fields.items()}
-        return {name: (name, None) for name in extra} | named
+        by_key: dict[str, tuple[str, Any]] = {}
+        if isinstance(value, BaseModel):
+            for name in value.model_extra or ():
+                by_key[name] = (name, None)
+        for name, field in fields.items():
+            by_key[field.serialization_alias or name] = (name, field.annotation)
+        return by_key
     if dataclasses.is_dataclass(value):
-        return {one.name: (one.name, one.type) for one in dataclasses.fields(value)}
+        return {field.name: (field.name, field.type) for field in dataclasses.fields(value)}
     return {}
 
 
-def _record(
-    value: Any, fields: dict[str, tuple[str, Any]], now: dict[str, Any] | None, data: dict[str, Any]
+def _restored_record(
+    value: Any,
+    fields: dict[str, tuple[str, Any]],
+    current: dict[str, Any] | None,
+    data: dict[str, Any],
 ) -> Any:
-    """Fields that a deploy has added or removed are left alone, and so are computed ones: they are
-    code, like any property. `now` is the data of the value, if that can be had."""
+    """Returns a copy of a model or dataclass whose fields are restored from `data`.
+
+    `current` is the value's present JSON form, or None if the value contains an iterator.
+
+    Fields that were added to or removed from the class since `data` was stored are ignored. So are
+    computed fields, because they are code, like any other property.
+    """
     decorators = getattr(value, "__pydantic_decorators__", None)
     computed = decorators.computed_fields if decorators else {}
-    keys = data.keys() - {one.info.alias or name for name, one in computed.items()}
-    changed = [key for key in keys if now is None or now.get(key, data[key]) != data[key]]
+    computed_keys = {field.info.alias or name for name, field in computed.items()}
+    keys = data.keys() - computed_keys
+    if current is None:
+        changed = list(keys)
+    else:
+        changed = [key for key in keys if current.get(key, data[key]) != data[key]]
     parts = {}
-    for key in filter(fields.__contains__, changed):
+    for key in changed:
+        if key not in fields:
+            continue
         name, annotation = fields[key]
         parts[name] = restored(getattr(value, name), data[key], annotation)
     if isinstance(value, BaseModel):
@@ -120,12 +171,16 @@ def _record(
         value = copy.copy(value)
         for name, part in parts.items():
             object.__setattr__(value, name, part)
-    if now is None:
+    if current is None:
         return value
-    came = data_of(value)
-    for key in changed:  # a field or the class may have a serializer of its own
-        if came.get(key) != data[key] and not (
-            key in fields and came.get(key) == data_of(parts[fields[key][0]])
-        ):
-            raise ValueError(f"{key} has another value")
+    # Verify the copy, because a field or the class may have a custom serializer.
+    serialized = data_of(value)
+    for key in changed:
+        if serialized.get(key) == data[key]:
+            continue
+        if key in fields:
+            name, _ = fields[key]
+            if serialized.get(key) == data_of(parts[name]):
+                continue  # `restored` has already accepted this difference, such as a set's order
+        raise ValueError(f"{key} has another value")
     return value

@@ -1,4 +1,17 @@
-"""Runs each operation of an agent, such as a request or a tool call, as a step."""
+"""Runs each operation of a Pydantic AI agent, such as a model request or tool call, as a step.
+
+A step is a call whose result the workflow stores under a name. When a workflow resumes, it replays
+its code from the start, and finished steps return their stored results.
+
+In this module, `run` is the current execution of the workflow, and `agent_run` is one call of
+`agent.run()` inside it. A step's value is a dictionary with these keys:
+
+    result    the operation's result; all other keys are optional
+    stopped   True if a cancellation interrupted the model request
+    usage     the model usage that a tool has added
+    refused   the failed calls and rejected output that the request reports to the model
+    prompt    a digest of the prompt, stored with an agent run's first request
+"""
 
 from __future__ import annotations
 
@@ -42,9 +55,9 @@ from pydantic_ai.durable_exec import (
 from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.calls import refusals_in, stored_call
 from taskq.contrib.pydantic_ai.deps import watching_deps
-from taskq.contrib.pydantic_ai.failures import failure_of, rebuilt
-from taskq.contrib.pydantic_ai.loop import is_data, is_opened_here, is_shared, on_shared_loop
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
+from taskq.contrib.pydantic_ai.failures import failure_of, rebuild_error
+from taskq.contrib.pydantic_ai.loop import is_data, is_shared, on_shared_loop, opens_resources
+from taskq.contrib.pydantic_ai.names import AgentRun, current_execution, place_of
 from taskq.contrib.pydantic_ai.options import options_of
 from taskq.contrib.pydantic_ai.steps import Data, step
 from taskq.functions.context import begin_again, current_task, take_back
@@ -62,19 +75,24 @@ is_in_request: ContextVar[bool] = ContextVar("taskq_agent_request", default=Fals
 
 Handler = Callable[[], Awaitable[Any]]
 
-# How soon a request notices a cancel that another asyncio task of its workflow has got.
-_LOOK_SECS = 0.1
-# The attribute of an exception from which the library takes the beginning of a response.
+# How often a model request checks whether another asyncio task of its workflow has received a
+# cancellation.
+_POLL_SECS = 0.1
+# Pydantic AI reads the partial response of a failed request from this attribute of the exception.
 _STREAMED = "_pydantic_ai_streamed_before_failing"
 _NOT_MADE = "The call was not made."
 
 
 class StepBackend(DurableOperationBackend[None]):
-    """The backend of the agent with this name.
-    `streams`: whether its requests write their text."""
+    """Pydantic AI's durable execution backend for one agent.
+
+    - `agent`: the name with which the agent's step names begin.
+    - `streams`: whether model requests write their text to the task's output.
+    """
 
     def __init__(self, agent: str, *, streams: bool) -> None:
-        self.agent, self.streams = agent, streams
+        self.agent = agent
+        self.streams = streams
 
     def bind(self, operation: DurableOperation[Any, Any, Any]) -> _Operation:
         return _Operation(self, operation)
@@ -92,8 +110,11 @@ class StepBackend(DurableOperationBackend[None]):
 
 
 class _Operation(BoundDurableOperation[Any, Any, Any]):
+    """Wraps one of an agent's operations, so that each call becomes a step."""
+
     def __init__(self, backend: StepBackend, operation: DurableOperation[Any, Any, Any]) -> None:
-        self._backend, self._operation = backend, operation
+        self._backend = backend
+        self._operation = operation
         self._is_request = isinstance(operation.operation_id, ModelRequestId)
 
     @property
@@ -101,63 +122,76 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         return self._operation
 
     async def __call__(self, params: Any, *, config: object | None = None) -> Any:
-        if current_workflow.get(None) is None:  # inside another step, which stores what it needs
+        if current_workflow.get(None) is None:
+            # The call is inside another step, and only that step's result needs to be stored.
             return await self._operation.handler(params)
-        run, runs = agent_runs()
+        run, agents = current_execution()
         ctx: RunContext[Any] = params.ctx if hasattr(params, "ctx") else params.run_context
-        own = runs.of(self._backend.agent, ctx)
-        stopped: ModelResponse | None = None
+        agent_run = agents.of(self._backend.agent, ctx)
+        partial_response: ModelResponse | None = None
         while True:
-            # After a request was stopped, the next step raises the cancel. If another asyncio task
-            # has got that, and the workflow goes on, the model is asked again.
+            # If a cancellation interrupts a request, the next iteration raises `CancelRequested`.
+            # But another asyncio task may have received that exception instead. If the workflow
+            # then continues, the next iteration repeats the request.
             try:
-                result, is_stopped = await self._step(run, own, params, ctx)
-            except CancelRequested as cancel:
-                own.is_cancelled = True
-                if stopped is not None and stopped.parts:  # for the run's messages and usage
-                    setattr(cancel, _STREAMED, stopped)
+                result, is_stopped = await self._step(run, agent_run, params, ctx)
+            except CancelRequested as cancellation:
+                agent_run.is_cancelled = True
+                if partial_response is not None and partial_response.parts:
+                    # Let Pydantic AI add the partial response to the agent's messages and usage.
+                    setattr(cancellation, _STREAMED, partial_response)
                 raise
-            if stopped is not None:
-                ctx.usage.incr(stopped.usage)
+            if partial_response is not None:
+                ctx.usage.incr(partial_response.usage)
             if not is_stopped:
                 return result
-            stopped = result
+            partial_response = result
 
     async def _step(
-        self, run: Run, own: AgentRun, params: Any, ctx: RunContext[Any]
+        self, run: Run, agent_run: AgentRun, params: Any, ctx: RunContext[Any]
     ) -> tuple[Any, bool]:
-        """The result of the operation, and whether a cancel has stopped it."""
+        """Runs or replays one step. Returns its result, and whether it was interrupted."""
         operation_id = self._operation.operation_id
-        name = own.name(_what(operation_id, params, ctx))
-        _refuse_if_late(run, own, name, operation_id, ctx)
-        rejected = _note_request(own, name, ctx, params.messages) if self._is_request else []
-        options, has_run = OF_WORKFLOW, False
+        name = agent_run.name(_operation_name(operation_id, params, ctx))
+        _refuse_if_settled(run, agent_run, name, operation_id, ctx)
+        rejected: list[str] = []
+        if self._is_request:
+            rejected = _note_request(agent_run, name, ctx, params.messages)
+        options = OF_WORKFLOW  # by default, a step inherits the workflow's retry options
+        has_run = False
         if isinstance(operation_id, ToolsetCallToolId) and name not in run.history.steps:
             options = options_of(getattr(params, "tool", params).tool_def)
 
         async def call() -> Data:
             nonlocal has_run
             has_run = True
-            for earlier in rejected if self._backend.streams else ():
-                take_back(run.context, earlier)
+            if self._backend.streams:
+                # Retract the text of the rejected response from the task's output.
+                for rejected_step in rejected:
+                    take_back(run.context, rejected_step)
             try:
-                data = await self._run(run, own, params, ctx, options.timeout)
+                data = await self._run(run, agent_run, params, ctx, options.timeout)
             except Exception as error:  # noqa: BLE001 - raised again
-                begin_again(run.context, name)  # a retry or a fallback gives another answer
-                raise failure_of(run, error, options)  # noqa: B904 - it is that error, or its cause
+                # Retract this step's text, because a retry or a fallback gives a different answer.
+                begin_again(run.context, name)
+                raise failure_of(run, error, options)  # noqa: B904 - `failure_of` sets the cause
             if self._is_request and len(ctx.messages) > 1:
-                data["refused"] = refusals_in(own, ctx.messages[-1])
-            if self._is_request and ctx.run_step == 1 and own.digest:
-                data["prompt"] = own.digest
+                data["refused"] = refusals_in(agent_run, ctx.messages[-1])
+            if self._is_request and ctx.run_step == 1 and agent_run.digest:
+                data["prompt"] = agent_run.digest
             return data
 
         try:
+            # `_run` enforces the timeout itself.
             stored = await step(name, call, options._replace(timeout=None))
         except StepFailed as failed:
-            raise rebuilt(run, failed)  # noqa: B904 - it has its cause
+            raise rebuild_error(run, failed)  # noqa: B904 - `rebuild_error` sets the cause
         finally:
             record_durable_unit(executed=has_run)
-            own.is_replaying = not has_run and own.is_replaying is not False
+            if has_run:
+                agent_run.is_replaying = False
+            elif agent_run.is_replaying is None:
+                agent_run.is_replaying = True
         try:
             if "usage" in stored:
                 ctx.usage.incr(JSON_CODEC.load(RunUsage, stored["usage"]))
@@ -168,24 +202,30 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
             ) from None
 
     async def _run(
-        self, run: Run, own: AgentRun, params: Any, ctx: RunContext[Any], limit_ms: int | None
+        self, run: Run, agent_run: AgentRun, params: Any, ctx: RunContext[Any], limit_ms: int | None
     ) -> Data:
-        operation, before, is_stopped = self._operation, None, False
-        if is_tool := isinstance(operation.operation_id, ToolsetCallToolId):
-            # An agent inside the tool may add to the usage. Other tools run meanwhile, and later
-            # runs do not call this one, so it counts on a copy, and the difference is stored.
-            before = copy.deepcopy(params.ctx.usage)
-            params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(before)))
+        """Executes the operation, and returns the value to store for its step."""
+        operation = self._operation
+        usage_before = None
+        is_stopped = False
+        is_tool = isinstance(operation.operation_id, ToolsetCallToolId)
+        if is_tool:
+            # A tool may run another agent, which adds to the usage. A replay skips the tool, so the
+            # added usage must be stored. Count it on a copy, because other tools run concurrently.
+            usage_before = copy.deepcopy(params.ctx.usage)
+            params = replace(params, ctx=replace(params.ctx, usage=copy.deepcopy(usage_before)))
         tool = getattr(params, "tool", None)
         is_in_thread = is_tool and not getattr(tool, "is_async", True)
         handler = partial(operation.handler, params)
         if limit_ms:
-            handler = partial(_call_in_time, limit_ms, handler, is_in_thread=is_in_thread)
-        stays = is_in_thread or is_opened_here(tool) or not is_data(ctx.deps)
-        if (operation.config_role == "model" or not stays) and is_shared(run, ctx.agent):
+            handler = partial(_call_with_timeout, limit_ms, handler, is_in_thread=is_in_thread)
+        # Choose the event loop for the call. `loop.py` explains the rules.
+        needs_own_loop = is_in_thread or opens_resources(tool) or not is_data(ctx.deps)
+        may_change_loop = operation.config_role == "model" or not needs_own_loop
+        if may_change_loop and is_shared(run, ctx.agent):
             handler = partial(on_shared_loop, run, handler)
         if is_tool:
-            handler = partial(_call_to_its_end, run, own, handler, is_in_thread=is_in_thread)
+            handler = partial(_call_to_its_end, run, agent_run, handler, is_in_thread=is_in_thread)
         token = is_in_request.set(self._is_request)
         try:
             with durable_unit_scope():
@@ -201,22 +241,26 @@ class _Operation(BoundDurableOperation[Any, Any, Any]):
         stored = {"result": operation.result_codec.dump(result)}
         if is_stopped:
             stored["stopped"] = True
-        if before is not None and params.ctx.usage != before:
-            stored["usage"] = JSON_CODEC.dump(RunUsage, params.ctx.usage - before)
+        if usage_before is not None and params.ctx.usage != usage_before:
+            stored["usage"] = JSON_CODEC.dump(RunUsage, params.ctx.usage - usage_before)
         return stored
 
 
-async def replay_step(own: AgentRun, name: str, ctx: RunContext[Any]) -> Data:
-    """Passes a stored step of a tool without its operation."""
+async def replay_step(agent_run: AgentRun, name: str, ctx: RunContext[Any]) -> Data:
+    """Replays a tool's stored step by name, and returns its value.
+
+    This is used when the agent's code no longer reaches the operation that created the step.
+    """
 
     async def never() -> Data:
         raise AssertionError("the step is stored")
 
-    own.passed.add(name)
+    agent_run.replayed_directly.add(name)
     try:
         stored = await step(name, never)
     except StepFailed as failed:
-        raise rebuilt(agent_runs()[0], failed)  # noqa: B904 - it has its cause
+        run = current_execution().run
+        raise rebuild_error(run, failed)  # noqa: B904 - `rebuild_error` sets the cause
     finally:
         record_durable_unit(executed=False)
     if "usage" in stored:
@@ -224,36 +268,52 @@ async def replay_step(own: AgentRun, name: str, ctx: RunContext[Any]) -> Data:
     return stored
 
 
-def _refuse_if_late(
-    run: Run, own: AgentRun, name: str, operation: DurableOperationId, ctx: RunContext[Any]
+def _refuse_if_settled(
+    run: Run, agent_run: AgentRun, name: str, operation: DurableOperationId, ctx: RunContext[Any]
 ) -> None:
-    """A call gets no new step once the model has been told its outcome."""
+    """Raises `ToolFailed` instead of starting a new step for a call that is already settled.
+
+    A call is settled once the model has received its outcome. For a validation step, it is enough
+    that the tool has finished.
+    """
     is_validation = isinstance(operation, ToolsetValidateToolArgumentsId)
-    if name in run.history.steps or not (is_validation or isinstance(operation, ToolsetCallToolId)):
+    is_tool_call = isinstance(operation, ToolsetCallToolId)
+    if name in run.history.steps or not (is_validation or is_tool_call):
         return
-    call = stored_call(own, ctx, ctx.tool_call_id)
-    if call is not None and (call.is_closed or (is_validation and call.is_finished(ctx))):
+    call = stored_call(agent_run, ctx, ctx.tool_call_id)
+    if call is None:
+        return
+    if call.is_closed or (is_validation and call.is_finished(ctx)):
         raise ToolFailed(_NOT_MADE)
 
 
 def _note_request(
-    own: AgentRun, name: str, ctx: RunContext[Any], sent: list[ModelMessage]
+    agent_run: AgentRun, name: str, ctx: RunContext[Any], messages: list[ModelMessage]
 ) -> list[str]:
-    """The step `name` asks the model. Returns the steps of the response that it replaces, because a
-    validator or a hook has rejected that."""
-    if sent and isinstance(sent[-1], ModelResponse):  # the provider continues it
-        own.response.append(name)
+    """Records that the step `name` produces the model's latest response.
+
+    If a validator or hook rejected the previous response, returns the names of that response's
+    steps. Otherwise returns an empty list.
+    """
+    if messages and isinstance(messages[-1], ModelResponse):
+        # This request continues an unfinished response.
+        agent_run.response_steps.append(name)
         return []
-    parts = [part for message in ctx.messages[-1:] for part in message.parts]
+    parts = ctx.messages[-1].parts if ctx.messages else ()
     is_retry = any(isinstance(part, RetryFeedbackPart) for part in parts)
-    rejected = own.response if is_retry or ctx.run_step == own.turn else []
-    own.response, own.turn = [name], ctx.run_step
+    replaces_response = is_retry or ctx.run_step == agent_run.turn
+    rejected = agent_run.response_steps if replaces_response else []
+    agent_run.response_steps = [name]
+    agent_run.turn = ctx.run_step
     return rejected
 
 
-def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> str:
-    """The name of an operation within its run. Models, and the toolsets of tools, are left out:
-    a deploy may change them without repeating a call."""
+def _operation_name(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> str:
+    """Returns the operation's part of a step name, such as "model 2" or "tool 2.1 refund".
+
+    The name omits the model, and the toolset that a tool belongs to. A deployment can therefore
+    change those without causing finished calls to be repeated.
+    """
     place = place_of(ctx, ctx.tool_call_id)
     match operation:
         case ModelRequestId():
@@ -271,28 +331,34 @@ def _what(operation: DurableOperationId, params: Any, ctx: RunContext[Any]) -> s
             call_id = getattr(event, "tool_call_id", None)
             return f"event {place_of(ctx, call_id)} {event.event_kind}"
         case _:
-            return f"{JournalOperationNamer('').operation_name(operation).lstrip('_')} {place}"
+            default_name = JournalOperationNamer("").operation_name(operation).lstrip("_")
+            return f"{default_name} {place}"
 
 
-# --- ending early: a cancel stops a request but lets a tool end, and a tool may time out ----------
+# --- cancellation and timeouts --------------------------------------------------------------------
 
 
 async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
-    """Inside a step: the result of a request, and whether a cancel has stopped it. Then the result
-    is the response as far as it has come."""
+    """Sends a model request from inside a step, and interrupts it if the workflow is cancelled.
+
+    Returns the response, and whether it was interrupted. An interrupted response is partial.
+    """
     running = running_step()
     assert running is not None
-    is_spared = running.attempts.is_shielded or bool(
-        run.cancel.number and not run.cancel.due_number
-    )
+    # A request may finish if the workflow's code has already received the cancellation, for example
+    # during its clean-up. In that state, the cancellation has a number but is no longer due.
+    was_delivered = bool(run.cancel.number and not run.cancel.due_number)
+    may_finish = running.attempts.is_shielded or was_delivered
     request = asyncio.create_task(capture_async(handler))
     watch = asyncio.create_task(cancel_requested())
     try:
-        while not (request.done() or watch.done() or (run.cancel.number and not is_spared)):
-            await asyncio.wait([request, watch], timeout=_LOOK_SECS, return_when="FIRST_COMPLETED")
+        while not (request.done() or watch.done()):
+            if run.cancel.number and not may_finish:
+                break
+            await asyncio.wait([request, watch], timeout=_POLL_SECS, return_when="FIRST_COMPLETED")
     finally:
         watch.cancel()
-        is_stopped = request.cancel()
+        is_stopped = request.cancel()  # False if the request has already finished
         await asyncio.wait([request, watch])
     if not is_stopped:
         return request.result().unwrap(), False
@@ -302,44 +368,53 @@ async def _request_until_cancel(run: Run, handler: Handler) -> tuple[Any, bool]:
     return result, getattr(result, "state", None) == "interrupted"
 
 
-async def _call_to_its_end(run: Run, own: AgentRun, handler: Handler, *, is_in_thread: bool) -> Any:
-    """Inside a step: the result of a tool. If one call raises, the library cancels the others. But
-    an undo must not overtake them, and a thread cannot be cancelled."""
-    if (conductor := conductor_for(run)) is None:  # its tools run one at a time
+async def _call_to_its_end(
+    run: Run, agent_run: AgentRun, handler: Handler, *, is_in_thread: bool
+) -> Any:
+    """Calls a tool from inside a step, and waits for it to end even if the caller is cancelled.
+
+    When one tool call raises an exception, Pydantic AI cancels the concurrent calls. They must have
+    ended before the workflow's compensation code runs, and a tool in a thread cannot be cancelled.
+    """
+    conductor = conductor_for(run)  # schedules the asyncio tasks of an async workflow
+    if conductor is None:  # a synchronous workflow runs its tools one at a time
         return await handler()
     call = asyncio.create_task(capture_async(handler))
     try:
         await asyncio.wait([call])
     except asyncio.CancelledError:
         is_stopping = conductor.is_stopping
-        if is_stopping or not (is_in_thread or own.is_cancelled):
+        lets_tool_finish = is_in_thread or agent_run.is_cancelled
+        if is_stopping or not lets_tool_finish:
             call.cancel()
         try:
             await asyncio.wait([call])
         finally:
             call.cancel()
-        if is_stopping or not own.is_cancelled:
+        if is_stopping or not agent_run.is_cancelled:
             raise
     return call.result().unwrap()
 
 
-async def _call_in_time(limit_ms: int, handler: Handler, *, is_in_thread: bool) -> Any:
-    """Raises SoftTimeout in a tool that takes longer, and waits for its end."""
-    threads = _Threads(limit_ms)
+async def _call_with_timeout(limit_ms: int, handler: Handler, *, is_in_thread: bool) -> Any:
+    """Calls a tool, and raises `SoftTimeout` inside it after `limit_ms`. Waits until it ends."""
+    threads = _TimeLimitedExecutor(limit_ms)
 
     async def call() -> Any:
         with Agent.using_thread_executor(threads):
             return await handler()
 
     try:
-        return await (call() if is_in_thread else await_within(limit_ms, call()))
+        if is_in_thread:
+            return await call()  # the executor enforces the limit
+        return await await_within(limit_ms, call())
     except Exception:
         await asyncio.gather(*map(asyncio.wrap_future, threads.calls), return_exceptions=True)
         raise
 
 
-class _Threads(Executor):
-    """What the library calls a plain tool with: a thread of its own, with a soft time limit."""
+class _TimeLimitedExecutor(Executor):
+    """An executor that runs each synchronous tool call in a new thread, with a soft time limit."""
 
     def __init__(self, limit_ms: int) -> None:
         self._limit_ms = limit_ms

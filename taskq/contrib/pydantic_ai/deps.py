@@ -1,6 +1,10 @@
-"""Warns when a tool changes its `deps`. A replay does not call the tool, so the change is lost.
+"""Warns when a tool modifies `deps`, the object that a Pydantic AI agent passes to its tools.
 
-Only data is compared. Clients, pools and locks change whenever they are used, so they are ignored.
+When a workflow resumes, it replays its code and uses the stored results of finished tool calls. The
+tools do not run again, so their changes to `deps` are lost.
+
+Only data is compared. Resources such as clients, pools and locks change whenever they are used, so
+they are ignored.
 """
 
 from __future__ import annotations
@@ -25,18 +29,19 @@ _log = logging.getLogger("taskq.worker")
 
 # A snapshot records at most this many values, the outermost first.
 _VALUE_COUNT_MAX = 2_000
-# These are compared by equality, and other objects without fields by identity.
+# Values of these types are compared with `==`. Other objects without fields are compared with `is`.
 _SCALARS = (str, bytes, int, float, Decimal, UUID, date, time, timedelta, PurePath)
 # An object whose class has one of these methods is a resource.
 _RESOURCE_METHODS = ("__enter__", "__aenter__", "close", "aclose", "acquire", "connect")
 
 
 class _Item(NamedTuple):
-    """A key or index in a path. Unlike a field's name it may be user data, so it is not logged."""
+    """A key or index in a path. It may contain user data, so it is never logged."""
 
     key: Hashable
 
 
+# The field names, keys and indexes that lead from `deps` to a value.
 _Path = tuple[str | _Item, ...]
 
 
@@ -62,9 +67,11 @@ def watching_deps(deps: Any, agent: str, tool: str) -> Iterator[None]:
 class _Snapshot(NamedTuple):
     """The data in `deps` at one moment."""
 
-    # A container, or an object with fields, is recorded as its class.
+    # The value at each path. For a container or an object with fields, only its class is recorded.
     values: dict[_Path, Any]
+    # The paths of the ignored resources.
     resources: set[_Path]
+    # False if the size limit or an exception ended the snapshot early.
     is_complete: bool
 
 
@@ -120,7 +127,7 @@ def _parts_of(value: Any, *, is_root: bool) -> Iterable[tuple[str | _Item, Any]]
 
 
 def _is_state(owner: Any, name: str) -> bool:
-    """Whether an attribute is neither private nor a cache."""
+    """Returns whether an attribute is public and is not a cached property."""
     is_cache = isinstance(getattr(type(owner), name, None), cached_property)
     return not (name.startswith("_") or is_cache)
 
@@ -135,6 +142,7 @@ def _first_change(before: _Snapshot, after: _Snapshot) -> _Path | None:
             if not _is_same(before.values[path], after.values[path]):
                 return path
         else:
+            # A missing path proves a change only if the snapshot that lacks it is complete.
             lacking = before if path in after.values else after
             if lacking.is_complete:
                 return path

@@ -1,4 +1,12 @@
-"""The capability that makes an agent durable."""
+"""Provides `TaskqDurability`, the capability that lets a Pydantic AI agent survive restarts.
+
+Each model request and tool call becomes a step, which is a call whose result the workflow stores.
+When the workflow resumes, it replays its code, and finished steps return their stored results.
+
+In this module, `run` is the current execution of the workflow. Its `conductor` is None if the
+workflow is a synchronous function. `agent_run` is one call of `agent.run()`. Its label, such as
+"support#2", is the prefix of its step names.
+"""
 
 from __future__ import annotations
 
@@ -41,11 +49,11 @@ from taskq.app.signals import Signal
 from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.backend import StepBackend, is_in_request
 from taskq.contrib.pydantic_ai.failures import would_repeat
-from taskq.contrib.pydantic_ai.loop import closing_there
+from taskq.contrib.pydantic_ai.loop import close_on_opening_loop
 from taskq.contrib.pydantic_ai.names import (
     AgentRun,
     AgentRuns,
-    agent_runs,
+    current_execution,
     signal_name,
     warn_of_change,
 )
@@ -59,9 +67,10 @@ from taskq.workflows.runs.history import OK, STEP
 from taskq.workflows.runs.run import Run, running_workflow
 from taskq.workflows.steps import sleep, sleep_async
 
-# For the calls that get no RunContext.
+# The current agent run, for the hooks that do not receive a `RunContext`.
 _current: ContextVar[AgentRun] = ContextVar("taskq_agent_run")
 
+# Matches the step name of an agent run's first request. Group 1 is the run's label.
 _FIRST_REQUEST = re.compile(r"(.*): model 1( \(\d+\))?")
 
 
@@ -71,13 +80,16 @@ def _not_storable(error: Exception) -> UserError:
 
 @dataclass(init=False, kw_only=True)
 class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
-    """In a workflow, makes a step of each model request and tool call of its agent. Anywhere else,
-    and inside a step, the agent runs as it would without it.
+    """Stores each model request and tool call of an agent as a workflow step.
 
-    - `stream`: whether the text of the model goes to the task's output while it arrives.
-    - `name`: what the names of the steps begin with; by default the agent's name.
-    - `models`: further model objects that runs may choose, by name.
-    - `event_stream_handler`: gets the events of the run, inside steps.
+        agent = Agent(model, name="support", capabilities=[TaskqDurability()])
+
+    The capability has no effect when the agent runs outside a workflow, or inside a step.
+
+    - `stream`: whether to write the model's text to the task's output as it arrives.
+    - `name`: the prefix of the step names. The default is the agent's name.
+    - `models`: additional models that a run may select, by name.
+    - `event_stream_handler`: a function that receives the agent's events. It runs inside steps.
     """
 
     engine_spec = DurabilityEngineSpec(
@@ -94,8 +106,8 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
         cancellation_error_types=(CancelRequested,),
         control_flow_error_types=(Suspended,),
-        # Only the repeats of one operation are, but it also refuses work in the background of a
-        # run, which a suspension would lose.
+        # In taskq, only repeats of the same operation are identified by their order. The flag also
+        # makes Pydantic AI refuse background work, which a suspended workflow would lose.
         steps_identified_by_start_order=True,
     )
 
@@ -107,7 +119,8 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         models: Mapping[str, Model] | None = None,
         event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
     ) -> None:
-        self._streams, self._own_handler = stream, event_stream_handler
+        self._streams = stream
+        self._user_handler = event_stream_handler
         handler = self._write_text if stream else event_stream_handler
         super().__init__(models=models, event_stream_handler=handler, name=name)
 
@@ -119,33 +132,40 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         return StepBackend(self.name, streams=self._streams)
 
     def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
-        bound, name = super().for_agent(agent), self.name or agent.name or ""
-        # Capabilities inside one wrapper cannot have different positions.
-        is_bare = any(one is self for one in agent.root_capability.capabilities)
-        return CombinedCapability([CallReplay(name, is_bare), OutputReplay(name, is_bare), bound])
+        """Binds the capability to an agent, and adds the hooks that keep replays consistent."""
+        bound = super().for_agent(agent)
+        name = self.name or agent.name or ""
+        # The hooks should run outermost. That is impossible if this capability is wrapped in
+        # another, because all capabilities inside a wrapper share one position.
+        is_top_level = any(capability is self for capability in agent.root_capability.capabilities)
+        call_replay = CallReplay(name, is_outermost=is_top_level)
+        output_replay = OutputReplay(name, is_outermost=is_top_level)
+        return CombinedCapability([call_replay, output_replay, bound])
 
     def get_wrapper_toolset(
         self, toolset: AbstractToolset[AgentDepsT]
     ) -> AbstractToolset[AgentDepsT] | None:
-        if (run := running_workflow()) is not None and run.conductor is None:
-            toolset = toolset.visit_and_replace(partial(closing_there, run))
+        run = running_workflow()
+        if run is not None and run.conductor is None:
+            toolset = toolset.visit_and_replace(partial(close_on_opening_loop, run))
         return super().get_wrapper_toolset(toolset)
 
-    # --- a run ------------------------------------------------------------------------------------
+    # --- running the agent ------------------------------------------------------------------------
 
     def get_default_run_id(self) -> str | None:
         if not self.in_durable_context:
             return None
-        run, runs = agent_runs()
-        return runs.new_id(run, self.name)
+        run, agents = current_execution()
+        return agents.new_id(run, self.name)
 
     def get_default_conversation_id(self, run_id: str) -> str | None:
         return conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
     async def for_run(self, ctx: RunContext[AgentDepsT]) -> Self:
         if self.in_durable_context:
-            run, runs = agent_runs()
-            _check_order(run, runs, await runs.begin(run, self.name, ctx))
+            run, agents = current_execution()
+            agent_run = await agents.begin(run, self.name, ctx)
+            _check_order(run, agents, agent_run)
         return self
 
     async def wrap_run(
@@ -153,26 +173,33 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     ) -> AgentRunResult[Any]:
         if not self.in_durable_context:
             return await handler()
-        run, runs = agent_runs()
+        run, agents = current_execution()
         assert self.agent is not None
-        # In a plain workflow, a step that ends the run would interrupt those beside it.
-        in_turn = self.agent.parallel_tool_call_execution_mode("sequential")
-        own = runs.of(self.name, ctx)
-        # The span of a streamed request does not hear of its step, which runs in another task.
-        traced_once = replay_scope(is_replaying=lambda: bool(own.is_replaying))
-        token = _current.set(own)
+        # A synchronous workflow calls its tools one at a time. Otherwise a step that suspends the
+        # workflow would interrupt the concurrent steps.
+        sequential = self.agent.parallel_tool_call_execution_mode("sequential")
+        tool_mode = sequential if run.conductor is None else nullcontext()
+        agent_run = agents.of(self.name, ctx)
+        # Tell tracing when the agent is replaying. The span of a streamed request cannot detect
+        # that by itself, because the request's step runs in another asyncio task.
+        traced_once = replay_scope(is_replaying=lambda: bool(agent_run.is_replaying))
+        token = _current.set(agent_run)
         try:
-            with traced_once, in_turn if run.conductor is None else nullcontext():
+            with traced_once, tool_mode:
                 return await super().wrap_run(ctx, handler=handler)
         except Exception as error:
             if would_repeat(error, run.definition.rules.retry_on) and not run.is_final(error):
-                # A retry would come to it again, from the same steps. A redrive asks anew for
-                # an answer that was rejected.
+                # A retry would replay the same steps and fail again, so mark the error as final.
+                # If the model's answer was rejected, also name its steps. An operator's redrive
+                # (a manual restart) then requests a new answer.
+                rejected: list[str] = []
                 is_rejected = isinstance(error, OutputRetriesExceeded)
-                rejected = own.response if is_rejected and own.last_name in own.response else []
+                if is_rejected and agent_run.last_name in agent_run.response_steps:
+                    rejected = agent_run.response_steps
                 run.final(error, rejected)
-                for name in rejected if self._streams else ():
-                    take_back(run.context, name)
+                if self._streams:
+                    for name in rejected:
+                        take_back(run.context, name)  # retracts the text from the task's output
             raise
         finally:
             _current.reset(token)
@@ -181,7 +208,7 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
 
     async def durable_sleep(self, seconds: float) -> None:
         name = _current.get().name("pause")
-        if agent_runs()[0].conductor is None:
+        if current_execution().run.conductor is None:
             sleep(name, max(seconds, 0))
         else:
             await sleep_async(name, max(seconds, 0))
@@ -190,21 +217,24 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
         return _SignalWaiter()
 
     def _returns_cancelled_stream_output(self) -> bool:
-        return True  # see `_request_until_cancel` in backend.py
+        # An interrupted request returns its partial response, which `backend.py` stores.
+        return True
 
-    # --- text -------------------------------------------------------------------------------------
+    # --- streaming text ---------------------------------------------------------------------------
 
     @property
     def has_wrap_run_event_stream(self) -> bool:
-        return self._own_handler is not None or (self._streams and self.in_durable_context)
+        return self._user_handler is not None or (self._streams and self.in_durable_context)
 
     async def wrap_run_event_stream(
         self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[AgentStreamEvent]
     ) -> AsyncIterable[AgentStreamEvent]:
         events: Any
-        if self._own_handler is None:
+        if self._user_handler is None:
+            # No handler needs the events, so bypass the steps that the base class would create.
             events = AbstractCapability[Any].wrap_run_event_stream(self, ctx, stream=stream)
-        else:  # it makes a step of each event that is not the model's
+        else:
+            # The base class runs the handler in a step for each event outside a model request.
             events = super().wrap_run_event_stream(ctx, stream=stream)
         async with aclosing(events):
             async for event in events:
@@ -213,15 +243,19 @@ class TaskqDurability(BaseDurabilityCapability[AgentDepsT]):
     async def _write_text(
         self, ctx: RunContext[AgentDepsT], events: AsyncIterable[AgentStreamEvent]
     ) -> None:
-        async def written() -> AsyncIterator[AgentStreamEvent]:
+        """Writes the model's text to the task's output, and passes events to the user's handler."""
+
+        async def write_and_forward() -> AsyncIterator[AgentStreamEvent]:
             async for event in events:
-                if is_in_request.get() and (text := _text_of(event)):
+                text = _text_of(event) if is_in_request.get() else ""
+                if text:
                     await current_task().write_async(text)
                 yield event
 
-        stream = written()
-        if self._own_handler is not None:
-            await self._own_handler(ctx, stream)
+        stream = write_and_forward()
+        if self._user_handler is not None:
+            await self._user_handler(ctx, stream)
+        # Consume any events that the handler has not read.
         async for _ in stream:
             pass
 
@@ -235,7 +269,11 @@ def _text_of(event: AgentStreamEvent) -> str:
 
 
 class _SignalWaiter(ExternalEventWaiter):
-    """The token of a wait is "ID/NAME": the task's id, and the name of the signal that ends it."""
+    """Implements Pydantic AI's external events with workflow signals.
+
+    The callback `ask` receives a token of the form "ID/NAME". The token holds the workflow's task
+    id, and the name of the signal that ends the wait.
+    """
 
     async def wait(
         self,
@@ -244,54 +282,70 @@ class _SignalWaiter(ExternalEventWaiter):
         ask: Callable[[str], Awaitable[JsonValue]],
         timeout: timedelta | None,  # noqa: ASYNC109 - the library's signature
     ) -> JsonValue:
-        async def asking() -> Data:
+        async def send_token() -> Data:
             signal = signal_name(name)
             return {"signal": signal, "answer": await ask(f"{current_task().id}/{signal}")}
 
-        asked = await step(_current.get().name(f"token {name}"), asking)
-        answer: JsonValue = asked["answer"]
-        try:
-            return await wait(Signal(asked["signal"]), timeout) if answer is None else answer
-        except TimeoutError:
-            raise ExternalEventError(f"No signal arrived within {timeout}.") from None
+        request = await step(_current.get().name(f"token {name}"), send_token)
+        answer: JsonValue = request["answer"]
+        if answer is None:
+            try:
+                answer = await wait(Signal(request["signal"]), timeout)
+            except TimeoutError:
+                raise ExternalEventError(f"No signal arrived within {timeout}.") from None
+        return answer
 
 
-# --- runs that a deploy has moved -----------------------------------------------------------------
+# --- detecting reordered agent runs ---------------------------------------------------------------
 
 
-def _check_order(run: Run, runs: AgentRuns, own: AgentRun) -> None:
-    """Before the first step of `own`. Kills the task if that run had another place before.
+def _check_order(run: Run, agents: AgentRuns, agent_run: AgentRun) -> None:
+    """Fails the workflow if a code change has moved an agent run to a different position.
 
-    The first request of a run that is known only by its place stores a digest of its prompt.
-    Another prompt may be a new wording, so that is only logged. A prompt that is stored for another
-    place shows that runs were added, removed or moved.
+    An agent run without a `run_id` is identified by its position among the workflow's agent runs.
+    If runs are added, removed or reordered, they would replay each other's answers. To detect that,
+    each run's first request stores a digest of its prompt.
+
+    If this run's prompt is stored for another position, the run has moved. If the prompt is
+    entirely new, it may only have been reworded, so a warning is enough.
     """
-    if own.digest is None:
+    if agent_run.digest is None:
         return
-    if runs.prompts is None:
-        runs.prompts = _stored_prompts(run)
-    prompts = runs.prompts
-    if prompts.get(own.label) == own.digest:
-        del prompts[own.label]
+    if agents.prompts is None:
+        agents.prompts = _stored_prompts(run)
+    prompts = agents.prompts
+    if prompts.get(agent_run.label) == agent_run.digest:
+        del prompts[agent_run.label]
         return
-    # A run that has failed has no digest, and a later one may have repeated its prompt.
-    others = prompts if own.label in prompts else sorted(runs.displaced)
-    if before := next((label for label in others if prompts[label] == own.digest), None):
+    if agent_run.label in prompts:
+        candidates = list(prompts)
+    else:
+        # No digest is stored for this position. The run may have failed, and a later run may have
+        # retried its prompt. So compare only with positions whose prompt is known to have changed.
+        candidates = sorted(agents.displaced)
+    old_label = next((label for label in candidates if prompts[label] == agent_run.digest), None)
+    if old_label:
         text = (
-            f"The run {own.label!r} of an agent has the prompt that is stored for {before!r}: runs "
-            "were added, removed or moved, and would get each other's answers. Restore the old "
-            "order, give each added run a name by agent.run(..., run_id=...), and redrive the task."
+            f"The run {agent_run.label!r} of an agent has the prompt that is stored for "
+            f"{old_label!r}: runs were added, removed or moved, and would get each other's "
+            "answers. Restore the old order, give each added run a name by "
+            "agent.run(..., run_id=...), and redrive the task."
         )
         raise run.fail(NoRetry(text))
-    if own.label in prompts:
-        runs.displaced.add(own.label)
-        warn_of_change(run, own.label)
+    if agent_run.label in prompts:
+        agents.displaced.add(agent_run.label)
+        warn_of_change(run, agent_run.label)
 
 
 def _stored_prompts(run: Run) -> dict[str, str]:
+    """Returns the stored prompt digest of each agent run, by label."""
     prompts = {}
     for name, stored in run.history.steps.items():
-        found = (stored.kind, stored.outcome) == (STEP, OK) and _FIRST_REQUEST.fullmatch(name)
-        if found and (digest := stored_data(run, name).get("prompt")):
-            prompts[found[1]] = digest
+        if stored.kind != STEP or stored.outcome != OK:
+            continue
+        match = _FIRST_REQUEST.fullmatch(name)
+        if match:
+            digest = stored_data(run, name).get("prompt")
+            if digest:
+                prompts[match[1]] = digest
     return prompts

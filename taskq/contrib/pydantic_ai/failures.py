@@ -1,6 +1,9 @@
-"""Errors of Pydantic AI keep their class through a step, because fallbacks and hooks go by it.
+"""Decides which Pydantic AI errors are retried, and preserves their classes across workflow steps.
 
-A step stores its error as text. A note in that text has the class and its attributes as JSON.
+An agent's model requests and tool calls run as steps, and a failed step stores its error only as
+text. But fallback models and hooks depend on the exception's class. `failure_of` therefore adds an
+exception note with the class and its attributes as JSON. `rebuild_error` recreates the exception
+from that note.
 """
 
 from __future__ import annotations
@@ -19,59 +22,72 @@ from taskq.workflows.runs.attempts import StepOptions
 from taskq.workflows.runs.errors import StepFailed, leaves
 from taskq.workflows.runs.run import Run
 
-# The hooks of capabilities answer with these.
-_ANSWERS = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)
-_KEPT = (exceptions.AgentRunError, exceptions.UserError, *_ANSWERS)
+# Hooks raise these exceptions to direct the agent, so the step must not be retried.
+_CONTROL_FLOW = (exceptions.ModelRetry, exceptions.RetryModelRequest, exceptions.ToolFailed)
+# The exceptions whose class is preserved.
+_PRESERVED = (exceptions.AgentRunError, exceptions.UserError, *_CONTROL_FLOW)
+# The provider would reject the same request again.
 _REJECTED = (exceptions.ModelRequestRejectedError, exceptions.ModelQuotaExceededError)
-# These may pass, whatever their status says.
-_PASSING = (
+# These errors may be temporary, regardless of their HTTP status.
+_TRANSIENT = (
     exceptions.ModelRateLimitError,
     exceptions.ModelUnavailableError,
     exceptions.ModelServerError,
     exceptions.ModelConnectionError,
 )
-# A time-out, a conflict, a failed dependency, too early, too many requests, a closed connection.
-_PASSING_STATUSES = frozenset({408, 409, 424, 425, 429, 499})
-_MARK = "Pydantic AI: "
-_NOTE = re.compile(rf"^{_MARK}(\{{.*\}})$", re.MULTILINE)
-# Characters. The note must stay in the part of a long error that is stored.
+# The 4xx statuses that may be temporary: request timeout, conflict, failed dependency, too early,
+# too many requests, and closed connection.
+_TRANSIENT_STATUSES = frozenset({408, 409, 424, 425, 429, 499})
+_NOTE_PREFIX = "Pydantic AI: "
+_NOTE = re.compile(rf"^{_NOTE_PREFIX}(\{{.*\}})$", re.MULTILINE)
+# String attributes are truncated to this many characters. Only part of a long error is stored, and
+# the note must fit into that part.
 _TEXT_SIZE_MAX = 500
 _RETRY_AFTER_SECS_MAX = 3600
 
 
 def would_repeat(error: BaseException, retry_on: Exceptions | None) -> bool:
-    """Whether a retry would come to the same error. A program that names an error of its provider
-    in `retry_on` knows better."""
+    """Returns whether a retry would fail with the same error.
+
+    If the program lists the error's class in `retry_on`, the provider's status and hints are
+    ignored. Only errors that Pydantic AI declares non-retryable are then considered permanent.
+    """
     if isinstance(error, retry_on or ()):
         return bool(is_non_retryable(error))
     if isinstance(error, BaseExceptionGroup):
-        return all(would_repeat(one, None) for one in error.exceptions)
+        return all(would_repeat(member, retry_on=None) for member in error.exceptions)
     if is_non_retryable(error):
         return True
     if not isinstance(error, exceptions.ModelAPIError):
         return False
-    if (hint := getattr(error, "provider_retry_hint", None)) is not None:
-        return not hint
+    if (should_retry := getattr(error, "provider_retry_hint", None)) is not None:
+        return not should_retry
     if error.retry_after is not None:
         return False
     if isinstance(error, _REJECTED):
         return True
     status = getattr(error, "status_code", 0)
-    return (
-        400 <= status < 500 and status not in _PASSING_STATUSES and not isinstance(error, _PASSING)
-    )
+    is_client_error = 400 <= status < 500
+    is_transient = status in _TRANSIENT_STATUSES or isinstance(error, _TRANSIENT)
+    return is_client_error and not is_transient
 
 
 def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
-    """What a step raises whose function has raised `error`."""
-    note = _note(error, ("headers", "body") if run.codec.encryption else ("headers",))
+    """Returns the exception that a step should raise after its function raised `error`.
+
+    A permanent error is marked as final, so that the workflow does not retry it. If the provider
+    asked for a delay, the error is wrapped in a `Retry` with that delay.
+    """
+    secrets = ("headers", "body") if run.codec.encryption else ("headers",)
+    note = _note(error, secrets)
     retry_on = run.definition.rules.retry_on if options.retry_on is None else options.retry_on
-    if would_repeat(error, retry_on) or isinstance(error, _ANSWERS):
+    if would_repeat(error, retry_on) or isinstance(error, _CONTROL_FLOW):
         for leaf in leaves(error):
             run.final(leaf)
-    secs = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
-    if secs > 0 and run.will_retry(error) and not isinstance(error, Retry):
-        cause, error = error, Retry(str(error), after=secs, counts=True)
+    delay = model_error_retry_after(error, maximum=_RETRY_AFTER_SECS_MAX) or 0
+    if delay > 0 and run.will_retry(error) and not isinstance(error, Retry):
+        cause = error
+        error = Retry(str(cause), after=delay, counts=True)
         error.__cause__ = cause
     if note and note not in getattr(error, "__notes__", ()):
         error.add_note(note)
@@ -79,46 +95,68 @@ def failure_of(run: Run, error: Exception, options: StepOptions) -> Exception:
 
 
 def _note(error: Exception, secrets: tuple[str, ...]) -> str:
-    """Also shortens the texts of the error. The attributes `secrets` come back as None."""
-    if not isinstance(error, _KEPT):
+    """Returns the note from which `error` can be recreated, or "" if that is not possible.
+
+    The attributes named in `secrets` are recorded as None. As a side effect, the error's long
+    string attributes are truncated.
+    """
+    if not isinstance(error, _PRESERVED):
         return ""
-    found: dict[str, Any] = {}
+    attributes: dict[str, Any] = {}
     for name, value in list(vars(error).items()):
         if isinstance(value, str) and len(value) > _TEXT_SIZE_MAX:
-            setattr(error, name, value := f"{value[:_TEXT_SIZE_MAX]}...")
+            value = f"{value[:_TEXT_SIZE_MAX]}..."
+            setattr(error, name, value)
         if name.startswith("_"):
             continue
-        fits = not JSON.flaw(value, "") and len(JSON.encode(value)) <= 2 * _TEXT_SIZE_MAX
+        is_json = not JSON.flaw(value, "")
+        fits = is_json and len(JSON.encode(value)) <= 2 * _TEXT_SIZE_MAX
         if not fits and name not in ("message", "body", "headers"):
             return ""
-        found[name] = value if fits and name not in secrets else None
-    found.pop("message", None)  # it is stored anyway
-    kind = next(one for one in type(error).__mro__ if _class_named(one.__name__))
-    return f"\n{_MARK}{json.dumps({'class': kind.__name__, **found}, ensure_ascii=False)}"
+        attributes[name] = value if fits and name not in secrets else None
+    attributes.pop("message", None)  # the error's text already contains the message
+    error_class = next(base for base in type(error).__mro__ if _class_named(base.__name__))
+    encoded = json.dumps({"class": error_class.__name__, **attributes}, ensure_ascii=False)
+    return f"\n{_NOTE_PREFIX}{encoded}"
 
 
 def _class_named(name: object) -> type[Exception] | None:
-    kind = vars(exceptions).get(name) if isinstance(name, str) and name[:1] != "_" else None
-    return kind if isinstance(kind, type) and issubclass(kind, _KEPT) else None
+    """Returns Pydantic AI's public exception class with this name, if it is a preserved class."""
+    if not isinstance(name, str) or name.startswith("_"):
+        return None
+    candidate = vars(exceptions).get(name)
+    if isinstance(candidate, type) and issubclass(candidate, _PRESERVED):
+        return candidate
+    return None
 
 
-def rebuilt(run: Run, failed: StepFailed) -> Exception:
-    """The error that the agent gets from a step that has failed for good, alike in every run."""
+def rebuild_error(run: Run, failed: StepFailed) -> Exception:
+    """Recreates the original exception of a step that has failed permanently.
+
+    Only the stored text is used, so the agent sees the same exception whenever the workflow is
+    replayed. Returns `failed` itself if it has no usable note.
+    """
     note = _NOTE.search("\n".join(getattr(failed, "__notes__", ())))
     try:
         attributes = json.loads(note[1]) if note else {}
-    except ValueError:  # it was cut
+    except ValueError:  # the note was truncated
         return failed
-    kind = _class_named(attributes.pop("class", None))
-    if kind is None:
+    error_class = _class_named(attributes.pop("class", None))
+    if error_class is None:
         return failed
-    if "status_code" in attributes and not issubclass(kind, exceptions.ModelHTTPError):
-        category: Any = kind
-        kind = type(exceptions.ModelHTTPError.for_category(category, status_code=0, model_name=""))
-    error: Exception = Exception.__new__(kind)  # its constructor takes other arguments
+    if "status_code" in attributes and not issubclass(error_class, exceptions.ModelHTTPError):
+        # Find the class that combines this category of error with `ModelHTTPError`.
+        category: Any = error_class
+        error_class = type(
+            exceptions.ModelHTTPError.for_category(category, status_code=0, model_name="")
+        )
+    # Skip `__init__`, whose parameters differ from the stored attributes.
+    error: Exception = Exception.__new__(error_class)
+    # The stored text may end with the response body, which is not part of the message.
     body = attributes.get("body")
-    error.args = (failed.text.removesuffix(f", body:\n{body}"),)
-    vars(error).update(attributes, message=error.args[0])
+    message = failed.text.removesuffix(f", body:\n{body}")
+    error.args = (message,)
+    vars(error).update(attributes, message=message)
     error.add_note(step_origin(failed.name))
     error.__cause__ = failed
     return run.final(error, (failed.name,))

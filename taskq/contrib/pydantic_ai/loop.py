@@ -1,8 +1,15 @@
-"""Runs the calls of a plain workflow's agent on the event loop of the process's coroutines.
+"""Chooses the event loop on which an agent's model requests and tool calls run.
 
-`run_sync` uses a loop of its thread, but a connection works only on the loop that has opened it.
-Providers and tools keep theirs, for all workflows. The calls of an agent that no `async` workflow
-uses stay where they are: tasks and steps may share its provider, and tools may need their thread.
+A worker process runs all its async workflows on one shared event loop. A synchronous workflow calls
+`agent.run_sync()`, which uses a separate loop in the workflow's thread. Model providers and tools
+reuse their connections across workflows, but a connection works only on the loop that opened it.
+
+So if any async workflow uses an agent, synchronous workflows send that agent's calls to the shared
+loop too. Other agents stay on the thread's loop, because ordinary tasks and steps may share their
+providers, and their tools may depend on the thread.
+
+In this module, `run` is the current execution of a workflow. Its `conductor` is None if the
+workflow is synchronous.
 """
 
 from __future__ import annotations
@@ -25,102 +32,132 @@ from taskq.workflows.runs.run import Run
 
 T = TypeVar("T")
 
-# Classes of these modules hold no connections.
-_OF_DATA = frozenset({"builtins", "datetime", "decimal", "uuid", "pathlib", "pathlib._local"})
+# Instances of the classes in these modules cannot hold connections.
+_DATA_MODULES = frozenset({"builtins", "datetime", "decimal", "uuid", "pathlib", "pathlib._local"})
+# How many levels of nesting `is_data` inspects.
 _DEPTH_MAX = 5
-# By id, the agents that `async` workflows use.
+# The agents that async workflows use, by `id(agent)`.
 _shared: WeakValueDictionary[int, Any] = WeakValueDictionary()
-_answers: WeakKeyDictionary[Run, dict[int, bool]] = WeakKeyDictionary()
+# The cached results of `is_shared` for each run, by `id(agent)`.
+_decisions: WeakKeyDictionary[Run, dict[int, bool]] = WeakKeyDictionary()
 
 
 def is_shared(run: Run, agent: Any) -> bool:
-    """Whether the calls of an agent belong on the shared loop: an `async` workflow has run it in
-    this process, or names it. The answer stays for the rest of the run."""
-    answers = _answers.setdefault(run, {})
-    if id(agent) not in answers:
+    """Returns whether an agent's calls belong on the shared loop.
+
+    They do if an async workflow has run the agent in this process, or refers to it by a variable.
+    The result does not change during a run.
+    """
+    decisions = _decisions.setdefault(run, {})
+    if id(agent) not in decisions:
         is_async = run.conductor is not None
-        if is_async or any(_names(one, agent) for one in run.definition.async_workflows()):
+        if is_async or any(
+            _refers_to(workflow, agent) for workflow in run.definition.async_workflows()
+        ):
             _shared[id(agent)] = agent
-        answers[id(agent)] = id(agent) in _shared
-    return answers[id(agent)]
+        decisions[id(agent)] = id(agent) in _shared
+    return decisions[id(agent)]
 
 
-def _names(function: Any, agent: Any) -> bool:
+def _refers_to(function: Any, agent: Any) -> bool:
+    """Returns whether a function refers to the agent through a global or closure variable."""
     try:
-        found = inspect.getclosurevars(inspect.unwrap(function))
-    except (TypeError, ValueError):  # no plain function, or a variable without a value
+        variables = inspect.getclosurevars(inspect.unwrap(function))
+    except (TypeError, ValueError):  # it is not a Python function, or a variable is still unbound
         return False
-    return any(one is agent for one in (*found.globals.values(), *found.nonlocals.values()))
+    values = (*variables.globals.values(), *variables.nonlocals.values())
+    return any(value is agent for value in values)
 
 
 async def on_shared_loop(run: Run, function: Callable[[], Awaitable[T]]) -> T:
-    """Awaits a call there, with the caller's context variables. A cancellation is passed on, and
-    the end of the call is waited for."""
-    own = asyncio.get_running_loop()
-    shared = own if run.conductor is not None else run.find_loop()
-    if shared is own:
+    """Runs `function` on the shared loop, with the caller's context variables.
+
+    If the caller is cancelled, this function cancels the call and waits for it to end.
+    """
+    caller_loop = asyncio.get_running_loop()
+    shared_loop = caller_loop if run.conductor is not None else run.find_loop()
+    if shared_loop is caller_loop:
         return await function()
-    ended: asyncio.Future[CallOutcome] = own.create_future()
+    ended: asyncio.Future[CallOutcome] = caller_loop.create_future()
+    # Holds the single task that `begin` creates. All three callbacks run on the shared loop.
     tasks: list[asyncio.Task[CallOutcome]] = []
 
     def begin() -> None:
-        tasks.append(shared.create_task(capture_async(function)))
+        tasks.append(shared_loop.create_task(capture_async(function)))
         tasks[0].add_done_callback(end)
 
     def end(task: asyncio.Task[CallOutcome]) -> None:
         outcome = CallOutcome(error=asyncio.CancelledError()) if task.cancelled() else task.result()
-        if not own.is_closed():
-            own.call_soon_threadsafe(ended.set_result, outcome)
+        if not caller_loop.is_closed():
+            caller_loop.call_soon_threadsafe(ended.set_result, outcome)
 
     def cancel() -> None:
         tasks[0].cancel()
 
-    shared.call_soon_threadsafe(begin)
+    shared_loop.call_soon_threadsafe(begin)
     try:
         await asyncio.wait([ended])
     except asyncio.CancelledError:
-        shared.call_soon_threadsafe(cancel)
+        shared_loop.call_soon_threadsafe(cancel)
         await asyncio.wait([ended])
         if isinstance(ended.result().error, asyncio.CancelledError):
-            raise  # it may be a SoftTimeout
+            raise  # keep the caller's own exception, which may be a `SoftTimeout`
     value: T = ended.result().unwrap()
     return value
 
 
 def is_data(deps: Any, depth: int = 0) -> bool:
-    """Whether the `deps` of a run hold nothing that could belong to the run's own loop."""
+    """Returns whether an agent's `deps` hold only plain data, which is safe on any event loop."""
     if isinstance(deps, dict):
         parts = list(deps.values())
     elif isinstance(deps, list | tuple | set | frozenset):
         parts = list(deps)
     elif (names := field_names(deps)) is not None:
         parts = [getattr(deps, name, None) for name in names]
+    elif isinstance(deps, Enum):
+        return True
     else:
-        return isinstance(deps, Enum) or (type(deps).__module__ in _OF_DATA and not callable(deps))
-    return depth < _DEPTH_MAX and all(is_data(one, depth + 1) for one in parts)
+        return type(deps).__module__ in _DATA_MODULES and not callable(deps)
+    return depth < _DEPTH_MAX and all(is_data(part, depth + 1) for part in parts)
 
 
-def is_opened_here(tool: Any) -> bool:
-    """Whether the toolset of a function opens something, which it does on the run's own loop."""
-    kind: Any = type(getattr(tool, "toolset", None))
-    return issubclass(kind, FunctionToolset) and kind.__aenter__ is not FunctionToolset.__aenter__
+def opens_resources(tool: Any) -> bool:
+    """Returns whether a function tool's toolset overrides `__aenter__`.
+
+    Such a toolset may open connections on the workflow's own loop, so its tools must run there.
+    """
+    toolset_class: Any = type(getattr(tool, "toolset", None))
+    return (
+        issubclass(toolset_class, FunctionToolset)
+        and toolset_class.__aenter__ is not FunctionToolset.__aenter__
+    )
 
 
-def closing_there(run: Run, toolset: AbstractToolset[Any]) -> AbstractToolset[Any]:
-    """For `visit_and_replace`: a toolset that a step opens is closed on the loop of that step."""
-    is_mcp = any(kind.__name__ == "MCPToolset" for kind in type(toolset).__mro__)
-    return _Closing(toolset, run) if is_mcp or isinstance(toolset, DynamicToolset) else toolset
+def close_on_opening_loop(run: Run, toolset: AbstractToolset[Any]) -> AbstractToolset[Any]:
+    """Wraps an MCP or dynamic toolset, so that it is closed on the loop that opened it.
+
+    These toolsets are opened by the agent's calls, which may run on the shared loop. Other toolsets
+    are returned unchanged.
+    """
+    is_mcp = any(base.__name__ == "MCPToolset" for base in type(toolset).__mro__)
+    if is_mcp or isinstance(toolset, DynamicToolset):
+        return _Closing(toolset, run)
+    return toolset
 
 
 @dataclass
 class _Closing(WrapperToolset[Any]):
+    """Closes the wrapped toolset on the shared loop if its calls run on that loop."""
+
     run: Run
-    is_there: bool = False
+    uses_shared_loop: bool = False
 
     async def for_run(self, ctx: RunContext[Any]) -> AbstractToolset[Any]:
-        is_there = is_shared(self.run, ctx.agent) and is_data(ctx.deps)
-        return _Closing(await self.wrapped.for_run(ctx), self.run, is_there)
+        uses_shared_loop = is_shared(self.run, ctx.agent) and is_data(ctx.deps)
+        return _Closing(await self.wrapped.for_run(ctx), self.run, uses_shared_loop)
 
     async def __aexit__(self, *args: Any) -> bool | None:
-        closing = partial(self.wrapped.__aexit__, *args)
-        return await (on_shared_loop(self.run, closing) if self.is_there else closing())
+        close: Callable[[], Awaitable[bool | None]] = partial(self.wrapped.__aexit__, *args)
+        if self.uses_shared_loop:
+            return await on_shared_loop(self.run, close)
+        return await close()

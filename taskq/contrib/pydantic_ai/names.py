@@ -1,12 +1,21 @@
-"""Names for the steps of agents, which are the same in every run of a workflow.
+"""Gives deterministic names to the workflow steps of Pydantic AI agents.
+
+A workflow stores the result of each step under the step's name. When the workflow resumes, it
+replays its code and looks the results up, so the names must be the same each time.
+
+An agent run is one call of `agent.run()`. A turn is one model request and the tool calls in its
+response. A step's name consists of the agent run's label and the operation:
 
     support: model 1            the first request of the agent's first run
-    support#2: tool 1.2 refund  the second call in the first response of its second run
-    support#task3: model 1      a run in another asyncio task than the workflow's own
-    support#ticket-17: model 1  a run with run_id="ticket-17"
+    support#2: tool 1.2 refund  the second tool call in turn 1 of the agent's second run
+    support#task3: model 1      a request of a concurrent run
+    support#ticket-17: model 1  a request of the run with run_id="ticket-17"
 
-Runs in other asyncio tasks may begin in another order each time, because an agent's callbacks can
-do I/O between steps. Each stores a digest of its prompt, and finds its name again by that.
+A concurrent run is an agent run outside the workflow's main asyncio task. Concurrent runs may start
+in a different order in each replay, because an agent's callbacks can do I/O between steps. Each of
+them therefore stores a digest of its prompt, and uses the digest to find its label again.
+
+A variable named `run` is the current execution of the workflow, not an agent run.
 """
 
 from __future__ import annotations
@@ -16,7 +25,7 @@ import hashlib
 import logging
 import re
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import uuid5
 from weakref import WeakKeyDictionary
 
@@ -36,10 +45,15 @@ if TYPE_CHECKING:
     from taskq.contrib.pydantic_ai.calls import StoredCall
 
 _LABEL_SIZE_MAX = NAME_SIZE_MAX // 2
-_IN_TASK = re.compile(r"(.*)#task(\d+)")
-# The label of a run, and what its step is about. A part of a large value is no step of its own.
-_OF_RUN = re.compile(
-    r"(.*): (model \d+(?=$| \()|(?:tool|validate|ask) \d+\.\d+(?= )|token(?= ))(?!.*, part \d+ )"
+# Matches the label of a concurrent run. The groups are the agent's name and the run's number.
+_CONCURRENT_LABEL = re.compile(r"(.*)#task(\d+)")
+# Matches the name of an agent's step. The groups are the label and the operation.
+_AGENT_STEP = re.compile(
+    r"(.*): ("
+    r"model \d+(?=$| \()"  # a model request
+    r"|(?:tool|validate|ask) \d+\.\d+(?= )"  # a step of a tool call
+    r"|token(?= )"  # a wait for an external event
+    r")(?!.*, part \d+ )"  # but not an extra step that holds part of a large value
 )
 _CHANGED = (
     "Task %s %s: the run %r of an agent has another prompt than before, and gets the answers to "
@@ -49,85 +63,122 @@ _CHANGED = (
 
 _log = logging.getLogger("taskq.worker")
 
-Names = dict[str, list[str]]
+# Maps an operation, such as "tool 2.1", to the names of its stored steps.
+StepNames = dict[str, list[str]]
+
+
+class _StoredPrompt(NamedTuple):
+    """The prompt digest of a concurrent run, and the number of the step that stores it."""
+
+    step_number: int
+    digest: str
 
 
 class AgentRun:
-    """Names the steps of one run of an agent. One that is known only by its place among the runs
-    has the `digest` of its prompt."""
+    """Names the steps of one agent run, and holds the state that is needed to replay it.
 
-    def __init__(self, label: str, digest: str | None, steps: dict[str, Names]) -> None:
-        self.label, self.digest = fitted(label, _LABEL_SIZE_MAX), digest
+    - `label`: the prefix of the step names.
+    - `digest`: the digest of the prompt. It is set only if the run is identified by its position
+      among the workflow's agent runs.
+    - `steps`: the stored steps of all agent runs, by label.
+    """
+
+    def __init__(self, label: str, digest: str | None, steps: dict[str, StepNames]) -> None:
+        self.label = valid_name(label, _LABEL_SIZE_MAX)
+        self.digest = digest
         self._stored = steps.get(self.label, {})
-        # Whether it has waited for an external event.
-        self.has_tokens = "token" in self._stored
-        # What `calls.py` has read: calls by place and id, and refusals by turn.
+        # Whether the stored steps include a wait for an external event.
+        self.has_external_waits = "token" in self._stored
+        # A cache for `calls.py`, with the history of each tool call by its place and id.
         self.calls: dict[tuple[str, str], StoredCall] = {}
+        # A cache for `calls.py`, with the failed calls of each turn.
         self.refusals: dict[int, dict[str, Any] | None] = {}
-        # By turn and tool, the kinds of deferred tools that are listed as functions.
-        self.kinds: dict[tuple[int, str], str] = {}
-        # The ids of the calls whose latest attempt a hook has answered.
-        self.answered: set[str] = set()
-        # Whether one of its steps has raised CancelRequested.
+        # `replay.py` presents some deferred tools as ordinary functions. These are their original
+        # kinds, by turn and tool name.
+        self.original_tool_kinds: dict[tuple[int, str], str] = {}
+        # The ids of the calls whose latest result came from a hook instead of the tool.
+        self.answered_by_hook: set[str] = set()
+        # Whether a step has raised `CancelRequested`.
         self.is_cancelled = False
-        # The steps that were replayed without their operations.
-        self.passed: set[str] = set()
-        # The notes that this run of the workflow has written.
+        # The steps that `replay_step` has replayed directly. `name` skips these names.
+        self.replayed_directly: set[str] = set()
+        # The names that `write_note` has stored during this execution of the workflow.
         self.notes: set[str] = set()
-        # The steps of the model's latest response, and the turn that it belongs to.
-        self.response: list[str] = []
+        # The steps that produced the model's latest response.
+        self.response_steps: list[str] = []
+        # The turn of that response.
         self.turn = 0
+        # The latest result of `name`.
         self.last_name = ""
+        # How often each operation has been named.
         self._counts: Counter[str] = Counter()
-        # Whether its operations have only had stored results; None before the first.
+        # Whether all operations so far had stored results. None before the first operation.
         self.is_replaying: bool | None = None
 
-    def name(self, what: str) -> str:
-        """A new name. A call that is made again, for example after its approval, is numbered."""
-        self._counts[what] += 1
-        count = self._counts[what]
-        self.last_name = fitted(f"{self.label}: {what}" + ("" if count == 1 else f" ({count})"))
-        return self.name(what) if self.last_name in self.passed else self.last_name
+    def name(self, operation: str) -> str:
+        """Returns a new step name for an operation.
 
-    def stored(self, what: str) -> list[str]:
-        """The steps that earlier runs have stored for a request ("model 2") or a call ("tool 2.1"),
-        in order."""
-        return self._stored.get(what, [])
+        A repeated operation, such as a tool call after its approval, gets a suffix like " (2)".
+        """
+        self._counts[operation] += 1
+        count = self._counts[operation]
+        suffix = "" if count == 1 else f" ({count})"
+        self.last_name = valid_name(f"{self.label}: {operation}{suffix}")
+        if self.last_name in self.replayed_directly:
+            return self.name(operation)
+        return self.last_name
+
+    def stored(self, operation: str) -> list[str]:
+        """Returns the names of the stored steps for an operation such as "tool 2.1", in order."""
+        return self._stored.get(operation, [])
 
 
 class AgentRuns:
-    """The runs of agents in one run of a workflow."""
+    """Assigns labels to all the agent runs in one execution of a workflow."""
 
     def __init__(self, run: Run) -> None:
+        # How often each label has been passed to `_numbered`.
         self._counts: Counter[str] = Counter()
+        # The agent runs that have started, by agent name and run id.
         self._runs: dict[tuple[str, str | None], AgentRun] = {}
-        # By the ids that were made here; None for runs in other asyncio tasks.
+        # The label for each run id that `new_id` generated. It is None for a concurrent run.
         self._labels: dict[str | None, str | None] = {}
-        # By agent and label, the stored runs in other asyncio tasks that have not begun again:
-        # the number of the step that has their digest, and that digest.
-        self._stored: dict[str, dict[str, tuple[int, str]]] = {}
+        # The stored concurrent runs that have not been replayed yet, by agent name and label.
+        self._stored: dict[str, dict[str, _StoredPrompt]] = {}
+        # The highest number in the label of a concurrent run.
         self._last_label = 0
-        # By label, the digests of counted runs that have not come again; None until they are read.
+        # The stored prompt digests that no replayed run has matched yet, by label. `durability.py`
+        # loads them on first use, to detect reordered runs.
         self.prompts: dict[str, str] | None = None
-        # The labels of those whose steps a run with another prompt has got.
+        # The labels whose steps were replayed by a run with a different prompt.
         self.displaced: set[str] = set()
-        # The number of the latest stored result that an agent has got.
+        # The highest step number that any agent has replayed.
         self._reached = 0
-        # By agent, id of the run and id of the call, the arguments that an approval is for.
+        # The arguments that were shown to an approver, by agent name, run id and call id.
         self.shown: dict[tuple[str, str | None, str], dict[str, Any]] = {}
-        # By label, what `AgentRun.stored` returns.
-        self._steps: dict[str, Names] = {}
-        for step in sorted(run.history.steps.values(), key=lambda one: one.number):
-            if step.kind == STEP and step.outcome and (found := _OF_RUN.match(step.name)):
-                self._steps.setdefault(found[1], {}).setdefault(found[2], []).append(step.name)
-            if (step.kind, step.outcome) == (STEP, OK) and (found := _IN_TASK.fullmatch(step.name)):
+        # The stored steps of each agent run, by label.
+        self._steps: dict[str, StepNames] = {}
+        self._index_history(run)
+
+    def _index_history(self, run: Run) -> None:
+        """Finds the agents' steps and the concurrent runs in the workflow's stored history."""
+        for step in sorted(run.history.steps.values(), key=lambda step: step.number):
+            if step.kind != STEP or not step.outcome:
+                continue
+            match = _AGENT_STEP.match(step.name)
+            if match:
+                label, operation = match.groups()
+                self._steps.setdefault(label, {}).setdefault(operation, []).append(step.name)
+            match = _CONCURRENT_LABEL.fullmatch(step.name)
+            if match and step.outcome == OK:
+                agent, number = match.groups()
                 digest = run.steps.value(step, Schema(run.codec.plain))
-                self._stored.setdefault(found[1], {})[step.name] = step.number, digest
-                self._last_label = max(self._last_label, int(found[2]))
+                self._stored.setdefault(agent, {})[step.name] = _StoredPrompt(step.number, digest)
+                self._last_label = max(self._last_label, int(number))
 
     def new_id(self, run: Run, agent: str) -> str:
-        """The id for a run that begins in the caller's asyncio task."""
-        conductor = conductor_for(run)
+        """Generates the run id for an agent run that starts in the current asyncio task."""
+        conductor = conductor_for(run)  # None in a synchronous workflow
         is_main = conductor is None or conductor.is_main
         label = self._numbered(agent if is_main else f"{agent}#task")
         run_id = str(uuid5(run.context.id, f"agent {run.history.generation} {label}"))
@@ -135,66 +186,84 @@ class AgentRuns:
         return run_id
 
     def _numbered(self, label: str) -> str:
+        """Returns `label` on its first use, and then "label#2", "label#3" and so on."""
         self._counts[label] += 1
         return label if self._counts[label] == 1 else f"{label}#{self._counts[label]}"
 
     async def begin(self, run: Run, agent: str, ctx: RunContext[Any]) -> AgentRun:
-        """Gives a run its name."""
+        """Chooses the label of an agent run that is starting, and registers the run."""
         digest = None
         if label := self._labels.get(ctx.run_id):
             digest = _digest_of(agent, ctx)
         elif ctx.run_id in self._labels:
-            label = await self._find(run, agent, _digest_of(agent, ctx))
-        else:  # the mark keeps it from the names that are made here
-            is_taken = re.fullmatch(r"(task)?\d+", ctx.run_id or "")
-            label = self._numbered(f"{agent}#{'id ' if is_taken else ''}{ctx.run_id}")
-        self._runs[agent, ctx.run_id] = own = AgentRun(label, digest, self._steps)
-        return own
+            label = await self._concurrent_label(run, agent, _digest_of(agent, ctx))
+        else:
+            # The user chose the run id. If it looks like a generated suffix, such as "2" or
+            # "task3", add a prefix to avoid a collision.
+            looks_generated = re.fullmatch(r"(task)?\d+", ctx.run_id or "")
+            prefix = "id " if looks_generated else ""
+            label = self._numbered(f"{agent}#{prefix}{ctx.run_id}")
+        agent_run = AgentRun(label, digest, self._steps)
+        self._runs[agent, ctx.run_id] = agent_run
+        return agent_run
 
-    async def _find(self, run: Run, agent: str, digest: str) -> str:
-        agent = fitted(agent, _LABEL_SIZE_MAX)
-        stored, reached = self._stored.get(agent, {}), self._reached
-        label = next((label for label, one in stored.items() if one[1] == digest), None)
-        if label is None and any(number > reached for number, _ in stored.values()):
-            # A run that no other task comes for is this one, and its prompt has changed.
+    async def _concurrent_label(self, run: Run, agent: str, digest: str) -> str:
+        """Returns the stored label of a concurrent run, or a new label if the run is new."""
+        agent = valid_name(agent, _LABEL_SIZE_MAX)
+        stored = self._stored.get(agent, {})
+        reached = self._reached
+        label = next((label for label, prompt in stored.items() if prompt.digest == digest), None)
+        if label is None and any(prompt.step_number > reached for prompt in stored.values()):
+            # No digest matches, but some stored runs are still to be replayed. Let the other
+            # asyncio tasks claim their labels first. If a label is left over, assume that it
+            # belongs to this run, and that the prompt has changed.
             conductor = conductor_for(run)
             assert conductor is not None
             await conductor.wait(Until())
-            label = next((label for label, one in stored.items() if one[0] > reached), None)
+            unclaimed = (label for label, prompt in stored.items() if prompt.step_number > reached)
+            label = next(unclaimed, None)
             if label is not None:
                 warn_of_change(run, label)
         if label is None:
             self._last_label += 1
             label = f"{agent}#task{self._last_label}"
         stored.pop(label, None)
-        constant(run, label, str, lambda: digest)
+        constant(run, label, str, lambda: digest)  # stores the digest in a step named `label`
         return label
 
     def of(self, agent: str, ctx: RunContext[Any]) -> AgentRun:
-        """A run that has begun."""
+        """Returns the agent run that `ctx` belongs to. `begin` must have registered it."""
         return self._runs[agent, ctx.run_id]
 
     def reach(self, number: int) -> None:
-        """An agent has got the stored result with this number."""
+        """Records that an agent has replayed the step with this number."""
         self._reached = max(self._reached, number)
+
+
+class Execution(NamedTuple):
+    """One execution of a workflow, together with its agent runs."""
+
+    run: Run
+    agents: AgentRuns
 
 
 _by_run: WeakKeyDictionary[Run, AgentRuns] = WeakKeyDictionary()
 
 
-def agent_runs() -> tuple[Run, AgentRuns]:
-    """The run of the caller's workflow, and its agents."""
+def current_execution() -> Execution:
+    """Returns the current execution of the workflow, together with its agent runs."""
     run = workflow_run("TaskqDurability")
-    if (conductor := conductor_for(run)) and conductor.loop is not asyncio.get_running_loop():
+    conductor = conductor_for(run)
+    if conductor and conductor.loop is not asyncio.get_running_loop():
         text = "A durable agent cannot run in another thread than its workflow; await agent.run()"
         raise run.final(RuntimeError(text))
     if run not in _by_run:
         _by_run[run] = AgentRuns(run)
-    return run, _by_run[run]
+    return Execution(run, _by_run[run])
 
 
 def warn_of_change(run: Run, label: str) -> None:
-    """A run gets the steps that one with another prompt has stored."""
+    """Warns that an agent run is replaying steps that were stored for a different prompt."""
     _log.warning(_CHANGED, run.context.name, run.context.id, label)
     run.steps.doubt = (
         f"The run {label!r} of an agent has another prompt. If a run was added or removed, it "
@@ -203,35 +272,49 @@ def warn_of_change(run: Run, label: str) -> None:
 
 
 def _digest_of(agent: str, ctx: RunContext[Any]) -> str:
+    """Hashes the agent's name, its prompt, and the length and last prompt of its history."""
     parts = (part for message in reversed(ctx.messages) for part in message.parts)
-    before = next((part.content for part in parts if isinstance(part, UserPromptPart)), None)
-    data = to_json([agent, ctx.prompt, len(ctx.messages), before], bytes_mode="hex", fallback=repr)
+    last_prompt = next((part.content for part in parts if isinstance(part, UserPromptPart)), None)
+    data = to_json(
+        [agent, ctx.prompt, len(ctx.messages), last_prompt], bytes_mode="hex", fallback=repr
+    )
     return hashlib.sha256(data).hexdigest()[:16]
 
 
 def last_response(messages: list[ModelMessage]) -> ModelResponse | None:
-    """The latest response among the messages."""
-    return next((one for one in reversed(messages) if isinstance(one, ModelResponse)), None)
+    """Returns the latest model response among the messages, or None."""
+    for message in reversed(messages):
+        if isinstance(message, ModelResponse):
+            return message
+    return None
 
 
 def place_of(ctx: RunContext[Any], call_id: str | None) -> str:
-    """Where in a run something happens: "2" in its second turn, "2.1" in a tool call of that."""
+    """Returns a position in an agent run, such as "2" for turn 2 or "2.1" for its first call."""
     if call_id is None:
         return str(ctx.run_step)
-    last = last_response(ctx.messages)
-    ids = [] if last is None else [call.tool_call_id for call in last.tool_calls]
-    return f"{ctx.run_step}.{ids.index(call_id) + 1 if call_id in ids else call_id}"
+    response = last_response(ctx.messages)
+    ids = [] if response is None else [call.tool_call_id for call in response.tool_calls]
+    if call_id in ids:
+        return f"{ctx.run_step}.{ids.index(call_id) + 1}"
+    return f"{ctx.run_step}.{call_id}"
 
 
 def signal_name(subject: str) -> str:
-    """Inside a step: a name that no other step gets, not even this one after a redrive. So a signal
-    answers only what its sender has seen."""
-    return f"{re.sub(r'[^A-Za-z0-9_]', '_', subject)[:100]}-{current_task().step_key[:8]}"
+    """Returns a signal name that is unique to the running step.
+
+    If an operator restarts the workflow and the step runs again, it gets a new name. A signal can
+    therefore answer only the request that its sender saw.
+    """
+    prefix = re.sub(r"[^A-Za-z0-9_]", "_", subject)[:100]
+    return f"{prefix}-{current_task().step_key[:8]}"
 
 
-def fitted(name: str, size_max: int = NAME_SIZE_MAX) -> str:
-    """The text, or a valid name that stands for it."""
+def valid_name(name: str, size_max: int = NAME_SIZE_MAX) -> str:
+    """Returns `name` if it is a valid step name, and otherwise a shortened form with a hash."""
     if len(name) <= size_max and is_name(name):
         return name
     digest = hashlib.sha256(name.encode(errors="backslashreplace")).hexdigest()[:12]
-    return "".join(filter(str.isprintable, name))[: size_max - 13] + f" {digest}"
+    suffix = f" {digest}"
+    printable = "".join(filter(str.isprintable, name))
+    return printable[: size_max - len(suffix)] + suffix

@@ -1,4 +1,9 @@
-"""The options of a tool's step: `metadata={"taskq": {"max_retries": 8}}`."""
+"""Reads the retry and timeout options of a Pydantic AI tool.
+
+Each tool call runs as a workflow step. A tool sets the options of that step in its metadata:
+
+    @agent.tool(metadata={"taskq": {"max_retries": 8}})
+"""
 
 from __future__ import annotations
 
@@ -12,53 +17,64 @@ from pydantic_ai import ToolDefinition, UserError
 from taskq.workflows.runs.attempts import OF_WORKFLOW, StepOptions
 
 _KEY = "taskq"
-_WITH_CLASSES = ("retry_on", "give_up_on")
+# The options whose values are exception classes.
+_EXCEPTION_OPTIONS = ("retry_on", "give_up_on")
 
 
 def options_of(tool: ToolDefinition) -> StepOptions:
-    """Raises UserError, naming the tool and the option."""
-    given = (tool.metadata or {}).get(_KEY)
-    if not isinstance(given, dict):
+    """Returns the options for a tool's step. Unset options are inherited from the workflow.
+
+    Raises `UserError` if an option is invalid.
+    """
+    options = (tool.metadata or {}).get(_KEY)
+    if not isinstance(options, dict):
         return OF_WORKFLOW
-    classes = {
-        key: [_class_named(one) if isinstance(one, str) else one for one in _listed(given[key])]
-        for key in _WITH_CLASSES
-        if given.get(key) is not None
-    }
+    classes = {}
+    for key in _EXCEPTION_OPTIONS:
+        if options.get(key) is not None:
+            # `storable` may have replaced the classes with their names.
+            items = _as_list(options[key])
+            classes[key] = [_class_named(item) if isinstance(item, str) else item for item in items]
     try:
-        return OF_WORKFLOW.changed(**(given | classes))
+        return OF_WORKFLOW.changed(**(options | classes))
     except (TypeError, ValueError) as error:
         raise UserError(f"The tool {tool.name!r} has invalid {_KEY!r} metadata: {error}") from None
 
 
 def storable(tool: ToolDefinition) -> ToolDefinition:
-    """The definition of a dynamic tool as a step can store it."""
-    given = (tool.metadata or {}).get(_KEY)
-    if not isinstance(given, dict):
+    """Returns a tool definition whose options can be stored as JSON.
+
+    A workflow stores the definitions that a dynamic toolset returns. Exception classes are replaced
+    with their names, and durations with seconds.
+    """
+    options = (tool.metadata or {}).get(_KEY)
+    if not isinstance(options, dict):
         return tool
-    names = {
-        key: [_name_of(one) if isinstance(one, type) else one for one in _listed(given[key])]
-        for key in _WITH_CLASSES
-        if given.get(key) is not None
-    }
-    secs = {key: one.total_seconds() for key, one in given.items() if isinstance(one, timedelta)}
-    return replace(tool, metadata={**(tool.metadata or {}), _KEY: given | names | secs})
+    converted = dict(options)
+    for key, value in options.items():
+        if isinstance(value, timedelta):
+            converted[key] = value.total_seconds()
+        elif key in _EXCEPTION_OPTIONS and value is not None:
+            items = _as_list(value)
+            converted[key] = [_name_of(item) if isinstance(item, type) else item for item in items]
+    return replace(tool, metadata={**(tool.metadata or {}), _KEY: converted})
 
 
-def _listed(given: Any) -> list[Any]:
-    return list(given) if isinstance(given, tuple | list) else [given]
+def _as_list(value: Any) -> list[Any]:
+    return list(value) if isinstance(value, tuple | list) else [value]
 
 
-def _name_of(kind: type) -> str:
-    return f"{kind.__module__}:{kind.__qualname__}"
+def _name_of(cls: type) -> str:
+    return f"{cls.__module__}:{cls.__qualname__}"
 
 
 def _class_named(name: str) -> type | str:
-    """Return the exception class with this name, or the name if no such class exists."""
-    return {_name_of(one): one for one in _descendants(BaseException)}.get(name, name)
+    """Returns the exception class with this name, or the name if no such class exists."""
+    classes = {_name_of(cls): cls for cls in _descendants(BaseException)}
+    return classes.get(name, name)
 
 
-def _descendants(kind: type[BaseException]) -> Iterator[type]:
-    yield kind
-    for one in kind.__subclasses__():
-        yield from _descendants(one)
+def _descendants(cls: type[BaseException]) -> Iterator[type]:
+    yield cls
+    for subclass in cls.__subclasses__():
+        yield from _descendants(subclass)

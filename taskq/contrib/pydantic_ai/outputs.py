@@ -1,6 +1,16 @@
-"""Keeps whether an answer of the model was accepted, whatever validators say at a later wake.
+"""Makes a replayed agent accept and reject the same model outputs as it did originally.
 
-The next request has a rejection. An acceptance is noted, if anything could reject that answer.
+When a workflow resumes, it replays its code with the stored model responses. Output validators run
+again, and may now decide differently, for example because they read the clock. The agent would then
+diverge from its stored history.
+
+A rejection is already stored with the next model request. An acceptance is stored in a note, an
+extra record in the workflow's history. The note is written only if user code could have rejected
+the output. It has these keys:
+
+    given     the parsed output as JSON data, unless it is text or contains an iterator
+    is_same   whether the validators and the output function returned the output unchanged
+    result    the changed output, if it can be stored as JSON
 """
 
 from __future__ import annotations
@@ -20,7 +30,7 @@ from pydantic_ai.output import OutputContext
 from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored
 from taskq.contrib.pydantic_ai.calls import RESPONSE, refusals
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, place_of
+from taskq.contrib.pydantic_ai.names import AgentRun, current_execution, place_of
 from taskq.contrib.pydantic_ai.replay import Companion
 from taskq.contrib.pydantic_ai.steps import Data, read_note, write_note
 from taskq.functions.rules import NoRetry
@@ -29,7 +39,8 @@ from taskq.typed.reading import Reading
 from taskq.typed.shape import Mismatch
 from taskq.workflows.runs.values import schema_of_type
 
-# In the core schema of a type: a validator, a generated default, a comparison with the clock.
+# Finds the parts of a pydantic core schema that may not be deterministic. Those are validator
+# functions, default factories, and comparisons with the current time.
 _VARIES = re.compile(r"'function-(before|after|wrap|plain)'|'default_factory'|'now_op'")
 _NOW_REJECTED = (
     "The run %r of an agent has accepted its answer before, and now rejects it: %s. Let the "
@@ -38,7 +49,7 @@ _NOW_REJECTED = (
 
 
 class OutputReplay(Companion):
-    """Hooks around each answer of the model that accept or reject it as an earlier run has."""
+    """Hooks that repeat the stored decision to accept or reject each model output."""
 
     async def wrap_output_validate(
         self,
@@ -48,23 +59,26 @@ class OutputReplay(Companion):
         output: str | dict[str, Any],
         handler: WrapOutputValidateHandler,
     ) -> Any:
+        """Parses and validates an output, and restores the values that were accepted before."""
         if current_workflow.get(None) is None or ctx.partial_output:
             return await handler(output)
-        own = agent_runs()[1].of(self.agent, ctx)
-        accepted = read_note(own, _subject(ctx))
+        agent_run = current_execution().agents.of(self.agent, ctx)
+        acceptance = read_note(agent_run, _subject(ctx))
         try:
-            valid = await handler(output)
+            validated = await handler(output)
         except (ValidationError, ModelRetry) as error:
-            if not accepted:
+            if not acceptance:
                 raise
-            valid = _with_past_dates(own, error, output_context, accepted)
-        rejection = _rejection(own, ctx)
-        if rejection and (rejection.get("retry") or {}).get("cause") == "validation_error":
-            raise _again(rejection)
-        if "given" in accepted:
+            validated = _with_past_dates(agent_run, error, output_context, acceptance)
+        rejection = _rejection(agent_run, ctx)
+        if rejection:
+            retry = rejection.get("retry") or {}
+            if retry.get("cause") == "validation_error":
+                raise _rejection_error(rejection)
+        if "given" in acceptance:
             with suppress(ValueError):
-                return restored(valid, accepted["given"])
-        return valid
+                return restored(validated, acceptance["given"])
+        return validated
 
     async def wrap_output_process(
         self,
@@ -74,63 +88,82 @@ class OutputReplay(Companion):
         output: Any,
         handler: WrapOutputProcessHandler,
     ) -> Any:
+        """Runs the output validators and output function, and stores or repeats their decision."""
         if current_workflow.get(None) is None or ctx.partial_output:
             return await handler(output)
-        own = agent_runs()[1].of(self.agent, ctx)
-        accepted = read_note(own, _subject(ctx))
+        agent_run = current_execution().agents.of(self.agent, ctx)
+        acceptance = read_note(agent_run, _subject(ctx))
         note: Data = {"is_same": True}
-        is_noted = not accepted and _may_vary(ctx, output_context)
-        if is_noted and not (isinstance(output, str) or holds_iterator(output)):
+        needs_note = not acceptance and _may_vary(ctx, output_context)
+        if needs_note and not (isinstance(output, str) or holds_iterator(output)):
             note["given"] = data_of(output)
         try:
             result = await handler(output)
         except (ValidationError, ModelRetry) as error:
-            if not accepted:
+            if not acceptance:
                 raise
-            if not (accepted["is_same"] or "result" in accepted):
-                raise _now_rejected(own, error) from None
-            return accepted.get("result", output)
-        if rejection := _rejection(own, ctx):
-            raise _again(rejection)
-        if is_noted:
-            if result is not output or ("given" in note and data_of(output) != note["given"]):
-                note |= {"is_same": False} | ({} if JSON.flaw(result, "") else {"result": result})
-            write_note(own, _subject(ctx), note)
+            # The output was accepted originally. Return the original result, if it is known.
+            if not (acceptance["is_same"] or "result" in acceptance):
+                raise _now_rejected(agent_run, error) from None
+            return acceptance.get("result", output)
+        if rejection := _rejection(agent_run, ctx):
+            raise _rejection_error(rejection)
+        if needs_note:
+            was_replaced = result is not output
+            if was_replaced or ("given" in note and data_of(output) != note["given"]):
+                note["is_same"] = False
+                is_json = not JSON.flaw(result, "")
+                if is_json:
+                    note["result"] = result
+            write_note(agent_run, _subject(ctx), note)
         return result
 
 
 def _subject(ctx: RunContext[Any]) -> str:
+    """Returns the subject under which the acceptance of the current output is stored."""
     return f"accepted {place_of(ctx, ctx.tool_call_id)}"
 
 
-def _rejection(own: AgentRun, ctx: RunContext[Any]) -> Data | None:
-    return (refusals(own, ctx.run_step) or {}).get(ctx.tool_call_id or RESPONSE)
+def _rejection(agent_run: AgentRun, ctx: RunContext[Any]) -> Data | None:
+    """Returns the stored rejection of the current output, or None."""
+    refused = refusals(agent_run, ctx.run_step) or {}
+    return refused.get(ctx.tool_call_id or RESPONSE)
 
 
-def _again(rejection: Data) -> ModelRetry:
+def _rejection_error(rejection: Data) -> ModelRetry:
+    """Returns the exception that repeats a stored rejection."""
     content = rejection["content"]
     return ModelRetry(content if isinstance(content, str) else JSON.encode(content).decode())
 
 
-def _with_past_dates(own: AgentRun, error: Exception, output: OutputContext, accepted: Data) -> Any:
-    """An accepted answer that is now invalid, if only because its dates have come."""
-    kinds = {one["type"] for one in error.errors()} if isinstance(error, ValidationError) else ()
-    is_late = "date_future" in kinds or "datetime_future" in kinds
-    if is_late and output.output_type and not output.has_function and "given" in accepted:
+def _with_past_dates(
+    agent_run: AgentRun, error: Exception, output: OutputContext, acceptance: Data
+) -> Any:
+    """Loads an accepted output that is now invalid because its future dates have passed.
+
+    If the output is invalid for any other reason, the workflow fails.
+    """
+    details = error.errors() if isinstance(error, ValidationError) else []
+    has_past_date = any(detail["type"] in ("date_future", "datetime_future") for detail in details)
+    if has_past_date and output.output_type and not output.has_function and "given" in acceptance:
         with suppress(Mismatch):
             shape = schema_of_type(JSON, output.output_type).shape
-            return Reading(checks_time=False)(shape.read, accepted["given"])
-    raise _now_rejected(own, error) from None
+            read_ignoring_time = Reading(checks_time=False)
+            return read_ignoring_time(shape.read, acceptance["given"])
+    raise _now_rejected(agent_run, error) from None
 
 
-def _now_rejected(own: AgentRun, error: Exception) -> BaseException:
-    why = error.errors()[0]["msg"] if isinstance(error, ValidationError) else str(error)
-    return agent_runs()[0].fail(NoRetry(_NOW_REJECTED % (own.label, why.removesuffix("."))))
+def _now_rejected(agent_run: AgentRun, error: Exception) -> BaseException:
+    """Fails the workflow because an accepted output is now rejected. Returns the error to raise."""
+    reason = error.errors()[0]["msg"] if isinstance(error, ValidationError) else str(error)
+    message = _NOW_REJECTED % (agent_run.label, reason.removesuffix("."))
+    return current_execution().run.fail(NoRetry(message))
 
 
 def _may_vary(ctx: RunContext[Any], output: OutputContext) -> bool:
-    """Whether code of the program takes part in judging an answer."""
-    # The library does not tell its validators.
+    """Returns whether validating the same output again could give a different result."""
+    # Pydantic AI has no public list of an agent's validators. If the private attribute is missing,
+    # assume that the agent has some.
     if output.has_function or getattr(ctx.agent, "_output_validators", True):
         return True
     if output.output_type in (str, None):

@@ -1,8 +1,17 @@
-"""Keeps the outcome of each tool call, whatever the code around its step says at a later wake.
+"""Makes each tool call of a replayed agent end in the same way as it did originally.
 
-Validators, `prepare` functions, predicates and hooks are code of the workflow, so they run again.
-They may still change a result on its way to the model. They cannot change whether a call was
-refused, deferred or made, nor the arguments that were approved.
+When a workflow resumes, it replays its code. Tool calls are steps, so they return their stored
+results. But validators, `prepare` functions, predicates and hooks run again, and may now decide
+differently.
+
+Such code may still transform a result before the model receives it. This module prevents it from
+changing approved arguments, and from changing which of these outcomes a call had:
+
+- made: the tool ran.
+- refused: the model received an error, or a hook's result, instead of the tool's result.
+- deferred: the call had to wait for an approval or an external result.
+
+`StoredCall` in `calls.py` describes what the workflow has stored about a call.
 """
 
 from __future__ import annotations
@@ -42,8 +51,8 @@ from pydantic_core import SchemaValidator, core_schema
 from taskq.client.runtime.current_run import current_workflow
 from taskq.contrib.pydantic_ai.arguments import data_of, holds_iterator, restored_arguments
 from taskq.contrib.pydantic_ai.backend import replay_step
-from taskq.contrib.pydantic_ai.calls import StoredCall, calls_of_turn, deferring, stored_call
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, last_response, place_of
+from taskq.contrib.pydantic_ai.calls import StoredCall, calls_of_turn, deferral_error, stored_call
+from taskq.contrib.pydantic_ai.names import AgentRun, current_execution, last_response, place_of
 from taskq.contrib.pydantic_ai.steps import Data, read_note, returned_by, stored_data, write_note
 from taskq.workflows.runs.errors import CancelRequested
 
@@ -52,21 +61,24 @@ _CHANGED = (
     "Call the tool again to ask for a new approval."
 )
 _GONE = "The call was not made, because its tool is no longer available."
-# Why a call is refused before its tool is called.
+# The causes of the refusals that happen before the tool is called.
 _EARLY_CAUSES = ("validation_error", "unknown_tool", "unavailable_tool")
 _ANYTHING = SchemaValidator(core_schema.any_schema())
 
 
 class Asker:
-    """Marks a capability that stores the step `ask` for each call that it gets."""
+    """The base class of `Approvals`, which stores an "ask" step for each deferred call.
+
+    It lets this module recognize `Approvals` without a circular import.
+    """
 
 
 @dataclass
 class Companion(AbstractCapability[Any]):
-    """A capability that `TaskqDurability` adds to the agent whose steps have the name `agent`."""
+    """The base class of the capabilities that `TaskqDurability` adds to an agent."""
 
-    agent: str
-    is_outermost: bool
+    agent: str  # the name with which the agent's step names begin
+    is_outermost: bool  # whether its hooks wrap those of all other capabilities
 
     @classmethod
     def get_serialization_name(cls) -> None:
@@ -77,8 +89,7 @@ class Companion(AbstractCapability[Any]):
 
 
 class CallReplay(Companion):
-    """Hooks around each tool call that give it the outcome which an earlier run has stored,
-    whatever validators and other hooks would decide now."""
+    """Hooks that give each tool call its stored outcome, overriding validators and other hooks."""
 
     def get_wrapper_toolset(self, toolset: AbstractToolset[Any]) -> AbstractToolset[Any] | None:
         return None if current_workflow.get(None) is None else _Tools(toolset, self.agent)
@@ -92,33 +103,40 @@ class CallReplay(Companion):
         args: str | dict[str, Any],
         handler: WrapToolValidateHandler,
     ) -> dict[str, Any]:
-        own, stored = _find(self.agent, ctx)
-        if own is None or stored is None:
-            valid: dict[str, Any] = await handler(args)
-            return valid
+        """Validates a call's arguments. Arguments that were valid originally remain valid."""
+        agent_run, stored = _find(self.agent, ctx)
+        if agent_run is None or stored is None:
+            validated: dict[str, Any] = await handler(args)
+            return validated
         is_deferred = stored.is_deferred(ctx)
-        has_passed = is_deferred or stored.is_finished(ctx)
-        shown = (stored.deferral or {}).get("args") if is_deferred else None
+        was_valid = is_deferred or stored.is_finished(ctx)
+        shown = None  # the arguments that the approver saw
+        if is_deferred and stored.deferral:
+            shown = stored.deferral.get("args")
         try:
-            valid = await handler(args)
+            validated = await handler(args)
         except SkipToolValidation as skip:
-            valid = skip.validated_args
+            validated = skip.validated_args
         except Exception as error:
-            # The library has a class of its own for the deferral of a validator.
-            if isinstance(getattr(error, "deferral", error), ApprovalRequired | CallDeferred):
-                is_ignored = not is_deferred and (has_passed or stored.refusal is not None)
+            # Ignore an exception that contradicts the stored outcome. If a validator defers the
+            # call, Pydantic AI wraps that exception in another, under the attribute `deferral`.
+            unwrapped = getattr(error, "deferral", error)
+            if isinstance(unwrapped, ApprovalRequired | CallDeferred):
+                is_ignored = not is_deferred and (was_valid or stored.refusal is not None)
             else:
-                is_ignored = has_passed and not isinstance(error, CancelRequested)
+                is_ignored = was_valid and not isinstance(error, CancelRequested)
             if not is_ignored:
                 raise
-            valid = getattr(error, "validated_args", None) or shown or call.args_as_dict()
-        if has_passed:
-            await _catch_up(own, ctx, stored.validations[: 1 if is_deferred else None])
+            validated = getattr(error, "validated_args", None) or shown or call.args_as_dict()
+        if was_valid:
+            # Only the first validation happened before a deferral.
+            validations = stored.validations[:1] if is_deferred else stored.validations
+            await _catch_up(agent_run, ctx, validations)
             with suppress(ValueError):
-                return restored_arguments(valid, shown or {})
+                return restored_arguments(validated, shown or {})
         elif ctx.tool_call_approved and not stored.is_closed:
-            return _approved(self.agent, own, ctx, call, valid)
-        return valid
+            return _approved_arguments(self.agent, agent_run, ctx, call, validated)
+        return validated
 
     async def wrap_tool_execute(
         self,
@@ -129,20 +147,23 @@ class CallReplay(Companion):
         args: dict[str, Any],
         handler: WrapToolExecuteHandler,
     ) -> Any:
-        own, stored = _find(self.agent, ctx)
-        if own is None or stored is None:
+        """Repeats a call's stored deferral, refusal or result. Executes a new call normally."""
+        agent_run, stored = _find(self.agent, ctx)
+        if agent_run is None or stored is None:
             return await handler(args)
         if stored.deferral is not None and stored.is_deferred(ctx):
             if stored.has_deferred_itself:
-                await _ignore(handler, args)
-                await _catch_up(own, ctx, stored.attempts[:1])
-            raise deferring(stored.deferral)
-        if (refusal := stored.refusal) and (stored.is_finished(ctx) or not stored.last):
-            cause = refusal.retry and refusal.retry.cause
+                await _call_and_discard(handler, args)
+                await _catch_up(agent_run, ctx, stored.attempts[:1])
+            raise deferral_error(stored.deferral)
+        refusal = stored.refusal
+        if refusal and (stored.is_finished(ctx) or not stored.final_step):
+            cause = refusal.retry.cause if refusal.retry else None
             if refusal.outcome != "denied" and cause not in _EARLY_CAUSES:
-                await _ignore(handler, args)  # the tool may be code of the workflow
-            await _catch_up(own, ctx, stored.attempts)
-            if refusal.outcome == "success":
+                # The tool may run as workflow code instead of a step, and must then be replayed.
+                await _call_and_discard(handler, args)
+            await _catch_up(agent_run, ctx, stored.attempts)
+            if refusal.outcome == "success":  # a hook supplied the result
                 raise SkipToolExecution(refusal.content)
             if refusal.outcome != "retried":
                 raise ToolFailedError(refusal)
@@ -150,97 +171,121 @@ class CallReplay(Companion):
             ctx.tool_manager.failed_tools.add(call.tool_name)
             raise ToolRetryError(refusal)
         if stored.is_finished(ctx):
-            return await _finish(own, stored, ctx, handler, args)
-        kind = own.kinds.get((ctx.run_step, call.tool_name))
+            return await _finish(agent_run, stored, ctx, handler, args)
+        # The call is new. If `_Tools` presented its tool as a function, defer the call here.
+        kind = agent_run.original_tool_kinds.get((ctx.run_step, call.tool_name))
         if kind is not None and not ctx.tool_call_approved:
-            raise ApprovalRequired if kind == "unapproved" else CallDeferred
-        own.answered.discard(call.tool_call_id)
+            if kind == "unapproved":
+                raise ApprovalRequired
+            raise CallDeferred
+        agent_run.answered_by_hook.discard(call.tool_call_id)
         try:
             return await handler(args)
         except SkipToolExecution:
-            own.answered.add(call.tool_call_id)
+            agent_run.answered_by_hook.add(call.tool_call_id)
             raise
 
     async def handle_deferred_tool_calls(
         self, ctx: RunContext[Any], *, requests: DeferredToolRequests
     ) -> DeferredToolResults | None:
+        """Records deferred calls, and makes sure that they are answered as they were originally."""
         if current_workflow.get(None) is None:
             return None
-        own = agent_runs()[1].of(self.agent, ctx)
-        asker: Any = next(
-            (one for one in ctx.capabilities.values() if isinstance(one, Asker)), None
-        )
-        results, are_asked = DeferredToolResults(), []
+        agent_run = current_execution().agents.of(self.agent, ctx)
+        askers = (item for item in ctx.capabilities.values() if isinstance(item, Asker))
+        asker: Any = next(askers, None)
+        results = DeferredToolResults()
+        # For each call that still needs an answer, whether it originally went to `Approvals`.
+        were_asked = []
         for part in (*requests.approvals, *requests.calls):
             call_id = part.tool_call_id
-            stored = stored_call(own, ctx, call_id)
+            stored = stored_call(agent_run, ctx, call_id)
             if stored is not None and asker is None:
-                deferral = _note_deferral(own, stored, ctx, requests, part)
+                deferral = _note_deferral(agent_run, stored, ctx, requests, part)
                 note_shown(self.agent, ctx, call_id, deferral["args"])
-            # Another handler has approved it, and may have changed its mind.
-            is_made = stored and stored.last and not (stored.was_asked or own.has_tokens)
-            if is_made and part in requests.approvals:
+            # If the call was made without a wait, one of the user's handlers approved it. Repeat
+            # that approval, because the handler may now decide differently.
+            was_asked = stored is not None and stored.was_asked
+            was_made = stored is not None and stored.final_step is not None
+            may_have_waited = was_asked or agent_run.has_external_waits
+            if was_made and not may_have_waited and part in requests.approvals:
                 results.approvals[call_id] = True
             else:
-                are_asked.append(stored is not None and stored.was_asked)
-        has_passed_on = asker is not None and are_asked and all(are_asked)
-        if results.approvals or has_passed_on:
+                were_asked.append(was_asked)
+        goes_to_asker = asker is not None and were_asked and all(were_asked)
+        if results.approvals or goes_to_asker:
             answers = await _answers_of_handlers(ctx, requests)
-            if asker is None or not has_passed_on:
+            if asker is None or not goes_to_asker:
                 answers.approvals |= results.approvals
                 return answers
-            left = requests.remaining(results)
-            assert left is not None
-            results.update(await asker.handle_deferred_tool_calls(ctx, requests=left) or results)
+            # The user's handlers originally left these calls to `Approvals`. Ignore their new
+            # answers, and replay the waits.
+            remaining = requests.remaining(results)
+            assert remaining is not None
+            asker_results = await asker.handle_deferred_tool_calls(ctx, requests=remaining)
+            if asker_results:
+                results.update(asker_results)
         return results
 
 
 async def _answers_of_handlers(
     ctx: RunContext[Any], requests: DeferredToolRequests
 ) -> DeferredToolResults:
-    """The workflow's own handlers see each call in each run, also if its outcome is stored. One
-    that takes decisions from signals would otherwise use this approval again for a later call."""
+    """Passes deferred calls to the user's own handlers, and returns their answers.
+
+    The handlers must see every call in every replay, even if its outcome is stored. A handler may
+    consume one workflow signal per call. If it skipped a call, it would apply that call's approval
+    to a later call.
+    """
     answers = DeferredToolResults()
-    for name, one in ctx.capabilities.items():
-        if isinstance(one, Companion | Asker) or name not in ctx.active_capability_ids:
+    for name, capability in ctx.capabilities.items():
+        if isinstance(capability, Companion | Asker) or name not in ctx.active_capability_ids:
             continue
-        if left := requests.remaining(answers):
-            answers.update(await one.handle_deferred_tool_calls(ctx, requests=left) or answers)
+        remaining = requests.remaining(answers)
+        if remaining:
+            new_answers = await capability.handle_deferred_tool_calls(ctx, requests=remaining)
+            if new_answers:
+                answers.update(new_answers)
     return answers
 
 
 def _find(agent: str, ctx: RunContext[Any]) -> tuple[AgentRun | None, StoredCall | None]:
+    """Returns the agent run and the current call's history. Both are None outside a workflow."""
     if current_workflow.get(None) is None:
         return None, None
-    own = agent_runs()[1].of(agent, ctx)
-    return own, stored_call(own, ctx, ctx.tool_call_id)
+    agent_run = current_execution().agents.of(agent, ctx)
+    return agent_run, stored_call(agent_run, ctx, ctx.tool_call_id)
 
 
 # --- arguments ------------------------------------------------------------------------------------
 
 
 def note_shown(agent: str, ctx: RunContext[Any], call_id: str, args: Data) -> None:
-    """An approval of this call is one of these arguments, also in a later run of the agent."""
+    """Remembers the arguments that were shown to a call's approver.
+
+    The approval applies to these arguments, even if a later `agent.run()` makes the call.
+    """
     if response := last_response(ctx.messages):
-        agent_runs()[1].shown[agent, response.run_id, call_id] = args
+        current_execution().agents.shown[agent, response.run_id, call_id] = args
 
 
 def _note_deferral(
-    own: AgentRun,
+    agent_run: AgentRun,
     stored: StoredCall,
     ctx: RunContext[Any],
     requests: DeferredToolRequests,
     part: ToolCallPart,
 ) -> Data:
+    """Stores and returns the details of a deferred call, for an agent without `Approvals`."""
     if stored.deferral is not None and "args" in stored.deferral:
         return stored.deferral
-    deferral = {"kind": requests.kind(part.tool_call_id), **shown_of(requests, part)}
-    write_note(own, f"deferred {place_of(ctx, part.tool_call_id)}", deferral)
+    deferral = {"kind": requests.kind(part.tool_call_id), **approval_details(requests, part)}
+    write_note(agent_run, f"deferred {place_of(ctx, part.tool_call_id)}", deferral)
     return deferral
 
 
-def shown_of(requests: DeferredToolRequests, part: ToolCallPart) -> Data:
-    """The "args" and "metadata" of a deferred call."""
+def approval_details(requests: DeferredToolRequests, part: ToolCallPart) -> Data:
+    """Returns the "args" and "metadata" of a deferred call, as the approver sees them."""
     args = requests.validated_args.get(part.tool_call_id)
     metadata = requests.metadata.get(part.tool_call_id, {})
     return {
@@ -249,25 +294,36 @@ def shown_of(requests: DeferredToolRequests, part: ToolCallPart) -> Data:
     }
 
 
-def _approved(
-    agent: str, own: AgentRun, ctx: RunContext[Any], call: ToolCallPart, args: dict[str, Any]
+def _approved_arguments(
+    agent: str, agent_run: AgentRun, ctx: RunContext[Any], call: ToolCallPart, args: dict[str, Any]
 ) -> dict[str, Any]:
-    """The validated arguments of an approved call, with the values that were approved."""
+    """Returns the validated arguments of a call, restored to the values that were approved.
+
+    Raises `ToolFailed` if those values cannot be restored.
+    """
     response = last_response(ctx.messages)
     assert response is not None
-    shown = agent_runs()[1].shown.get((agent, response.run_id, call.tool_call_id))
-    asked = next(one for one in response.tool_calls if one.tool_call_id == call.tool_call_id)
+    shown = current_execution().agents.shown.get((agent, response.run_id, call.tool_call_id))
+    original = next(part for part in response.tool_calls if part.tool_call_id == call.tool_call_id)
     if shown is None:
         return args
     try:
-        if call.args in (asked.args, shown):
+        if call.args in (original.args, shown):
             return restored_arguments(args, shown)
-        # The answer has brought others. Those that it has only sent back are validated already.
-        given, subject = call.args_as_dict(), f"approved {place_of(ctx, call.tool_call_id)}"
-        same = {name: one for name, one in shown.items() if name in given and given[name] == one}
-        args = restored_arguments(args, same | read_note(own, subject).get("args", {}))
-        kept = {name: one for name, one in args.items() if not holds_iterator(one)}
-        write_note(own, subject, {"args": data_of(kept)})  # for its retries
+        # The approver has replaced the arguments. The values that were sent back unchanged had
+        # already been validated, so undo the effect of validating them twice.
+        replacements = call.args_as_dict()
+        unchanged = {
+            name: value
+            for name, value in shown.items()
+            if name in replacements and replacements[name] == value
+        }
+        # The final arguments are stored in a note, so that retries use the same values.
+        subject = f"approved {place_of(ctx, call.tool_call_id)}"
+        noted = read_note(agent_run, subject).get("args", {})
+        args = restored_arguments(args, unchanged | noted)
+        storable = {name: value for name, value in args.items() if not holds_iterator(value)}
+        write_note(agent_run, subject, {"args": data_of(storable)})
         return args
     except ValueError:
         raise ToolFailed(_CHANGED) from None
@@ -277,50 +333,63 @@ def _approved(
 
 
 async def _finish(
-    own: AgentRun,
+    agent_run: AgentRun,
     stored: StoredCall,
     ctx: RunContext[Any],
     handler: WrapToolExecuteHandler,
     args: dict[str, Any],
 ) -> Any:
-    """The outcome of a finished call: through the hooks if they let it pass, or else past them."""
-    assert stored.last is not None
-    used = agent_runs()[0].steps.used
+    """Returns or raises the stored outcome of a finished call.
+
+    The call goes through the other hooks as usual. If they now block the call or reject its result,
+    the stored outcome is used directly.
+    """
+    assert stored.final_step is not None
+    # The names of the steps that have been replayed. It grows if `handler` reaches the tool.
+    replayed = current_execution().run.steps.used
     try:
         result = await handler(args)
     except CancelRequested:
         raise
     except Exception as error:
         is_refusal = isinstance(error, ToolRetryError | ToolFailedError | ToolFailed | ModelRetry)
-        if stored.last in used and not (is_refusal and stored.has_succeeded):
+        contradicts_history = is_refusal and stored.has_succeeded
+        if stored.final_step in replayed and not contradicts_history:
             raise
     else:
-        if stored.last in used:
+        if stored.final_step in replayed:
             return result
-    if stored.last in used:
-        return returned_by(stored_data(agent_runs()[0], stored.last)["result"])
-    raise SkipToolExecution(await _replay(own, stored, ctx))  # so that the call is counted
+    if stored.final_step in replayed:
+        # A hook has rejected a result that originally succeeded.
+        data = stored_data(current_execution().run, stored.final_step)
+        return returned_by(data["result"])
+    # A hook has blocked the call. Deliver the stored result with `SkipToolExecution`, so that
+    # Pydantic AI counts the call.
+    raise SkipToolExecution(await _replay(agent_run, stored, ctx))
 
 
-async def _replay(own: AgentRun, stored: StoredCall, ctx: RunContext[Any]) -> Any:
-    assert stored.last is not None
-    await _catch_up(own, ctx, stored.attempts[:-1])
-    return returned_by((await replay_step(own, stored.last, ctx))["result"])
+async def _replay(agent_run: AgentRun, stored: StoredCall, ctx: RunContext[Any]) -> Any:
+    """Replays all steps of a finished call without any hooks. Returns or raises its outcome."""
+    assert stored.final_step is not None
+    await _catch_up(agent_run, ctx, stored.attempts[:-1])
+    data = await replay_step(agent_run, stored.final_step, ctx)
+    return returned_by(data["result"])
 
 
-async def _catch_up(own: AgentRun, ctx: RunContext[Any], names: list[str]) -> None:
-    """Passes the stored steps that the code has not come to this time."""
+async def _catch_up(agent_run: AgentRun, ctx: RunContext[Any], names: list[str]) -> None:
+    """Replays any of the named steps that the agent's code has skipped this time."""
     for name in names:
-        if name not in agent_runs()[0].steps.used:
-            await _ignore(replay_step, own, name, ctx)
+        if name not in current_execution().run.steps.used:
+            await _call_and_discard(replay_step, agent_run, name, ctx)
 
 
-async def _ignore(function: Any, *args: Any) -> None:
+async def _call_and_discard(function: Any, *args: Any) -> None:
+    """Awaits a call, and discards its result and any error except a cancellation."""
     try:
         await function(*args)
     except CancelRequested:
         raise
-    except Exception:  # noqa: BLE001 - the stored outcome takes its place
+    except Exception:  # noqa: BLE001 - the caller uses the stored outcome instead
         return
 
 
@@ -328,12 +397,16 @@ async def _ignore(function: Any, *args: Any) -> None:
 
 
 class _StandIn(ToolsetTool[Any]):
-    """A tool that was available when its call was made or deferred."""
+    """A placeholder for a tool that has a stored call but is no longer available."""
 
 
 @dataclass
 class _Tools(WrapperToolset[Any]):
-    """Lets each call with a stored outcome come to the hooks of `CallReplay`."""
+    """Adjusts the agent's tools, so that every stored call reaches the hooks of `CallReplay`.
+
+    A missing tool gets a placeholder. A tool that now defers its calls, but did not originally, is
+    presented as an ordinary function.
+    """
 
     agent: str
 
@@ -341,30 +414,33 @@ class _Tools(WrapperToolset[Any]):
         tools = dict(await super().get_tools(ctx))
         if current_workflow.get(None) is None:
             return tools
-        own = agent_runs()[1].of(self.agent, ctx)
-        for name, call in calls_of_turn(own, ctx):
-            tool, is_known = tools.get(name), call.last or call.deferral
-            has_not_waited = call.was_made_at_once or (call.refusal and not is_known)
-            if tool is None and is_known:
+        agent_run = current_execution().agents.of(self.agent, ctx)
+        for name, call in calls_of_turn(agent_run, ctx):
+            tool = tools.get(name)
+            was_available = call.final_step or call.deferral
+            was_immediate = call.was_made_at_once or (call.refusal and not was_available)
+            if tool is None and was_available:
                 tools[name] = _StandIn(
                     toolset=self,
                     tool_def=ToolDefinition(name=name),
                     max_retries=ctx.max_retries,
                     args_validator=_ANYTHING,
                 )
-            elif tool is not None and tool.tool_def.defer and has_not_waited and ctx.run_step:
-                own.kinds[ctx.run_step, name] = tool.tool_def.kind  # for its other calls
+            elif tool is not None and tool.tool_def.defer and was_immediate and ctx.run_step:
+                # Remember the real kind, so that new calls of the tool are still deferred.
+                agent_run.original_tool_kinds[ctx.run_step, name] = tool.tool_def.kind
                 tools[name] = replace(tool, tool_def=replace(tool.tool_def, kind="function"))
         return tools
 
     async def call_tool(
         self, name: str, tool_args: dict[str, Any], ctx: RunContext[Any], tool: ToolsetTool[Any]
     ) -> Any:
-        own, stored = _find(self.agent, ctx)
+        agent_run, stored = _find(self.agent, ctx)
         is_finished = stored is not None and stored.is_finished(ctx)
         if not isinstance(tool, _StandIn):
-            ctx = replace(ctx, tool_call_approved=True) if is_finished else ctx
+            if is_finished:
+                ctx = replace(ctx, tool_call_approved=True)
             return await super().call_tool(name, tool_args, ctx, tool)
-        if own is None or stored is None or not is_finished:
+        if agent_run is None or stored is None or not is_finished:
             raise ToolFailed(_GONE)
-        return await _replay(own, stored, ctx)
+        return await _replay(agent_run, stored, ctx)

@@ -1,7 +1,12 @@
-"""Steps for agents: in both kinds of workflow, and with values of any size.
+"""Stores and reads an agent's data in the history of its workflow.
 
-A value that is large, or that the codec cannot carry, is compressed. What then does not fit the
-step goes into parts: steps that are stored before it, under names that no other attempt uses.
+A step is a call whose result the workflow stores, so that the call is not repeated when the
+workflow resumes. A note is a stored value without a call. The functions here work in both
+synchronous and async workflows. `run.conductor` is None in a synchronous workflow.
+
+Values may have any size. A value is compressed if it is large, or if the workflow's codec cannot
+encode it. If it is still too large, the excess is stored first, in extra steps called parts. Their
+names have a random suffix, so that the parts of different attempts cannot be mixed up.
 """
 
 from __future__ import annotations
@@ -25,7 +30,7 @@ from pydantic_ai.durable_exec import (
 )
 
 from taskq.app.signals import Signal
-from taskq.contrib.pydantic_ai.names import AgentRun, agent_runs, fitted
+from taskq.contrib.pydantic_ai.names import AgentRun, current_execution, valid_name
 from taskq.contrib.pydantic_ai.options import storable
 from taskq.limits import KIB
 from taskq.messages.steps import SEPARATOR, VALUE_SIZE_MAX
@@ -37,7 +42,7 @@ from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.values import UNSET, Schema
 from taskq.workflows.steps import step_on_own_loop
 
-# Bytes of JSON. A value of this size fits a step in any codec.
+# A value whose JSON has at most this many bytes fits into a step, with any codec.
 _PLAIN_SIZE_MAX = VALUE_SIZE_MAX // 4
 _PART_SIZE = VALUE_SIZE_MAX - 64 * KIB
 _SUBJECT_SIZE_MAX = 60
@@ -48,50 +53,63 @@ Data = dict[str, Any]
 async def step(
     name: str, function: Callable[[], Awaitable[Data]], options: StepOptions = OF_WORKFLOW
 ) -> Data:
-    """`taskq.step` for a coroutine function that returns data for JSON."""
-    run, runs = agent_runs()
-    made: dict[str, str] = {}
+    """Runs a coroutine function as a step, like `taskq.step`. It must return JSON data."""
+    run, agents = current_execution()
+    new_parts: dict[str, str] = {}
     earlier = run.history.steps.get(name)
 
     async def call() -> Any:
-        return _packed(run, name, await function(), made)
+        return _packed(run, name, await function(), new_parts)
 
     try:
         if run.conductor is None:
             stored = await step_on_own_loop(name, call, options)
         else:
+            # The call has no arguments and no declared result type.
             stored = await step_in_branch(name, call, (), {}, UNSET, options)
     finally:
-        runs.reach(0 if earlier is None else earlier.number)
-    return unpacked(stored, lambda part: made.get(part) or _value(run, part))
+        # Record how far the replay has progressed. `names.py` uses that to identify agent runs.
+        agents.reach(0 if earlier is None else earlier.number)
+    return unpacked(stored, lambda part: new_parts.get(part) or _value(run, part))
 
 
 def stored_data(run: Run, name: str) -> Data:
-    """What a step of an earlier run has returned; nothing, if it has failed or if that is no data
-    of an agent."""
+    """Returns the value of a stored step or note.
+
+    Returns an empty dictionary if the step failed, or if its value is not a dictionary.
+    """
     if run.history.steps[name].outcome != OK:
         return {}
     value = _value(run, name)
     return unpacked(value, partial(_value, run)) if isinstance(value, dict) else {}
 
 
-def write_note(own: AgentRun, subject: str, value: Data) -> None:
-    """Stores something for later runs of the workflow, before anything can depend on it."""
-    run, name = agent_runs()[0], _note_name(own, subject)
-    if name not in own.notes and name not in run.history.steps and not run.is_halted:
-        own.notes.add(name)
-        packed = Schema(run.codec.plain).write(_packed(run, f"{own.label}: {subject}", value, {}))
-        run.exchange.store(run.codec.result(name, NOTE, packed))
+def write_note(agent_run: AgentRun, subject: str, value: Data) -> None:
+    """Stores a note, unless it already exists.
+
+    The note is stored before any later step that could depend on it.
+    """
+    run = current_execution().run
+    name = _note_name(agent_run, subject)
+    exists = name in agent_run.notes or name in run.history.steps
+    if not exists and not run.is_halted:
+        agent_run.notes.add(name)
+        packed = _packed(run, f"{agent_run.label}: {subject}", value, parts={})
+        encoded = Schema(run.codec.plain).write(packed)
+        run.exchange.store(run.codec.result(name, NOTE, encoded))
 
 
-def read_note(own: AgentRun, subject: str) -> Data:
-    """What an earlier run has noted; nothing, if it has not."""
-    run, name = agent_runs()[0], _note_name(own, subject)
-    return stored_data(run, name) if name in run.history.steps and name not in own.notes else {}
+def read_note(agent_run: AgentRun, subject: str) -> Data:
+    """Returns a note from an earlier execution of the workflow, or an empty dictionary."""
+    run = current_execution().run
+    name = _note_name(agent_run, subject)
+    if name in run.history.steps and name not in agent_run.notes:
+        return stored_data(run, name)
+    return {}
 
 
-def _note_name(own: AgentRun, subject: str) -> str:
-    return f"{own.label}{SEPARATOR}({fitted(subject, _SUBJECT_SIZE_MAX)})"
+def _note_name(agent_run: AgentRun, subject: str) -> str:
+    return f"{agent_run.label}{SEPARATOR}({valid_name(subject, _SUBJECT_SIZE_MAX)})"
 
 
 def _value(run: Run, name: str) -> Any:
@@ -99,32 +117,37 @@ def _value(run: Run, name: str) -> Any:
 
 
 def _packed(run: Run, name: str, value: Data, parts: dict[str, str]) -> Data:
+    """Returns the form in which a value is stored in the step `name`.
+
+    If the value needs parts, this function stores them, and also adds them to `parts`.
+    """
     text = json.dumps(value, separators=(",", ":"))
-    if len(text) <= _PLAIN_SIZE_MAX and not (
-        JSON.flaw(value, "") or run.codec.plain.flaw(value, "")
-    ):
-        return value
-    text = base64.b64encode(zlib.compress(text.encode(), 1)).decode()
-    mark = run.host.new_uuid().hex[:8]
+    if len(text) <= _PLAIN_SIZE_MAX:
+        encoding_problem = JSON.flaw(value, "") or run.codec.plain.flaw(value, "")
+        if not encoding_problem:
+            return value
+    text = base64.b64encode(zlib.compress(text.encode(), level=1)).decode()
+    suffix = run.host.new_uuid().hex[:8]
     for start in range(_PART_SIZE, len(text), _PART_SIZE):
-        part = fitted(f"{name}, part {start // _PART_SIZE} {mark}")
-        parts[part] = text[start : start + _PART_SIZE]
-        run.exchange.store(run.codec.result(part, STEP, Schema(run.codec.plain).write(parts[part])))
+        part_name = valid_name(f"{name}, part {start // _PART_SIZE} {suffix}")
+        parts[part_name] = text[start : start + _PART_SIZE]
+        encoded = Schema(run.codec.plain).write(parts[part_name])
+        run.exchange.store(run.codec.result(part_name, STEP, encoded))
     return {"parts": list(parts), "compressed": text[:_PART_SIZE]}
 
 
-def unpacked(stored: Data, part: Callable[[str], str]) -> Data:
-    """What the function of a step has returned. `part` gives the value of a part by its name."""
+def unpacked(stored: Data, read_part: Callable[[str], str]) -> Data:
+    """Restores a value from its stored form. `read_part` returns a part, given its name."""
     if "compressed" not in stored:
         return stored
-    text = "".join([stored["compressed"], *map(part, stored["parts"])])
+    text = "".join([stored["compressed"], *map(read_part, stored["parts"])])
     value: Data = json.loads(zlib.decompress(base64.b64decode(text)))
     return value
 
 
 async def wait(signal: Signal[Any], until: timedelta | datetime | None) -> Any:
-    """`signal.wait` in both kinds of workflow."""
-    if agent_runs()[0].conductor is None:
+    """Waits for a signal, in either a synchronous or an async workflow."""
+    if current_execution().run.conductor is None:
         return signal.wait(timeout=until)
     return await signal.wait_async(timeout=until)
 
@@ -133,20 +156,24 @@ async def wait(signal: Signal[Any], until: timedelta | datetime | None) -> Any:
 
 
 class ResultCodec(DurabilityCodec):
-    """The library's JSON. What a tool returns is written as the library writes it for models, so
-    the model is told the same as outside a workflow."""
+    """Serializes the results of an agent's operations with Pydantic AI's JSON codec.
+
+    A tool's return value is serialized in the form that Pydantic AI sends to models. The model
+    therefore receives the same data as it would outside a workflow.
+    """
 
     def dump(self, tp: Any, value: Any) -> Any:
         if tp is DynamicToolsResult:
             tools = {
-                name: replace(one, tool_def=storable(one.tool_def))
-                for name, one in value.tools.items()
+                name: replace(tool, tool_def=storable(tool.tool_def))
+                for name, tool in value.tools.items()
             }
             value = replace(value, tools=tools)
         if tp is not CallToolResult or not hasattr(value, "result"):
             return JSON_CODEC.dump(tp, value)
         data = _for_models().dump_python(value, mode="json", by_alias=True)
-        if isinstance(value.result, ToolReturn):  # its metadata is for the program
+        if isinstance(value.result, ToolReturn):
+            # The metadata is never sent to the model, so it uses the ordinary codec.
             data["result"]["metadata"] = JSON_CODEC.dump(Any, value.result.metadata)
         return data
 
@@ -160,15 +187,13 @@ def _for_models() -> TypeAdapter[Any]:
 
 
 def returned_by(stored: Any) -> Any:
-    """Returns or raises what a tool has, given the result of its step."""
+    """Returns a tool's stored return value, or raises its stored error."""
     outcome = JSON_CODEC.load(CallToolResult, stored)
     if outcome.kind == "tool_return_with_raw_content":
         return outcome.result.return_value
     if hasattr(outcome, "result"):
         return outcome.result
     text = getattr(outcome, "message", None) or str(stored.get("errors"))
-    raise (
-        ModelRetry(text)
-        if outcome.kind in ("model_retry", "validation_error")
-        else ToolFailed(text)
-    )
+    if outcome.kind in ("model_retry", "validation_error"):
+        raise ModelRetry(text)
+    raise ToolFailed(text)
