@@ -1,1 +1,4 @@
-"""taskq inside other frameworks. Each package here imports its framework; `import taskq` none."""
+"""Integrations of taskq with Celery, Django, Pydantic AI and SQLAlchemy.
+
+Each integration imports its own framework. `import taskq` imports none of them.
+"""

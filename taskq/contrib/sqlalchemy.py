@@ -1,4 +1,8 @@
-"""The outbox's table in SQLAlchemy, for Alembic: `outbox_table(Base.metadata)`."""
+"""Declares taskq's outbox table for projects that manage their schema with SQLAlchemy.
+
+The outbox is a table in the application's database. The application adds tasks to it inside its own
+transactions, and a relay sends the committed rows to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,14 @@ __all__ = ["outbox_table"]
 
 
 def outbox_table(metadata: Any) -> Any:
-    """Declares the outbox's table in a `MetaData`, for `create_all` and Alembic's autogenerate."""
+    """Declares the outbox table, so that `create_all` and Alembic's autogenerate include it.
+
+        outbox_table(Base.metadata)
+
+    - `metadata`: the SQLAlchemy `MetaData` to add the table to.
+
+    Returns the `Table`. If `metadata` already has the table, that table is returned.
+    """
     if NAME in metadata.tables:
         return metadata.tables[NAME]
     return sa.Table(

@@ -1,7 +1,11 @@
-"""Django's own tasks on taskq: a backend, and `manage.py taskq_worker`. See docs/howto/django.md.
+"""Runs the tasks of Django's task framework on taskq.
 
-INSTALLED_APPS = [..., "taskq.contrib.django"]
-TASKS = {"default": {"BACKEND": "taskq.contrib.django.Backend"}}
+Add the app and the backend to the project's settings:
+
+    INSTALLED_APPS = [..., "taskq.contrib.django"]
+    TASKS = {"default": {"BACKEND": "taskq.contrib.django.Backend"}}
+
+Then start a worker with `manage.py taskq_worker`. See `docs/howto/django.md`.
 """
 
 from __future__ import annotations
@@ -16,7 +20,11 @@ __all__ = ["Backend", "periodic"]
 
 
 def __getattr__(name: str) -> Any:
-    """Loads a name at its first use: by then the settings say which task framework is used."""
+    """Imports `Backend` or `periodic` on first use.
+
+    The import must wait until Django's settings are loaded. They determine whether the project uses
+    `django.tasks` or its backport.
+    """
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from taskq.contrib.django import backend, schedules

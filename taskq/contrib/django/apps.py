@@ -1,4 +1,4 @@
-"""The entry in `INSTALLED_APPS`, by which Django finds the commands and the outbox's table."""
+"""Defines the Django app that provides taskq's management commands and its outbox table."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from django.apps import AppConfig
 
 
 class TaskqConfig(AppConfig):
-    """Without a label of its own, the app would be called "django"."""
+    """Sets the app's label to "taskq". The default label would be "django"."""
 
     name = "taskq.contrib.django"
     label = "taskq"

@@ -1,4 +1,9 @@
-"""The backend of Django's tasks: submits them to the cluster, and reads their results."""
+"""The backend for Django's task framework. It submits tasks to taskq and reads their results.
+
+By default, a task that is enqueued inside a transaction is submitted after the commit. With the
+option `outbox`, the task is instead written to a database table as part of the transaction. A relay
+then sends the committed rows to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -46,15 +51,23 @@ from taskq.primitives.tracebacks import hides_variables
 from taskq.results import TaskState
 from taskq.typed.codec import JSON
 
-# For smaller arguments it is not worth asking the cluster for its limit inside a transaction.
-_ASKED_SIZE_MIN = 64 * KIB
-# With the outbox, a transaction must not wait for the cluster for what every default limit allows.
-_OUTBOX_ASKED_SIZE_MIN = MIB
+# For arguments larger than this, `enqueue` connects to the cluster to learn its size limit. For
+# smaller arguments, that is not worth delaying the transaction.
+_CONNECT_THRESHOLD = 64 * KIB
+# The same threshold when the outbox is used. Transactions should then not depend on the cluster,
+# and all default configurations accept this size.
+_OUTBOX_CONNECT_THRESHOLD = MIB
 _CHECK_TIMEOUT_SECS = 2.0
 
 
 class Backend(BaseTaskBackend):
-    """Named in the setting `TASKS`. Raises ImproperlyConfigured for invalid `OPTIONS`."""
+    """A Django task backend that runs tasks on taskq. Name it in the setting `TASKS`.
+
+    - `alias`: the backend's key in `TASKS`.
+    - `params`: the backend's entry in `TASKS`.
+
+    Raises `ImproperlyConfigured` if the entry's `OPTIONS` are invalid.
+    """
 
     task_class = TaskWithOptions
 
@@ -67,12 +80,12 @@ class Backend(BaseTaskBackend):
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
         self.configured = read_options(alias, params)
-        # `queues` is a set, and a worker serves queues in order.
+        # Django stores `queues` as a set, but a worker serves the queues in the configured order.
         self.queue_order: list[str] = list(params.get("QUEUES", self.queues))
 
     @property
     def client(self) -> Client:
-        """The client of the cluster, for what Django's tasks lack: `client.cancel(result.id)`."""
+        """The taskq client, for operations that Django lacks, such as `cancel(result.id)`."""
         return self._app.client
 
     @property
@@ -81,7 +94,7 @@ class Backend(BaseTaskBackend):
         return _shared_app(options.url, options.request_timeout, options.codec)
 
     def check(self, **kwargs: Any) -> Iterator[Any]:
-        """For `manage.py check`: whether the url is valid. Connects to nothing."""
+        """Validates the URL for `manage.py check`, without connecting to the cluster."""
         try:
             Client(self.configured.url).close()
         except (TypeError, ValueError) as error:
@@ -92,7 +105,7 @@ class Backend(BaseTaskBackend):
         """Raises InvalidTask if Django or the cluster would refuse the task's options."""
         super().validate_task(task)
         try:
-            self.configured.spec(task).command()
+            self.configured.spec(task).command()  # building the command validates the options
         except (TypeError, ValueError, InvalidRequest) as error:
             raise InvalidTask(f"{task.module_path}: {error}") from None
         discovery.note(task)
@@ -100,65 +113,89 @@ class Backend(BaseTaskBackend):
     def enqueue(
         self, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> TaskResult[Any]:
-        """Submits a task; inside a transaction at its commit. Raises as `Client.submit`."""
+        """Submits a task, and returns its `TaskResult`.
+
+        Inside a transaction, the task is sent after the commit, unless `enqueue_on_commit` is off.
+        Raises `InvalidTask` for invalid options, and otherwise the same errors as `Client.submit`.
+        """
         refuse_in_workflow("enqueue")
         self.validate_task(task)
         result = results.new_result(task, str(UUID(bytes=new_task_id())), args, kwargs)
         results.update(result, backend=self.alias)
         spec = self.configured.spec_of_call(result, results.headers_of(task))
 
-        def tell() -> None:
+        def announce() -> None:
             results.update(result, enqueued_at=timezone.now())
             for signal in signals_named("task_enqueued"):
                 signal.send(type(self), task_result=result)
 
         def submit() -> None:
             self.client.submit_spec(spec)
-            tell()
+            announce()
 
         if not self.configured.of(task, "enqueue_on_commit"):
             submit()
         elif self.configured.databases:
-            self._check_size(len(spec.payload), _OUTBOX_ASKED_SIZE_MIN)
-            self._add_to_outbox(spec, tell)
+            self._check_size(len(spec.payload), _OUTBOX_CONNECT_THRESHOLD)
+            self._add_to_outbox(spec, announce)
         else:
-            self._check_size(len(spec.payload), _ASKED_SIZE_MIN)
+            self._check_size(len(spec.payload), _CONNECT_THRESHOLD)
             after_commit(submit)
         return result
 
-    def _add_to_outbox(self, spec: TaskSpec, tell: Callable[[], None]) -> None:
-        """Uses the first of the databases that is in a transaction. If none is, the row waits for
-        the transactions of other databases, as a submit does."""
-        listed = [connections[alias] for alias in self.configured.databases]
-        inside = [
-            one for one in listed if one.in_atomic_block or (one.connection and not one.autocommit)
-        ]
-        connection = (inside or listed)[0]
+    def _add_to_outbox(self, spec: TaskSpec, announce: Callable[[], None]) -> None:
+        """Writes a task to an outbox, and calls `announce` after the commit.
+
+        The row goes to the first outbox database that has an open transaction. If none has one, the
+        row is written after the transactions of all other databases have committed.
+        """
+        candidates = [connections[alias] for alias in self.configured.databases]
+        in_transaction = [candidate for candidate in candidates if _is_in_transaction(candidate)]
+        connection = in_transaction[0] if in_transaction else candidates[0]
 
         def write() -> None:
             add(connection, spec, app=self._app)
-            connection.on_commit(tell) if connection.in_atomic_block else tell()
+            if connection.in_atomic_block:
+                connection.on_commit(announce)
+            else:
+                announce()
 
-        write() if inside else after_commit(write)
+        if in_transaction:
+            write()
+        else:
+            after_commit(write)
 
-    def _check_size(self, size: int, asked_size_min: int) -> None:
-        """Raises while the transaction can still be rolled back. After the commit, the error would
-        stop the later submits, or leave a refused row."""
+    def _check_size(self, size: int, connect_threshold: int) -> None:
+        """Rejects oversized arguments while the transaction can still be rolled back.
+
+        After the commit, the same error would prevent later tasks from being submitted, or leave a
+        refused row in the outbox.
+
+        The client learns the size limit when it connects. This method opens a connection only if
+        `size` exceeds `connect_threshold`.
+        """
         channel = self.client.core.channel
-        if size > asked_size_min:
+        if size > connect_threshold:
             deadline = time.monotonic() + _CHECK_TIMEOUT_SECS
-            with contextlib.suppress(TaskqError):  # the submit reports it
-                # A new connection may answer before the channel has taken it over.
-                while not channel.connected and (left := deadline - time.monotonic()) > 0:
-                    self.client.ping(timeout=left)
-        if (size_max := channel.payload_size_max) is not None and size > size_max:
+            with contextlib.suppress(TaskqError):  # submitting the task will report the error
+                # A ping can succeed just before the new connection is registered, so repeat it.
+                while not channel.connected:
+                    remaining = deadline - time.monotonic()
+                    if remaining <= 0:
+                        break
+                    self.client.ping(timeout=remaining)
+        size_max = channel.payload_size_max
+        if size_max is not None and size > size_max:
             text = f"the arguments have {size} bytes; the limit is {size_max} (payload_size_max)"
             raise as_exception(Refusal(ErrorCode.PAYLOAD_TOO_LARGE, text))
 
     @errors_of_both()
     def get_result(self, result_id: str) -> TaskResult[Any]:
-        """What the cluster knows of a task. Raises TaskResultDoesNotExist, also for a task that is
-        not one of this project's, and DecryptionError."""
+        """Returns the current `TaskResult` of the task with the id `result_id`.
+
+        Raises `TaskResultDoesNotExist` if the task is unknown or does not belong to this project.
+        Raises `DecryptionError` if the task's data cannot be decrypted.
+        """
         try:
             task_id = UUID(str(result_id))
         except ValueError:
@@ -168,16 +205,20 @@ class Backend(BaseTaskBackend):
                 return self._result_of(self.client.status(task_id))
             if (unsent := self._in_outbox(task_id)) is not None:
                 return unsent
-        try:  # also if a relay has sent and deleted the row meanwhile
+        # With an outbox, this is the second query. A relay may have just sent and deleted the row.
+        try:
             return self._result_of(self.client.status(task_id))
         except NotFound:
             raise TaskResultDoesNotExist(result_id) from None
 
     def _in_outbox(self, task_id: UUID) -> TaskResult[Any] | None:
-        """The result of a task whose row is still to be sent. Raises TaskResultDoesNotExist with
-        the reason if the row was refused."""
+        """Returns the result of a task that is still in an outbox, and otherwise None.
+
+        If the task's row was refused, raises `TaskResultDoesNotExist` with the reason.
+        """
         for alias in self.configured.databases:
-            if (found := join(connections[alias]).table.about(str(task_id))) is None:
+            found = join(connections[alias]).table.about(str(task_id))
+            if found is None:
                 continue
             row, state = found
             if state is RowState.REFUSED:
@@ -185,44 +226,66 @@ class Backend(BaseTaskBackend):
                     f"{task_id}: row {row.id} of the outbox was refused: {row.error}"
                 )
             entry = decode(row.body)
-            if isinstance(entry, SubmitTask | NewTask) and (
-                task := discovery.find_task(entry.name, self.configured.include)
-            ):
+            if not isinstance(entry, SubmitTask | NewTask):
+                continue
+            task = discovery.find_task(entry.name, self.configured.include)
+            if task:
                 task = results.as_enqueued(task, self.alias, entry.queue, entry.headers)
                 place = place_of_payload(entry.name, entry.headers)
-                call = JSON.decode(opened(self.configured.codec, entry.payload, *place) or b"{}")
-                args, kwargs = call.get("args", ()), call.get("kwargs", {})
+                payload = opened(self.configured.codec, entry.payload, *place)  # decrypts it
+                call = JSON.decode(payload or b"{}")
+                args = call.get("args", ())
+                kwargs = call.get("kwargs", {})
                 return results.new_result(task, str(task_id), args, kwargs)
         return None
 
     def _result_of(self, status: TaskStatus) -> TaskResult[Any]:
+        """Builds Django's `TaskResult` from the cluster's status of a task."""
         task = discovery.find_task(status.name, self.configured.include)
         if task is None:
             raise TaskResultDoesNotExist(f"{status.id}: the project has no task {status.name!r}")
         task = results.as_enqueued(task, self.alias, status.queue, status.headers)
-        kept = JSON.decode(self._kept(status) or b"{}")
-        args, kwargs = kept.get("args", ()), kept.get("kwargs", {})
+        stored = JSON.decode(self._stored_json(status) or b"{}")
+        args = stored.get("args", ())
+        kwargs = stored.get("kwargs", {})
         result = results.new_result(task, str(status.id), args, kwargs)
-        results.take_status(result, status)
-        results.update(result, _return_value=kept.get("return_value"))
+        results.apply_status(result, status)
+        results.update(result, _return_value=stored.get("return_value"))
         return result
 
-    def _kept(self, status: TaskStatus) -> bytes | None:
-        """The result of a completed task, else its whole payload if that can be read."""
+    def _stored_json(self, status: TaskStatus) -> bytes | None:
+        """Returns the decrypted result of a completed task, or the payload of any other task.
+
+        Both are JSON objects with the task's arguments. Returns None if the data is unavailable.
+        """
         keys = self.configured.codec
         if status.state is TaskState.COMPLETED:
             result = self.client.result(status.id)
-            return result and opened(keys, result, sealed.RESULT, status.id.bytes)
+            if not result:
+                return result
+            return opened(keys, result, sealed.RESULT, status.id.bytes)
         payload = status.payload
         if payload is not None and len(payload) < status.size:
+            # The status contains only the beginning of a large payload.
             payload = self.client.call(DescribeTask(status.id.bytes, FRAME_SIZE_MAX // 2)).payload
         if payload is None or len(payload) != status.size:
             return None
         return opened(keys, payload, *place_of_payload(status.name, status.headers))
 
 
+def _is_in_transaction(connection: Any) -> bool:
+    """Returns whether a database connection is in an atomic block or has autocommit turned off."""
+    if connection.in_atomic_block:
+        return True
+    return bool(connection.connection) and not connection.autocommit
+
+
 @functools.cache
 @hides_variables
 def _shared_app(url: str | None, timeout: Duration, codec: Encrypted | None) -> App:
-    """Django makes a backend for each thread and each async request. They share a connection."""
+    """Returns the `App` for these options.
+
+    Django creates a backend for each thread and each async request. Caching the `App` lets those
+    backends share one connection.
+    """
     return App(url, timeout=timeout, codec=codec or "json")

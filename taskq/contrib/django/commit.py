@@ -1,4 +1,8 @@
-"""Puts off a submit until the open transactions of all databases are committed."""
+"""Coordinates tasks with Django's database transactions.
+
+The backend uses `after_commit` to submit a task only when all open transactions have committed. The
+worker uses `open_blocks` and `roll_back_to` to clean up transactions that a task left open.
+"""
 
 from __future__ import annotations
 
@@ -10,39 +14,51 @@ from django.db import connections
 from django.db.transaction import TransactionManagementError
 
 
-def after_commit(act: Callable[[], None]) -> None:
-    """Acts once, after the last commit; at once if no transaction is open. After a rollback in any
-    of the databases it never acts.
+def after_commit(action: Callable[[], None]) -> None:
+    """Calls `action` once, after the open transactions of all databases have committed.
 
-    A `TestCase` holds a transaction open in each of its databases, and never commits. There the
-    callbacks of one database are enough, as `captureOnCommitCallbacks` runs those of one.
+    If no transaction is open, `action` is called immediately. If any transaction is rolled back,
+    `action` is never called.
+
+    Django's `TestCase` keeps a transaction open in every database and never commits. Tests simulate
+    a commit with `captureOnCommitCallbacks`, which covers only one database. This function
+    therefore does not wait for the test's transactions in the other databases.
     """
+    # The `on_commit` callback of each connection that has not committed yet.
     waiting: dict[Any, Callable[[], None]] = {}
 
     def committed(connection: Any) -> None:
-        if waiting.pop(connection, None) and all(_stands_in_test(*one) for one in waiting.items()):
+        if waiting.pop(connection, None) is None:
+            return
+        if all(_is_pending_in_test(other, callback) for other, callback in waiting.items()):
             waiting.clear()
-            act()
+            action()
 
     for connection in connections.all(initialized_only=True):
         if connection.in_atomic_block:
             waiting[connection] = functools.partial(committed, connection)
             connection.on_commit(waiting[connection])
     if not waiting:
-        act()
+        action()
 
 
 def open_blocks() -> dict[Any, int]:
-    """How many `atomic` blocks are open on each of this thread's connections."""
-    return {one: len(one.atomic_blocks) for one in connections.all(initialized_only=True)}
+    """Returns the number of open `atomic` blocks on each of this thread's connections."""
+    return {
+        connection: len(connection.atomic_blocks)
+        for connection in connections.all(initialized_only=True)
+    }
 
 
 def roll_back_to(before: dict[Any, int]) -> TransactionManagementError | None:
-    """Rolls back the blocks that were opened since `open_blocks`. If there were any, returns the
-    error that says so."""
+    """Rolls back the `atomic` blocks that were opened since `open_blocks` returned `before`.
+
+    Returns an error that describes the rollback, or None if there was nothing to roll back.
+    """
     error = None
     for connection, count in open_blocks().items():
-        for block in reversed(connection.atomic_blocks[before.get(connection, 0) : count]):
+        new_blocks = connection.atomic_blocks[before.get(connection, 0) : count]
+        for block in reversed(new_blocks):
             error = TransactionManagementError(
                 f"the task left an atomic block open on the database {connection.alias!r}, so its "
                 "changes were rolled back; use `with transaction.atomic():`"
@@ -51,7 +67,10 @@ def roll_back_to(before: dict[Any, int]) -> TransactionManagementError | None:
     return error
 
 
-def _stands_in_test(connection: Any, callback: Callable[[], None]) -> bool:
-    """Whether a `TestCase` holds the transaction, and no rollback has dropped the callback."""
+def _is_pending_in_test(connection: Any, callback: Callable[[], None]) -> bool:
+    """Returns whether a `TestCase` holds the transaction, and `callback` is still registered.
+
+    A rollback would have removed the callback.
+    """
     in_test = any(block._from_testcase for block in connection.atomic_blocks)
     return in_test and any(callback in entry for entry in connection.run_on_commit)

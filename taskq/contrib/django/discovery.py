@@ -1,7 +1,7 @@
 """Finds a Django task by its name, which is the import path of its function.
 
-The name comes from the cluster. So it leads only to a function that `@task` has marked, and only
-modules of the project's own packages are imported for it.
+The name comes from the cluster, so it is not trusted. Only functions that are decorated with
+`@task` can be found, and only modules of the project's own packages are imported.
 """
 
 from __future__ import annotations
@@ -16,18 +16,22 @@ from django.utils.module_loading import autodiscover_modules
 
 from taskq.contrib.django.framework import Task, is_task
 
+# The tasks that have been defined so far, by name.
 _defined: dict[str, Task[..., Any]] = {}
 
 
 def note(task: Task[..., Any]) -> None:
-    """Remembers a task as it was defined. The copies that `using` makes do not replace it."""
+    """Registers a task with the options of its definition.
+
+    The modified copies that `Task.using` creates do not replace the original.
+    """
     known = _defined.get(task.module_path)
     if known is None or known.func is not task.func:
         _defined[task.module_path] = task
 
 
 def load_tasks(include: Sequence[str]) -> list[Task[..., Any]]:
-    """Imports each app's module `tasks`, and `include`. Returns all tasks that are defined then."""
+    """Imports each app's `tasks` module and the modules in `include`. Returns all known tasks."""
     autodiscover_modules("tasks")
     for module in include:
         importlib.import_module(module)
@@ -35,21 +39,27 @@ def load_tasks(include: Sequence[str]) -> list[Task[..., Any]]:
 
 
 def find_task(name: str, include: Sequence[str]) -> Task[..., Any] | None:
-    """The task of this name, or None. Raises what its module raises when it is imported."""
-    module, _, last = name.rpartition(".")
+    """Returns the task with this name, or None.
+
+    The task's module is imported if needed, and errors from that import are propagated. `include`
+    lists additional packages that may be imported.
+    """
+    module, _, attribute = name.rpartition(".")
     if name in _defined or not _may_import(module, include):
         return _defined.get(name)
     try:
-        found = getattr(importlib.import_module(module), last, None)
+        found = getattr(importlib.import_module(module), attribute, None)
     except ModuleNotFoundError as error:
         if not _is_within(module, error.name or ""):
-            raise
+            raise  # the module exists, but one of its own imports is missing
         found = None
-    # A task of another backend was not noted. `using(backend=...)` sends it here.
+    # A task that was defined for another backend is not in `_defined`. It can still be sent to
+    # this backend with `using(backend=...)`.
     return found if is_task(found) else _defined.get(name)
 
 
 def _may_import(module: str, include: Sequence[str]) -> bool:
+    """Returns whether a module name is valid and belongs to the project."""
     if not all(part.isidentifier() and part != "__main__" for part in module.split(".")):
         return False
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]

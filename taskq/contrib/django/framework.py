@@ -1,11 +1,13 @@
-"""The task framework of the project: `django.tasks` of Django 6, or its backport `django_tasks`.
+"""Selects the project's task framework, and exports its classes to the rest of this package.
 
-The backport is used before Django 6, and if `INSTALLED_APPS` names it. The backend relies on
-some of their private attributes. If a new version lacks one, the import fails and says so.
+There are two frameworks: `django.tasks` in Django 6, and its backport `django_tasks`. The backport
+is selected before Django 6, or if it is in `INSTALLED_APPS`. taskq relies on some of their private
+attributes. Importing this module fails with a clear error if one is missing.
 
-On Django 6 a process may use both, for example because a library imports the backport. They read
-the same `TASKS`, and a backend is not told which of them has made it. So the classes are those of
-one framework, and signals and exceptions are also those of the other, once that is imported.
+On Django 6, a process may use both frameworks, for example because a library imports the backport.
+Both read the setting `TASKS`, and a backend cannot tell which one created it. The backend always
+uses the selected framework's classes. If the other framework has been imported, the backend also
+sends that framework's signals, and raises exceptions that match both.
 """
 
 from __future__ import annotations
@@ -33,9 +35,12 @@ def _uses_backport() -> bool:
     return django.VERSION < (6,) or "django_tasks" in {name.split(".")[0] for name in installed}
 
 
-def _unfit(missing: str) -> ImportError:
-    installed = getattr(sys.modules.get("django_tasks"), "__version__", "") if _BACKPORT else ""
-    if installed and _numbers(installed) < _numbers(_BACKPORT_VERSION_MIN):
+def _incompatibility_error(missing: str) -> ImportError:
+    """Returns the error for an installed version that lacks the name `missing`."""
+    installed = ""
+    if _BACKPORT:
+        installed = getattr(sys.modules.get("django_tasks"), "__version__", "")
+    if installed and _parse_version(installed) < _parse_version(_BACKPORT_VERSION_MIN):
         return ImportError(f"django-tasks {installed} is too old for taskq: {_INSTALL}")
     return ImportError(
         f"taskq.contrib.django needs {missing}, which the installed version lacks. Upgrade taskq, "
@@ -44,28 +49,36 @@ def _unfit(missing: str) -> ImportError:
     )
 
 
-def _numbers(version: str) -> list[int]:
+def _parse_version(version: str) -> list[int]:
     return [int(part) for part in version.split(".") if part.isdecimal()]
 
 
 def _find(module: str, *names: str) -> Any:
-    """The first of these names that a module has. Raises ImportError."""
+    """Imports a module, and returns the first of the named attributes that it has.
+
+    Raises `ImportError` if the module or all the attributes are missing.
+    """
     try:
-        found = importlib.import_module(module)
+        imported = importlib.import_module(module)
     except ModuleNotFoundError as error:
         if error.name == "django_tasks":
             raise ImportError(f"before Django 6, tasks need: {_INSTALL}") from error
-        raise _unfit(module) from error
+        raise _incompatibility_error(module) from error
     for name in names:
-        if hasattr(found, name):
-            return getattr(found, name)
-    raise _unfit(f"{module}.{names[0]}")
+        if hasattr(imported, name):
+            return getattr(imported, name)
+    raise _incompatibility_error(f"{module}.{names[0]}")
 
 
 _BACKPORT = _uses_backport()
-_PACKAGE, _OTHER = PACKAGES = (
-    ("django_tasks", "django.tasks") if _BACKPORT else ("django.tasks", "django_tasks")
-)
+# `_PACKAGE` is the selected framework, and `_OTHER` is the one that was not selected.
+if _BACKPORT:
+    _PACKAGE = "django_tasks"
+    _OTHER = "django.tasks"
+else:
+    _PACKAGE = "django.tasks"
+    _OTHER = "django_tasks"
+PACKAGES = (_PACKAGE, _OTHER)
 
 if TYPE_CHECKING:
     from django_tasks import signals, task_backends
@@ -78,10 +91,11 @@ else:
     task_backends = _find(_PACKAGE, "task_backends")
     signals = importlib.import_module(f"{_PACKAGE}.signals")
     BaseTaskBackend = _find(f"{_PACKAGE}.backends.base", "BaseTaskBackend")
-    Task, TaskContext, TaskError, TaskResult, TaskResultStatus = (
-        _find(f"{_PACKAGE}.base", name)
-        for name in ("Task", "TaskContext", "TaskError", "TaskResult", "TaskResultStatus")
-    )
+    Task = _find(f"{_PACKAGE}.base", "Task")
+    TaskContext = _find(f"{_PACKAGE}.base", "TaskContext")
+    TaskError = _find(f"{_PACKAGE}.base", "TaskError")
+    TaskResult = _find(f"{_PACKAGE}.base", "TaskResult")
+    TaskResultStatus = _find(f"{_PACKAGE}.base", "TaskResultStatus")
     InvalidTask = _find(f"{_PACKAGE}.exceptions", "InvalidTask", "InvalidTaskError")
     TaskResultDoesNotExist = _find(f"{_PACKAGE}.exceptions", "TaskResultDoesNotExist")
     normalize_json = _find(
@@ -90,11 +104,12 @@ else:
 
 
 def _check() -> None:
-    """Raises ImportError for the first attribute that the backend uses and that is not there."""
+    """Raises `ImportError` if an attribute that the backend uses is missing."""
     result_fields = (
         "task id status enqueued_at started_at last_attempted_at finished_at args kwargs backend "
         "errors worker_ids _return_value"
     )
+    # Each entry has a name for the error message, an object, and the attributes that it must have.
     needed: list[tuple[str, Any, str]] = [
         ("TaskResult", TaskResult, result_fields),
         ("Task", Task, "func priority backend queue_name run_after takes_context module_path"),
@@ -114,65 +129,96 @@ def _check() -> None:
         fields = dataclasses.fields(owner) if dataclasses.is_dataclass(owner) else ()
         for name in names.split():
             if not hasattr(owner, name) and name not in {field.name for field in fields}:
-                raise _unfit(f"{title}.{name}")
+                raise _incompatibility_error(f"{title}.{name}")
 
 
 _check()
 
 
 def is_task(value: object) -> TypeGuard[Task[..., Any]]:
-    """Whether `@task` of either framework has made it."""
-    return isinstance(value, (Task, _of_other("base", "Task") or Task))
+    """Returns whether `value` was created by the `@task` decorator of either framework."""
+    if isinstance(value, Task):
+        return True
+    other_class = _from_other_framework("base", "Task")
+    return other_class is not None and isinstance(value, other_class)
 
 
 def signals_named(name: str) -> list[Any]:
-    """The signals to send, so that each of the project's receivers is called once."""
-    own = _receivers(_PACKAGE, name)
-    others = _receivers(_OTHER, name)
-    if others.keys() <= own.keys():
+    """Returns the signals to send for the event `name`, such as "task_finished".
+
+    Each framework has its own signal. Sending all the returned signals calls each of the project's
+    receivers once, even a receiver that is connected in both frameworks.
+    """
+    selected_receivers = _receivers(_PACKAGE, name)
+    other_receivers = _receivers(_OTHER, name)
+    if other_receivers.keys() <= selected_receivers.keys():
         return [getattr(signals, name)]
-    other = _of_other("signals", name)
-    if others.keys() & own.keys():
-        other = copy(other)
-        other.receivers = [entry for key, entry in others.items() if key not in own]
-    return [getattr(signals, name), other]
+    other_signal = _from_other_framework("signals", name)
+    if other_receivers.keys() & selected_receivers.keys():
+        # Use a copy without the receivers that the first signal already calls.
+        other_signal = copy(other_signal)
+        other_signal.receivers = [
+            entry for key, entry in other_receivers.items() if key not in selected_receivers
+        ]
+    return [getattr(signals, name), other_signal]
 
 
 def has_receivers(name: str) -> bool:
-    """Whether the project listens to a signal."""
+    """Returns whether the project has connected a receiver to the signal `name`."""
     return any(_receivers(package, name) for package in PACKAGES)
 
 
 def _receivers(package: str, name: str) -> dict[Any, Any]:
-    """The entries of a signal by their keys, except for the framework's own, which logs."""
+    """Returns the entries of a signal's receiver list, by lookup key.
+
+    The framework's built-in receiver, which only logs, is left out.
+    """
     module = sys.modules.get(f"{package}.signals")
-    logs = id(getattr(module, f"log_{name}", None))
-    entries = getattr(getattr(module, name, None), "receivers", ())
-    return {entry[0]: entry for entry in entries if entry[0][0] != logs}
+    signal = getattr(module, name, None)
+    logging_receiver_id = id(getattr(module, f"log_{name}", None))
+    entries = {}
+    for entry in getattr(signal, "receivers", ()):
+        lookup_key = entry[0]
+        receiver_id = lookup_key[0]
+        if receiver_id != logging_receiver_id:
+            entries[lookup_key] = entry
+    return entries
 
 
 @contextmanager
 def errors_of_both() -> Iterator[None]:
-    """Makes an exception of the framework an instance of the other's class, too."""
+    """Lets callers catch the block's exceptions with the exception classes of either framework."""
     try:
         yield
     except Exception as error:
-        kind: type = type(error)
-        name = kind.__name__.removesuffix("Error")
-        other = _of_other("exceptions", name) or _of_other("exceptions", f"{name}Error")
-        if other and kind.__module__ == f"{_PACKAGE}.exceptions" and not isinstance(error, other):
-            error.__class__ = _joined(kind, other)
+        error_class: type = type(error)
+        name = error_class.__name__.removesuffix("Error")
+        # The frameworks' class names may differ by the suffix "Error".
+        other_class = _from_other_framework("exceptions", name)
+        if not other_class:
+            other_class = _from_other_framework("exceptions", f"{name}Error")
+        is_framework_error = error_class.__module__ == f"{_PACKAGE}.exceptions"
+        if other_class and is_framework_error and not isinstance(error, other_class):
+            error.__class__ = _combined_class(error_class, other_class)
         raise
 
 
 @cache
-def _joined(own: type, other: type) -> Any:
-    """It is named and pickled as the first class, which can be imported."""
-    members = {"__module__": own.__module__, "__reduce__": lambda self: (own, self.args)}
-    return type(own.__name__, (own, other), members)
+def _combined_class(selected_class: type, other_class: type) -> Any:
+    """Returns a subclass of both exception classes.
+
+    The subclass cannot be imported, so it takes the name of `selected_class`, and its instances are
+    pickled as that class.
+    """
+    members = {
+        "__module__": selected_class.__module__,
+        "__reduce__": lambda self: (selected_class, self.args),
+    }
+    return type(selected_class.__name__, (selected_class, other_class), members)
 
 
-def _of_other(module: str, name: str) -> Any:
+def _from_other_framework(module: str, name: str) -> Any:
+    """Returns an attribute of the other framework, or None if its module is not imported."""
     return getattr(sys.modules.get(f"{_OTHER}.{module}"), name, None)
 
 

@@ -1,4 +1,9 @@
-"""What a project may set beyond Django's own options: in `TASKS`, and in `@task(...)`."""
+"""Defines the options that taskq adds to Django's task framework.
+
+A project sets defaults under `OPTIONS` in the setting `TASKS`, and overrides them for a single task
+in `@task(...)`. This module validates the options, and combines them into the `TaskSpec` that is
+submitted to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +36,10 @@ from taskq.typed.signature import Types
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskWithOptions(Task):  # type: ignore[type-arg]  # only the backport's class is generic
-    """What `@task` makes. None stands for the value in the backend's `OPTIONS`."""
+    """A Django task with taskq's additional options, as created by `@task`.
+
+    An option that is None takes its value from `BackendOptions`, where the options are explained.
+    """
 
     max_retries: int | None = None
     backoff: Duration | None = None
@@ -58,44 +66,59 @@ class BackendOptions:
     """The `OPTIONS` of a backend."""
 
     url: str | None = field(default=None, repr=False)  # it may have an API key
-    # The deadline of each request to the cluster, repeats included.
+    # The timeout of each request to the cluster, including retries.
     request_timeout: Duration = TIMEOUT_SECONDS
-    # Modules and packages with tasks that belong to no installed app.
+    # Modules and packages that define tasks outside the installed apps.
     include: Sequence[str] = ()
+    # Whether a task that is enqueued inside a transaction waits for the commit.
     enqueue_on_commit: bool = True
-    # The databases whose outboxes take the tasks: True for "default", an alias, or several.
+    # The databases in which tasks are written to an outbox table, as part of the transaction.
+    # The value is an alias, a list of aliases, or True for "default".
     outbox: bool | str | Sequence[str] = False
-    # Django's tasks are written for backends that do not retry.
+    # The default is 0, because Django tasks are written for backends that do not retry.
     max_retries: int = 0
+    # The initial and the maximum delay before a retry.
     backoff: Duration = TaskOptions.backoff
     backoff_max: Duration = TaskOptions.backoff_max
+    # The time limits of one attempt. The soft limit raises an exception inside the task.
     timeout: Duration | None = None
     soft_timeout: Duration | None = None
+    # How long a task may wait before it expires.
     ttl: Duration | None = None
+    # Whether the cluster keeps the arguments of a completed task.
     keep_args: bool = False
+    # Whether the cluster stores a task's log records, or the lowest log level to store.
     keep_logs: bool | str | int = False
+    # The keys for encrypting arguments and results.
     codec: Encrypted | None = None
-    # As in `App`: whose schedules these are, and which code is newer.
+    # The app name under which the project's schedules are registered.
     name: str | None = None
+    # The version of the project's code. It tells the cluster which schedules are newer.
     version: str | int | None = None
 
     @property
     def databases(self) -> list[str]:
-        """The aliases that `outbox` stands for."""
+        """The option `outbox` as a list of database aliases."""
         if isinstance(self.outbox, bool):
             return ["default"] if self.outbox else []
         return [self.outbox] if isinstance(self.outbox, str) else list(self.outbox)
 
     def of(self, task: Task[..., Any] | None, name: str) -> Any:
-        """The task's own value of an option, or else the backend's."""
-        own = getattr(task, name, None)
-        return getattr(self, name) if own is None else own
+        """Returns a task's value for the option `name`, which defaults to the backend's value."""
+        task_value = getattr(task, name, None)
+        return getattr(self, name) if task_value is None else task_value
 
     def spec(self, task: Task[..., Any] | None) -> TaskSpec:
-        """A task without its call: where it goes, and how it is retried and limited."""
-        # These two are only checked: the worker applies them.
+        """Returns a `TaskSpec` with a task's queue, retry options and limits, but no arguments.
+
+        If `task` is None, the spec has the backend's defaults.
+        """
+        # Only validate these two options. The worker applies them.
         kept_level(self.of(task, "keep_logs"))
         part_ms(self.of(task, "soft_timeout"), "soft_timeout", self.of(task, "timeout"))
+        tags = None
+        if task and getattr(task, "tags", None):
+            tags = TaskTags(task).fixed
         return TaskSpec(
             queue="default" if task is None else task.queue_name,
             name="" if task is None else task.module_path,
@@ -105,23 +128,27 @@ class BackendOptions:
             run_timeout=self.of(task, "timeout"),
             ttl=self.of(task, "ttl"),
             keep_args=self.of(task, "keep_args"),
-            tags=TaskTags(task).fixed if task and getattr(task, "tags", None) else None,
+            tags=tags,
         )
 
     def spec_of_call(
         self, result: TaskResult[Any], headers: Mapping[str, str], nonce: bytes | None = None
     ) -> TaskSpec:
-        """What is submitted for a new result. `nonce` replaces the random one of the encryption."""
-        task, at = result.task, result.task.run_after
-        if at is not None and timezone.is_naive(at):
-            at = timezone.make_aware(at, timezone.get_default_timezone())
+        """Returns the complete `TaskSpec` for the call that `result` describes.
+
+        `nonce` is used for encrypting the arguments. The default is a random nonce.
+        """
+        task = result.task
+        run_at = task.run_after
+        if run_at is not None and timezone.is_naive(run_at):
+            run_at = timezone.make_aware(run_at, timezone.get_default_timezone())
         has_tags = getattr(task, "tags", None)
         spec = replace(
             self.spec(task),
             payload=results.payload_of(result),
             headers=headers,
             priority=PRIORITY_DEFAULT + int(task.priority),
-            run_at=at,
+            run_at=run_at,
             task_id=result.id or None,
             tags=TaskTags(task).of_call(result.args, result.kwargs) if has_tags else None,
         )
@@ -132,66 +159,80 @@ class BackendOptions:
 
 @hides_variables
 def read_options(alias: str, params: Mapping[str, Any]) -> BackendOptions:
-    """The options in an entry of `TASKS`, in either case. Raises ImproperlyConfigured."""
-    place = f"TASKS[{alias!r}]['OPTIONS']"
-    given = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
-    if "ENQUEUE_ON_COMMIT" in params:  # where early versions of the backport had it
-        given.setdefault("enqueue_on_commit", params["ENQUEUE_ON_COMMIT"])
-    known = [one.name for one in fields(BackendOptions)]
-    if unknown := sorted(given.keys() - known):
+    """Parses the options in an entry of `TASKS`. Their names are case-insensitive.
+
+    Raises `ImproperlyConfigured` for an unknown or invalid option.
+    """
+    setting = f"TASKS[{alias!r}]['OPTIONS']"
+    values = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
+    if "ENQUEUE_ON_COMMIT" in params:  # early versions of django-tasks had it outside `OPTIONS`
+        values.setdefault("enqueue_on_commit", params["ENQUEUE_ON_COMMIT"])
+    known = [option.name for option in fields(BackendOptions)]
+    if unknown := sorted(values.keys() - known):
         raise ImproperlyConfigured(
-            f"{place}: unknown option {unknown[0]!r}; the options are {', '.join(known)}"
+            f"{setting}: unknown option {unknown[0]!r}; the options are {', '.join(known)}"
         )
-    options = BackendOptions(**given)
+    options = BackendOptions(**values)
     try:
-        if not isinstance(given.get("codec"), Encrypted | None):
-            kind = type(options.codec).__name__
-            raise TypeError(f"codec: must be taskq.Encrypted([key]), not {kind}")
-        options.spec(None).command()
+        if not isinstance(values.get("codec"), Encrypted | None):
+            type_name = type(options.codec).__name__
+            raise TypeError(f"codec: must be taskq.Encrypted([key]), not {type_name}")
+        options.spec(task=None).command()  # building the command validates the options
         duration_ms(options.request_timeout, "request_timeout")
         if not isinstance(options.outbox, bool | str | list | tuple):
             raise TypeError(f"outbox: must be True, False or aliases, not {options.outbox!r}")
         for database in options.databases:
             check_database(database, "outbox")
     except (TypeError, ValueError, InvalidRequest) as error:
-        raise ImproperlyConfigured(f"{place}: {error}") from None
+        raise ImproperlyConfigured(f"{setting}: {error}") from None
     if isinstance(options.include, str):
         return replace(options, include=[options.include])
     return options
 
 
 class TaskTags:
-    """`@task(tags=...)`, which means the same as in the decorator of an app. Raises TypeError or
-    ValueError if the option is invalid."""
+    """Computes a task's tags from `@task(tags=...)`, which works as in `App.task`.
+
+    The attribute `fixed` holds the tags that do not depend on the arguments. Raises `TypeError` or
+    `ValueError` if the option is invalid.
+    """
 
     def __init__(self, task: Task[..., Any]) -> None:
         self._name = task.module_path
+        # Hide the context parameter, because callers do not pass it.
         function = partial(task.func, None) if task.takes_context else task.func
         self._arguments = Arguments(self._name, Types(function), JSON)
         self._items = check_names(getattr(task, "tags", None), self._arguments)
         self.fixed = fixed_tags(self._items, self._arguments, hidden=False)
 
     def of_call(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[str]:
-        """All tags of a call. Raises TypeError if the function does not take such arguments."""
+        """Returns all tags of a call. Raises `TypeError` if the arguments do not fit the task."""
         call = _Call(self._name, self._arguments, args, kwargs)
         return tags_of_call(self._items, self._arguments, call)
 
 
 class _Call:
-    """Django has made plain data of the arguments, whatever their annotations are."""
+    """Gives `tags_of_call` access to the arguments of one call.
+
+    Django has already converted the arguments to JSON data, so their annotations are ignored.
+    """
 
     def __init__(
         self, name: str, arguments: Arguments, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> None:
         self.name = name
-        self._arguments, self._args, self._kwargs = arguments, args, kwargs
+        self._arguments = arguments
+        self._args = args
+        self._kwargs = kwargs
 
     def call(self, function: Callable[..., Any]) -> Any:
+        """Calls a function that computes tags from the task's arguments."""
         return self._arguments.call(function, self._args, self._kwargs)
 
     def argument(self, option: str, name: str) -> Any:
+        """Returns the argument `name` as JSON data. `option` is used in error messages."""
         value = self.call(lambda **values: values.get(name))
         try:
             return json_data(value, option)
-        except TypeError:  # a default that no call could give
+        except TypeError:  # the parameter's default value is not JSON data
             return None

@@ -1,11 +1,11 @@
-"""Django's `TaskResult`, and how it is kept in a task of the cluster.
+"""Converts between Django's `TaskResult` and the data that the cluster stores for a task.
 
     payload   {"args": [...], "kwargs": {...}}
-    headers   the priority, `run_after` and the time of the enqueue, as Django has them
+    headers   Django's priority, `run_after`, and the time when the task was enqueued
     result    {"return_value": ..., "args": [...], "kwargs": {...}}
 
-The cluster drops the payload of a completed task. Django shows the arguments of finished tasks, so
-the result repeats them.
+The cluster drops the payload when a task completes, but Django shows the arguments of finished
+tasks. The result therefore contains a copy of the arguments.
 """
 
 from __future__ import annotations
@@ -26,15 +26,18 @@ from taskq.limits import KIB, MIB
 from taskq.results import TaskState
 from taskq.typed.codec import JSON
 
-# Larger arguments are not repeated: they would take the room of the return value.
+# Larger arguments are not copied into the result, to leave space for the return value.
 REPEATED_SIZE_MAX = 64 * KIB
-# Nor are any that would take a result over the lowest default of `result_size_max`.
+# The arguments are also left out if they and the return value together exceed this size. It is
+# just below the lowest default of the cluster's setting `result_size_max`.
 _BOTH_SIZE_MAX = MIB - KIB
 
+# The names of the headers.
 _PRIORITY = "django-priority"
 _RUN_AFTER = "django-run-after"
 _ENQUEUED_AT = "django-enqueued-at"
 
+# Django's status for each state of a task. All other states are "READY".
 _STATUSES = {
     TaskState.LEASED: "RUNNING",
     TaskState.COMPLETED: "SUCCESSFUL",
@@ -42,21 +45,23 @@ _STATUSES = {
     TaskState.CANCELLED: "FAILED",
     TaskState.EXPIRED: "FAILED",
 }
-# The exception that stands for an end which no exception of the function has caused.
-_ENDS = {
+# The exception class to report if a task ended without an exception from its function.
+_FALLBACK_EXCEPTIONS = {
     TaskState.DEAD: "taskq.TaskFailed",
     TaskState.CANCELLED: "taskq.TaskCancelled",
     TaskState.EXPIRED: "taskq.TaskExpired",
 }
-# The error text of a run begins with the type of its exception.
+# Matches the name of the exception class at the start of an attempt's error text.
 _EXCEPTION = re.compile(r"\w+(\.\w+)*(?=: |$)", re.MULTILINE)
 
 
 def new_result(
     task: Task[..., Any], task_id: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> TaskResult[Any]:
-    """The result of a task to which nothing has happened yet. Raises TypeError or ValueError for
-    arguments that are not JSON."""
+    """Returns a `TaskResult` for a call that has not been enqueued or started.
+
+    Raises `TypeError` or `ValueError` if the arguments cannot be represented in JSON.
+    """
     return TaskResult(
         task=task,
         id=task_id,
@@ -74,13 +79,13 @@ def new_result(
 
 
 def update(frozen: TaskResult[Any] | Task[..., Any], **values: Any) -> None:
-    """Changes a result or a task in place, as Django's own backends do."""
+    """Sets attributes of a frozen result or task, as Django's own backends do."""
     for name, value in values.items():
         object.__setattr__(frozen, name, value)
 
 
 def headers_of(task: Task[..., Any]) -> dict[str, str]:
-    """The headers of a task that is enqueued now."""
+    """Returns the headers for a task that is being enqueued now."""
     headers = {_ENQUEUED_AT: datetime.now(UTC).isoformat(), **timeless_headers_of(task)}
     if task.run_after is not None:
         headers[_RUN_AFTER] = task.run_after.isoformat()
@@ -88,23 +93,27 @@ def headers_of(task: Task[..., Any]) -> dict[str, str]:
 
 
 def timeless_headers_of(task: Task[..., Any]) -> dict[str, str]:
-    """The headers of a task that a schedule submits."""
+    """Returns the headers that contain no timestamp. Schedules use only these."""
     return {_PRIORITY: str(int(task.priority))}
 
 
 def as_enqueued(
     task: Task[..., Any], alias: str, queue: str, headers: Mapping[str, str]
 ) -> Task[..., Any]:
-    """A task with what `using` had changed. It is not validated again: the settings may have
-    changed since."""
+    """Returns a copy of a task with the options that it was enqueued with.
+
+    `Task.using` may have overridden the options of the definition. They are not validated again,
+    because the project's settings may have changed since.
+    """
     copy = replace(task)
-    priority, run_after = int(headers.get(_PRIORITY, task.priority)), _date_in(headers, _RUN_AFTER)
+    priority = int(headers.get(_PRIORITY, task.priority))
+    run_after = _date_in(headers, _RUN_AFTER)
     update(copy, backend=alias, queue_name=queue, priority=priority, run_after=run_after)
     return copy
 
 
 def enqueued_at(headers: Mapping[str, str]) -> datetime | None:
-    """When Django enqueued a task; None if another program submitted it."""
+    """Returns when Django enqueued a task, or None if something else submitted it."""
     return _local(_date_in(headers, _ENQUEUED_AT))
 
 
@@ -113,58 +122,71 @@ def _date_in(headers: Mapping[str, str], name: str) -> datetime | None:
 
 
 def payload_of(result: TaskResult[Any]) -> bytes:
-    """The arguments as the worker takes them."""
+    """Encodes a call's arguments as the task's payload."""
     return JSON.encode({"args": result.args, "kwargs": result.kwargs})
 
 
-def kept_result(result: TaskResult[Any], value: Any) -> dict[str, Any]:
-    """What the cluster keeps of a run that returned `value`. Keys become text, as in Django's
-    database backend. Raises ValueError for a value that is not JSON."""
-    payload, returned = payload_of(result), JSON.encode(value)
-    has_room = len(payload) <= min(REPEATED_SIZE_MAX, _BOTH_SIZE_MAX - len(returned))
-    return {"return_value": JSON.decode(returned), **(JSON.decode(payload) if has_room else {})}
+def result_to_store(result: TaskResult[Any], value: Any) -> dict[str, Any]:
+    """Returns the result to store for a task that returned `value`.
+
+    Dictionary keys become strings, as in Django's database backend. Raises `ValueError` if the
+    value cannot be represented in JSON.
+    """
+    payload = payload_of(result)
+    encoded_value = JSON.encode(value)
+    stored = {"return_value": JSON.decode(encoded_value)}
+    if len(payload) <= min(REPEATED_SIZE_MAX, _BOTH_SIZE_MAX - len(encoded_value)):
+        stored.update(JSON.decode(payload))
+    return stored
 
 
-def take_status(result: TaskResult[Any], status: TaskStatus) -> None:
-    """Puts state, times, workers and errors of the cluster's task into a result."""
-    runs = status.attempts
+def apply_status(result: TaskResult[Any], status: TaskStatus) -> None:
+    """Copies a task's state, times, workers and errors from `status` into `result`."""
+    attempts = status.attempts
     update(
         result,
         status=TaskResultStatus(_STATUSES.get(status.state, "READY")),
         enqueued_at=_local(status.submitted_at),
-        started_at=_local(runs[0].started_at) if runs else None,
-        last_attempted_at=_local(runs[-1].started_at) if runs else None,
+        started_at=_local(attempts[0].started_at) if attempts else None,
+        last_attempted_at=_local(attempts[-1].started_at) if attempts else None,
         finished_at=_local(status.ended_at) if status.finished else None,
-        worker_ids=worker_ids([run.worker for run in runs], status.attempt),
+        worker_ids=worker_ids([attempt.worker for attempt in attempts], status.attempt),
         errors=_errors(status),
     )
 
 
-def worker_ids(last: list[str], attempt: int) -> list[str]:
-    """An id for each attempt, because Django counts them. Unknown ones are empty."""
-    return [""] * (attempt - len(last)) + last
+def worker_ids(recent_ids: list[str], attempt: int) -> list[str]:
+    """Returns one worker id for each attempt, because Django counts attempts by this list.
+
+    Only the workers of recent attempts are known. Earlier attempts get an empty id.
+    """
+    return [""] * (attempt - len(recent_ids)) + recent_ids
 
 
 def _errors(status: TaskStatus) -> list[TaskError]:
     errors = [error_of(attempt.error) for attempt in status.attempts if attempt.error]
-    if status.state in _ENDS and not (status.state is TaskState.DEAD and status.error):
-        path = _ENDS[status.state]
+    died_of_error = status.state is TaskState.DEAD and status.error
+    if status.state in _FALLBACK_EXCEPTIONS and not died_of_error:
+        path = _FALLBACK_EXCEPTIONS[status.state]
         text = f"{path}: {status.reason or status.state.name.lower()}"
         errors.append(TaskError(exception_class_path=path, traceback=text))
     return errors
 
 
 def error_of(text: str) -> TaskError:
-    """The error text of a run, with the class of its exception."""
+    """Converts an attempt's error text to a `TaskError`, which names the exception class."""
     found = _EXCEPTION.match(text)
     path = found[0] if found else ""
     if "." not in path:
-        path = f"builtins.{path}" if hasattr(builtins, path) else _ENDS[TaskState.DEAD]
+        if hasattr(builtins, path):
+            path = f"builtins.{path}"
+        else:
+            path = _FALLBACK_EXCEPTIONS[TaskState.DEAD]
     return TaskError(exception_class_path=path, traceback=text)
 
 
 def _local(moment: datetime | None) -> datetime | None:
-    """A date as `timezone.now()` would give it: without a zone if the project uses none."""
+    """Converts a datetime to naive local time if the project has `USE_TZ` turned off."""
     if moment is None or settings.USE_TZ:
         return moment
     naive: datetime = timezone.make_naive(moment, timezone.get_default_timezone())

@@ -1,12 +1,15 @@
-"""One run of a Django task in a worker: its context, its signals, its transactions.
+"""Runs one attempt of a Django task in a worker, and sends Django's task signals.
 
-`task_finished` is sent when the cluster has stored the outcome of a run, with what it has stored:
+The signal `task_finished` must report the outcome that the cluster has stored. That may differ from
+the function's outcome, for example if the cluster refuses the result. So these steps follow each
+attempt:
 
-    run ends --> the worker hands the outcome in --> the cluster stores it, or refuses the result
-        |                                                              |
-        +--> a thread of the same process asks until it has happened --+--> task_finished
+- The worker reports the outcome to the cluster.
+- A background thread polls the cluster until the outcome is stored.
+- If the task has finished, that thread sends `task_finished`.
 
-The next run of the same slot waits for that, so signals keep their order and cannot pile up.
+The next attempt in the same worker thread waits for these steps. Signals therefore stay in order,
+and cannot pile up.
 """
 
 from __future__ import annotations
@@ -41,33 +44,34 @@ from taskq.contrib.django.framework import (
     signals_named,
 )
 from taskq.errors import ConnectionFailed, TaskqError, Unavailable
-from taskq.functions.context import TaskContext as Current
+from taskq.functions.context import TaskContext as AttemptContext
 from taskq.functions.context import current_task
 from taskq.functions.function import PayloadError, failed
 from taskq.functions.hooks.around import is_coroutine
 from taskq.functions.rules import NoRetry, Retry
 from taskq.results import TaskState
 
-# A run goes on without what the cluster knows of its task if that takes longer to tell it.
-ASK_TIMEOUT_SECS = 5.0
-# The pause between two questions doubles from the first value to the second.
+# How long to wait for a task's status, or for pending signals, before continuing without them.
+STATUS_TIMEOUT_SECS = 5.0
+# The pause between two polls starts at `PAUSE_SECS`, and doubles up to `PAUSE_SECS_MAX`.
 PAUSE_SECS = 0.002
 PAUSE_SECS_MAX = 0.5
-# By default a worker that does not reach the cluster gives up after this time, too.
+# How long to keep polling. This matches a worker's default wait for an unreachable cluster.
 GIVE_UP_SECS = 60.0
 
 _log = logging.getLogger("taskq.worker")
 
 
 def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
-    """The function that a worker calls for a task."""
+    """Wraps a Django task in a function that a taskq worker can call."""
 
     def plain(*args: Any, **kwargs: Any) -> Any:
         run = DjangoRun(backend, task, args, kwargs)
         try:
-            value = task.func(*run.begin(), *args, **kwargs)
-            if inspect.iscoroutine(value):  # an async task below a plain decorator
-                return _ending(run, lambda: value)
+            context_args = run.begin()
+            value = task.func(*context_args, *args, **kwargs)
+            if inspect.iscoroutine(value):  # an async task with a synchronous decorator
+                return _await_outcome(run, lambda: value)
             return run.succeed(value)
         except BaseException as error:
             run.fail(error)
@@ -77,14 +81,16 @@ def runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
         run = DjangoRun(backend, task, args, kwargs)
 
         async def body() -> Any:
-            return await task.func(*await sync_to_async(run.begin)(), *args, **kwargs)
+            context_args = await sync_to_async(run.begin)()
+            return await task.func(*context_args, *args, **kwargs)
 
-        return await _ending(run, body)
+        return await _await_outcome(run, body)
 
     return coroutine if is_coroutine(task.func) else plain
 
 
-async def _ending(run: DjangoRun, body: Callable[[], Awaitable[Any]]) -> dict[str, Any]:
+async def _await_outcome(run: DjangoRun, body: Callable[[], Awaitable[Any]]) -> dict[str, Any]:
+    """Awaits an async task, and passes its outcome to `run`."""
     # Receivers of signals may use the database, which Django forbids on an event loop.
     try:
         return await sync_to_async(run.succeed)(await body())
@@ -93,13 +99,14 @@ async def _ending(run: DjangoRun, body: Callable[[], Awaitable[Any]]) -> dict[st
         raise
 
 
-def tell_crash(backend: Backend, run: Current, error: BaseException) -> None:
-    """Sends `task_finished` in the worker's main process, for a run whose process has died."""
+def report_crash(backend: Backend, run: AttemptContext, error: BaseException) -> None:
+    """Sends `task_finished` from the worker's main process if a task's process has died."""
 
     def send(status: TaskStatus | None) -> None:
         if status is not None:
             _send_finished(backend, backend.get_result(str(run.id)), error)
 
+    # The worker creates this error without raising it, so it has no traceback.
     has_crashed = isinstance(error, ChildProcessError) and error.__traceback__ is None
     if has_crashed:
         _when_stored(backend.client, run, send)
@@ -114,6 +121,7 @@ def _send_finished(backend: Backend, result: TaskResult[Any], error: BaseExcepti
     if error is None:
         _send("task_finished", backend, result)
         return
+    # Send the signal from an `except` block, so that receivers find the error in `sys.exc_info()`.
     try:
         raise error
     except BaseException:  # noqa: BLE001
@@ -121,7 +129,10 @@ def _send_finished(backend: Backend, result: TaskResult[Any], error: BaseExcepti
 
 
 class DjangoRun:
-    """The current run. An error in a receiver of a signal is logged, and changes no outcome."""
+    """Tracks the current attempt of a task, and sends its signals.
+
+    An exception in a signal receiver is logged, and does not change the task's outcome.
+    """
 
     def __init__(
         self, backend: Backend, task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -130,12 +141,18 @@ class DjangoRun:
         self._run = current_task()
         self._task = results.as_enqueued(task, backend.alias, self._run.queue, self._run.headers)
         self._result = results.new_result(self._task, str(self._run.id), args, kwargs)
-        self._blocks: dict[Any, int] = {}  # those that hooks have opened around the run
+        # For each database connection, the number of `atomic` blocks that the worker's hooks had
+        # opened before the task started.
+        self._blocks: dict[Any, int] = {}
 
     def begin(self) -> list[TaskContext]:
-        """Sends `task_started`. Returns what the function takes before its arguments."""
+        """Sends `task_started`.
+
+        Returns the leading arguments for the task's function. The list holds a `TaskContext` if the
+        task takes one, and is otherwise empty.
+        """
         self._blocks = commit.open_blocks()
-        wait(_slot.last, ASK_TIMEOUT_SECS)  # for the signal of this slot's last run
+        wait(_slot.last, STATUS_TIMEOUT_SECS)  # the previous task's signal must be sent first
         now = timezone.now()
         results.update(
             self._result,
@@ -145,53 +162,64 @@ class DjangoRun:
             last_attempted_at=now,
             worker_ids=results.worker_ids([], self._run.attempt),
         )
-        if (self._task.takes_context or self._run.attempt > 1) and (status := self._status()):
-            results.take_status(self._result, status)
+        if self._task.takes_context or self._run.attempt > 1:
+            status = self._status()
+            if status:
+                results.apply_status(self._result, status)
         _send("task_started", self._backend, self._result)
         return [TaskContext(task_result=self._result)] if self._task.takes_context else []
 
     def succeed(self, value: Any) -> dict[str, Any]:
-        """Returns the result for the cluster. Raises PayloadError for a value that is not JSON: the
-        work is done, and must not be repeated. Raises TransactionManagementError if the function
-        has left a transaction open, in which the later runs would commit and enqueue nothing."""
+        """Handles the function's return value, and returns the result for the cluster to store.
+
+        Raises `PayloadError` if the value cannot be stored as JSON. That error is not retried,
+        because the task's work is already done.
+
+        Raises `TransactionManagementError` if the function left a transaction open. The transaction
+        is rolled back, because later tasks could otherwise neither commit nor enqueue.
+        """
         if (left_open := commit.roll_back_to(self._blocks)) is not None:
             raise left_open
         try:
-            kept = results.kept_result(self._result, normalize_json(value))
+            stored = results.result_to_store(self._result, normalize_json(value))
         except (TypeError, ValueError, RecursionError) as error:
             kind = "TypeError" if isinstance(error, TypeError) else "ValueError"
             raise PayloadError(
                 f"{kind}: the task has run, but its return value cannot be stored as JSON "
                 f"({error}); return strings, numbers, lists and dicts"
             ) from error
-        self._end(None, kept["return_value"])
-        return kept
+        self._end(error=None, value=stored["return_value"])
+        return stored
 
     def fail(self, error: BaseException) -> None:
-        """The function has raised an exception."""
+        """Handles an exception from the function, and rolls back any transaction it left open."""
         commit.roll_back_to(self._blocks)
-        self._end(error, None)
+        self._end(error, value=None)
 
     def _end(self, error: BaseException | None, value: Any) -> None:
-        """Sees to it that `task_finished` is sent, unless the task runs again."""
+        """Arranges for `task_finished` to be sent, unless the task will run again."""
         send = functools.partial(self._send, error, value)
-        # Django's log of a failure may send a mail, which must not hold up the outcome.
+        # A failure is always signalled in the background. Django's logging may send an email about
+        # it, which must not delay reporting the outcome.
         if error is not None or has_receivers("task_finished"):
             _when_stored(self._backend.client, self._run, send)
         else:
-            send(None)  # only for Django's log, which is not worth a request
+            # Only Django's logging receives the signal, which does not justify a request.
+            send(status=None)
 
     def _send(self, error: BaseException | None, value: Any, status: TaskStatus | None) -> None:
-        """Without a `status`, the outcome of the run stands for what was stored."""
-        result = replace(self._result)  # a receiver of `task_started` may have kept the first
+        """Sends `task_finished`. If `status` is None, the function's own outcome is reported."""
+        # Change a copy, because a receiver of `task_started` may still hold the original.
+        result = replace(self._result)
         if status is not None:
-            results.take_status(result, status)
+            results.apply_status(result, status)
         elif error is None:
             results.update(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now())
         elif self._may_run_again(error):
             return
         else:
-            errors = [*result.errors, results.error_of(failed(error).error)]
+            error_text = failed(error).error
+            errors = [*result.errors, results.error_of(error_text)]
             results.update(
                 result, status=TaskResultStatus.FAILED, finished_at=timezone.now(), errors=errors
             )
@@ -200,37 +228,49 @@ class DjangoRun:
         _send_finished(self._backend, result, error)
 
     def _may_run_again(self, error: BaseException) -> bool:
+        """Returns whether the cluster may start another attempt after this error."""
         if self._run.is_cancelled or (isinstance(error, Retry) and error.after_ms is not None):
             return True
         retries_max: int = self._backend.configured.of(self._task, "max_retries")
         if isinstance(error, NoRetry | PayloadError) or not retries_max:
             return False
         status = self._status()
-        return status.retries < status.max_retries if status else self._run.attempt <= retries_max
+        if status:
+            return status.retries < status.max_retries
+        return self._run.attempt <= retries_max
 
     def _status(self) -> TaskStatus | None:
-        """None if the cluster does not tell it, for example to a key that may only work."""
+        """Returns the task's status, or None on an error, such as a missing read permission."""
         try:
-            return self._backend.client.status(self._run.id, args=False, timeout=ASK_TIMEOUT_SECS)
+            return self._backend.client.status(
+                self._run.id, args=False, timeout=STATUS_TIMEOUT_SECS
+            )
         except TaskqError:
             return None
 
 
 class _Slot(threading.local):
-    """What belongs to one of the threads in which runs begin and end."""
+    """The background signal sender of one thread that runs tasks."""
 
     def __init__(self) -> None:
         self.sender = ThreadPoolExecutor(1, thread_name_prefix="taskq-task-finished")
+        # The sender's latest job. The list is empty before the first job.
         self.last: list[Future[None]] = []
 
 
 _slot = _Slot()
+# The unfinished jobs of all senders.
 _pending: set[Future[None]] = set()
 
 
-def _when_stored(client: Client, run: Current, send: Callable[[TaskStatus | None], None]) -> None:
-    """Calls `send` in another thread if this run has ended its task. It gets the task's status, or
-    None if the cluster does not tell it, for example to a key that may only work."""
+def _when_stored(
+    client: Client, run: AttemptContext, send: Callable[[TaskStatus | None], None]
+) -> None:
+    """Calls `send` in a background thread once the cluster has stored the attempt's outcome.
+
+    `send` receives the task's status, or None if the status cannot be read. It is not called if the
+    status shows that this attempt did not finish the task.
+    """
     sending = _slot.sender.submit(copy_context().run, _watch, client, run, send)
     _slot.last = [sending]
     _pending.add(sending)
@@ -238,29 +278,34 @@ def _when_stored(client: Client, run: Current, send: Callable[[TaskStatus | None
 
 
 def wait_for_signals() -> None:
-    """Waits for the signals that are still due, as the process ends."""
-    wait(_pending.copy(), ASK_TIMEOUT_SECS)
+    """Waits for the pending signals to be sent. Called when a worker process stops."""
+    wait(_pending.copy(), STATUS_TIMEOUT_SECS)
 
 
-def _watch(client: Client, run: Current, send: Callable[[TaskStatus | None], None]) -> None:
+def _watch(client: Client, run: AttemptContext, send: Callable[[TaskStatus | None], None]) -> None:
     try:
-        status = _settled(client, run)
+        status = _poll_until_ended(client, run)
         if status is None or (status.finished and status.attempt == run.attempt):
             close_old_connections()
             send(status)
             close_old_connections()
-    except Exception:  # noqa: BLE001 - outermost in its thread
+    except Exception:  # noqa: BLE001 - nothing else in this thread would log the error
         _log.exception("task_finished was not sent for the task %s.", run.id)
 
 
-def _settled(client: Client, run: Current) -> TaskStatus | None:
-    """The status as soon as the run holds the task no more. Raises TimeoutError."""
-    deadline, pause = time.monotonic() + GIVE_UP_SECS, PAUSE_SECS
+def _poll_until_ended(client: Client, run: AttemptContext) -> TaskStatus | None:
+    """Polls until the cluster shows that the attempt has ended, and returns the task's status.
+
+    Returns None if the cluster refuses the query. Raises `TimeoutError` after `GIVE_UP_SECS`, or if
+    the process is exiting.
+    """
+    deadline = time.monotonic() + GIVE_UP_SECS
+    pause = PAUSE_SECS
     while time.monotonic() < deadline:
         real_sleep(pause)
         pause = min(2 * pause, PAUSE_SECS_MAX)
         try:
-            status = client.status(run.id, args=False, timeout=ASK_TIMEOUT_SECS)
+            status = client.status(run.id, args=False, timeout=STATUS_TIMEOUT_SECS)
         except (ConnectionFailed, Unavailable):
             if not threading.main_thread().is_alive():
                 raise

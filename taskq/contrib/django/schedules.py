@@ -1,4 +1,7 @@
-"""Schedules in code for Django's tasks. `manage.py taskq_worker` declares them when it starts."""
+"""Provides `periodic`, which runs a Django task on a schedule.
+
+`manage.py taskq_worker` registers the schedules with the cluster when it starts.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +38,30 @@ def periodic(**options: Unpack[_Options]) -> Callable[[T], T]: ...
 
 
 def periodic(task: Any = None, /, **options: Any) -> Any:
-    """Gives a task a schedule: `@periodic(cron="0 7 * * *")` above `@task`, or
-    `periodic(report, args=[7], every="1h", name="hourly")`.
+    """Runs a Django task on a schedule.
 
-    The other options are those of `App.periodic`, but `timezone` defaults to the setting
-    `TIME_ZONE`. Raises TypeError or ValueError for invalid options or arguments.
+    Use it as a decorator above `@task`, or call it with a task:
+
+        @periodic(cron="0 7 * * *")
+        @task
+        def report(days=1): ...
+
+        periodic(report, args=[7], every="1h", name="hourly")
+
+    - `task`: the task to schedule. Omit it to get a decorator.
+    - `name`: the schedule's name. The default is derived from the task, such as "shop.report".
+    - `args`: the positional arguments of each call.
+    - `kwargs`: the keyword arguments of each call.
+
+    The other options are the same as for `App.periodic`, except that `timezone` defaults to the
+    setting `TIME_ZONE`.
+
+    Returns the task, or the decorator. Raises `TypeError` or `ValueError` for invalid options or
+    arguments.
     """
     name = options.pop("name", None)
-    args, kwargs = options.pop("args", ()), options.pop("kwargs", {})
+    args = options.pop("args", ())
+    kwargs = options.pop("kwargs", {})
     timing: Any = options
     if options.get("cron") and settings.TIME_ZONE:
         timing.setdefault("timezone", settings.TIME_ZONE)
@@ -53,28 +72,38 @@ def periodic(task: Any = None, /, **options: Any) -> Any:
                 "periodic: write @periodic(cron=...) or @periodic(every=...) above Django's @task"
             )
         spec = _spec(task, args, kwargs)
-        title = _name_of(task) if name is None else name
-        schedules_of(task.backend).decorator(title, timing, sys._getframe(depth))(spec)
+        schedule_name = _name_of(task) if name is None else name
+        # The user's code that defines the schedule is `depth` frames up the stack.
+        caller = sys._getframe(depth)
+        register = schedules_of(task.backend).decorator(schedule_name, timing, caller)
+        register(spec)
         return task
 
-    return add if task is None else add(task, 2)
+    return add if task is None else add(task, depth=2)
 
 
 def _name_of(task: Task[..., Any]) -> str:
-    """Such as "shop.report": it differs between apps, and stays if `tasks.py` becomes a package."""
+    """Returns the default schedule name, such as "shop.report" for `shop.tasks.report`.
+
+    The name includes the app, so that apps do not collide. It omits the module, so that it stays
+    the same if `tasks.py` becomes a package.
+    """
     app, is_in_tasks, _ = task.module_path.partition(".tasks.")
-    return f"{app}.{task.name}" if is_in_tasks else app
+    return f"{app}.{task.name}" if is_in_tasks else task.module_path
 
 
 def _spec(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-    """What `enqueue` would submit, but with the same bytes at every start of a worker."""
+    """Returns the `TaskSpec` that the schedule submits.
+
+    It has no timestamp and no random nonce, so every worker registers exactly the same bytes.
+    """
     try:
         if not isinstance(args, list | tuple):
             raise TypeError(f"args must be a list, not {args!r}")
         context = [None] if task.takes_context else []
-        # A decorator may supply arguments of the function below it.
+        # Check the outermost signature, because a decorator may supply some arguments itself.
         inspect.signature(task.func, follow_wrapped=False).bind(*context, *args, **kwargs)
-        call = results.new_result(task, "", args, kwargs)
+        call = results.new_result(task, task_id="", args=args, kwargs=kwargs)
     except TypeError as error:
         raise TypeError(f"periodic: {task.module_path}: {error}; check args and kwargs") from None
     configured = _options_of(task.backend)
@@ -82,14 +111,21 @@ def _spec(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) 
 
 
 def _options_of(alias: str) -> BackendOptions:
-    # The settings of tests may name another backend. The module must be importable there, too.
+    """Returns a backend's options, or the defaults if it is not a taskq backend.
+
+    Test settings often use another backend, and `@periodic` must not fail there.
+    """
     backend = task_backends[alias]
     return backend.configured if isinstance(backend, Backend) else BackendOptions()
 
 
 @functools.cache
 def schedules_of(alias: str) -> Periodic:
-    """The schedules of a backend. In the cluster they belong to an app such as "mysite.default"."""
+    """Returns the registry of a backend's schedules.
+
+    The cluster groups schedules by app name. The default name combines the project and the
+    backend's alias, such as "mysite.default".
+    """
     project = (settings.SETTINGS_MODULE or "").partition(".")[0]
     configured = _options_of(alias)
     name = configured.name or f"{project or 'django'}.{alias}"

@@ -1,8 +1,10 @@
-"""Runs Django's tasks in a test: in its thread, and so in its database transaction.
+"""Provides `DjangoBroker`, which runs Django tasks in tests without a cluster or a worker.
 
-with DjangoBroker() as broker:
-    welcome.enqueue(user.pk)
-    broker.run()
+Tasks run in the test's own thread, so they share its database transaction:
+
+    with DjangoBroker() as broker:
+        welcome.enqueue(user.pk)
+        broker.run()
 """
 
 from __future__ import annotations
@@ -36,11 +38,15 @@ __all__ = ["DjangoBroker"]
 
 
 class DjangoBroker(Broker):
-    """A broker in memory that takes the project's tasks until it is closed, whatever cluster the
-    settings name. `backend` is an alias in `TASKS`; the other arguments are those of `Broker`.
+    """An in-memory broker that replaces the configured cluster until it is closed.
 
-    A `TestCase` never commits. So `run` and `advance` stand in for the commit: they call the
-    `on_commit` callbacks that were registered since the broker was made, and not rolled back.
+    - `backend`: the backend's alias in the setting `TASKS`.
+    - `start`: the initial time of the broker's clock, as for `taskq.testing.Broker`.
+    - `settings`: cluster settings to override, as for `taskq.testing.Broker`.
+
+    Django's `TestCase` never commits, so `run` and `advance` simulate a commit. They call the
+    `on_commit` callbacks that were registered since the broker was created, except those that were
+    rolled back.
     """
 
     def __init__(
@@ -50,23 +56,26 @@ class DjangoBroker(Broker):
         start: datetime | None = None,
         settings: Mapping[str, int] | None = None,
     ) -> None:
-        own = backend_of(backend)
-        self._project = ProjectApp(own, _runner)
+        task_backend = backend_of(backend)
+        self._project = ProjectApp(task_backend, _runner)
         super().__init__(start=start, settings=settings)
-        self._undo = ExitStack()
-        self._undo.callback(self._project.close)
-        self._undo.callback(own._app.close)
+        self._cleanup = ExitStack()
+        self._cleanup.callback(self._project.close)
+        self._cleanup.callback(task_backend._app.close)
         for name in ("TASKQ_URL", APP_URL_VARIABLE):
-            self._undo.callback(_restore, name, os.environ.get(name))
+            self._cleanup.callback(_restore_variable, name, os.environ.get(name))
             os.environ[name] = self.url
         for connection in connections.all():
             on_commit = functools.partial(_on_commit, connection.on_commit)
-            self._undo.enter_context(mock.patch.object(connection, "on_commit", on_commit))
+            self._cleanup.enter_context(mock.patch.object(connection, "on_commit", on_commit))
         if start is None:
             self._shift_run_after()
 
     def _shift_run_after(self) -> None:
-        """Programs count `run_after` from the real time, which `advance` does not move."""
+        """Translates each task's `run_after` to the broker's clock.
+
+        Programs compute `run_after` from the real time, but `advance` moves only the broker's time.
+        """
         spec_of_call = BackendOptions.spec_of_call
 
         def shifted(*args: Any) -> Any:
@@ -75,11 +84,16 @@ class DjangoBroker(Broker):
                 spec.run_at = self.now + (spec.run_at - timezone.now().astimezone(UTC))
             return spec
 
-        self._undo.enter_context(mock.patch.object(BackendOptions, "spec_of_call", shifted))
+        self._cleanup.enter_context(mock.patch.object(BackendOptions, "spec_of_call", shifted))
 
     def run(self, app: App | None = None, *, replay: bool = False) -> int:
-        """Runs the project's tasks, or those of `app`, until none is ready. That includes the tasks
-        that they enqueue. Returns the number of runs."""
+        """Runs tasks until none is ready, including the tasks that they enqueue.
+
+        - `app`: a taskq app whose tasks are run instead of the Django project's tasks.
+        - `replay`: as for `taskq.testing.Broker.run`.
+
+        Returns the number of attempts that were run.
+        """
         _commit()
         count = super().run(app or self._project, replay=replay)
         while _commit():
@@ -87,22 +101,24 @@ class DjangoBroker(Broker):
         return count
 
     def advance(self, duration: Duration) -> None:
-        """Moves the broker's time forward, for retries, `run_after` and schedules."""
+        """Moves the broker's clock forward, so that retries, delays and schedules become due."""
         _commit()
         super().advance(duration)
 
     def sync_schedules(self) -> None:
-        """Declares the schedules in code. A test asks for that, because otherwise the result of
-        every `advance` would depend on the time of day."""
+        """Registers the schedules that are defined with `periodic`.
+
+        This is not automatic, because every `advance` would then depend on the time of day.
+        """
         self._project.sync_schedules()
 
     def close(self) -> None:
-        """Closes the broker. Tasks go to the cluster of the settings again."""
-        with self._undo:
+        """Closes the broker. Later tasks go to the configured cluster again."""
+        with self._cleanup:
             super().close()
 
 
-def _restore(name: str, value: str | None) -> None:
+def _restore_variable(name: str, value: str | None) -> None:
     if value is None:
         os.environ.pop(name, None)
     else:
@@ -110,8 +126,11 @@ def _restore(name: str, value: str | None) -> None:
 
 
 class _Callback:
-    """A callback that is called at most once. `captureOnCommitCallbacks` calls callbacks, too, and
-    leaves them in Django's list."""
+    """Wraps an `on_commit` callback so that it runs at most once.
+
+    Django's `captureOnCommitCallbacks` also runs callbacks, and leaves them registered. Without
+    this wrapper, the broker would run them again.
+    """
 
     def __init__(self, function: Callable[[], object]) -> None:
         self._function = function
@@ -133,19 +152,23 @@ class _Callback:
 
 
 def _on_commit(register: Callable[..., None], func: Any, robust: bool = False) -> None:
-    register(_Callback(func) if callable(func) else func, robust)  # Django refuses the others
+    """Replaces a connection's `on_commit` method. `register` is the original method."""
+    # A value that is not callable stays unwrapped, so that Django raises its usual error.
+    register(_Callback(func) if callable(func) else func, robust)
 
 
 def _commit() -> bool:
-    """Calls the callbacks that wait only for a test's own transaction, and those that they
-    register. Returns whether there were any."""
-    due = [
-        (callback, is_robust)
-        for connection in connections.all(initialized_only=True)
-        if all(block._from_testcase for block in connection.atomic_blocks)
-        for _, callback, is_robust in connection.run_on_commit
-        if isinstance(callback, _Callback) and not callback.was_called
-    ]
+    """Simulates a commit by running the pending `on_commit` callbacks.
+
+    Callbacks that are registered meanwhile are run too. Returns whether any callback was run.
+    """
+    due = []
+    for connection in connections.all(initialized_only=True):
+        if not all(block._from_testcase for block in connection.atomic_blocks):
+            continue  # the code under test still has its own transaction open
+        for _, callback, is_robust in connection.run_on_commit:
+            if isinstance(callback, _Callback) and not callback.was_called:
+                due.append((callback, is_robust))
     for callback, is_robust in due:
         try:
             callback()
@@ -159,22 +182,26 @@ def _commit() -> bool:
 
 
 class _RunInTest(DjangoRun):
-    """Sends `task_finished` in the test's thread."""
+    """A task attempt that sends `task_finished` in the test's thread, not in the background."""
 
     def _end(self, error: BaseException | None, value: Any) -> None:
-        self._send(error, value, None)
+        self._send(error, value, status=None)
 
 
 def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
-    """A plain function also for an async task: `async_to_sync` makes its queries in this thread."""
+    """Wraps a Django task in a synchronous function that the broker can call.
+
+    An async task is run with `async_to_sync`, so that its database queries use the test's thread.
+    """
 
     def call(*args: Any, **kwargs: Any) -> Any:
         run = _RunInTest(backend, task, args, kwargs)
         try:
-            # A worker does not have the language and the time zone of the request.
+            # Reset the language and the time zone. A real worker does not inherit them either.
             language = translation.override(conf.settings.LANGUAGE_CODE)
-            with language, timezone.override(None), _mended_transactions():
-                value = task.func(*run.begin(), *args, **kwargs)
+            with language, timezone.override(None), _protected_transactions():
+                context_args = run.begin()
+                value = task.func(*context_args, *args, **kwargs)
                 if inspect.iscoroutine(value):
                     value = async_to_sync(_awaited)(value)
             return run.succeed(value)
@@ -186,19 +213,28 @@ def _runner(backend: Backend, task: Task[..., Any]) -> Callable[..., Any]:
 
 
 @contextmanager
-def _mended_transactions() -> Iterator[None]:
-    """A failed query in the block does not break the test's transaction: the block is rolled back.
-    Other errors leave its rows, as they do in a worker."""
-    inside = [one for one in connections.all(initialized_only=True) if one.in_atomic_block]
-    savepoints, has_failed = [(one, one.savepoint()) for one in inside], False
+def _protected_transactions() -> Iterator[None]:
+    """Keeps the test's transaction usable if a query fails inside the block.
+
+    In that case, the block's changes are rolled back to a savepoint. After any other exception, the
+    changes are kept, as they would be in a worker.
+    """
+    savepoints = []
+    for connection in connections.all(initialized_only=True):
+        if connection.in_atomic_block:
+            savepoints.append((connection, connection.savepoint()))
+    has_failed = False
     try:
         yield
     except DatabaseError as error:
-        has_failed = error.__cause__ is not None  # it comes from the driver, and not from a mock
+        # A real failure has the driver's exception as its cause. An error from a mock does not.
+        has_failed = error.__cause__ is not None
         raise
     finally:
         for connection, savepoint in savepoints:
-            if connection.needs_rollback or (has_failed and connection.vendor == "postgresql"):
+            # PostgreSQL aborts the whole transaction after any failed query.
+            is_aborted = has_failed and connection.vendor == "postgresql"
+            if connection.needs_rollback or is_aborted:
                 connection.set_rollback(False)
                 connection.savepoint_rollback(savepoint)
 

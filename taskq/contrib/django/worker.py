@@ -1,6 +1,9 @@
-"""The tasks of a Django project as an app that `taskq worker` and its pool processes can load.
+"""Presents a Django project's tasks as a taskq `App`, which a worker can load.
 
-taskq worker taskq.contrib.django.worker:backends.default
+The object `backends` has one app for each alias in the setting `TASKS`. The worker and its pool
+processes import an app by its path:
+
+    taskq worker taskq.contrib.django.worker:backends.default
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from taskq.app.publishing import publication
 from taskq.contrib.django import discovery
 from taskq.contrib.django.backend import Backend
 from taskq.contrib.django.framework import PACKAGES, Task, task_backends
-from taskq.contrib.django.run import runner, tell_crash, wait_for_signals
+from taskq.contrib.django.run import report_crash, runner, wait_for_signals
 from taskq.contrib.django.schedules import schedules_of
 from taskq.functions.failure import describe_import
 from taskq.functions.target import WorkerError
@@ -30,30 +33,34 @@ _log = logging.getLogger("taskq.worker")
 
 
 class ProjectApp(App):
-    """The tasks of one backend. `runner` makes the function that is called for a task.
+    """An app that contains the Django tasks of one backend.
 
-    Raises WorkerError if a module with tasks cannot be imported.
+    `runner` wraps each task in the function that the worker calls. Raises `WorkerError` if a module
+    with tasks cannot be imported.
     """
 
     def __init__(self, backend: Backend, runner: Callable[..., Any] = runner) -> None:
         super().__init__(backend.configured.url, codec=backend.configured.codec or "json")
-        self._backend, self._runner = backend, runner
+        self._backend = backend
+        self._runner = runner
         self._periodic = schedules_of(backend.alias)
         try:
-            found = discovery.load_tasks(backend.configured.include)
+            tasks = discovery.load_tasks(backend.configured.include)
         except Exception as error:
-            why = describe_import(error)
-            raise WorkerError(f"Cannot load the project's tasks:\n{why}") from error
-        for task in found:
+            reason = describe_import(error)
+            raise WorkerError(f"Cannot load the project's tasks:\n{reason}") from error
+        for task in tasks:
             if task.backend == backend.alias:
                 self._add_django_task(task.module_path, task)
-        self.on_failure(functools.partial(tell_crash, backend))
+        self.on_failure(functools.partial(report_crash, backend))
         self.on_process_stop(wait_for_signals)
 
     def _add_django_task(self, name: str, task: Task[..., Any]) -> None:
         configured = self._backend.configured
         function = self._runner(self._backend, task)
-        function.__module__ = task.func.__module__  # its source files tell the releases apart
+        # taskq tells code versions apart by hashing the tasks' source files. The wrapper must
+        # therefore appear to belong to the user's module.
+        function.__module__ = task.func.__module__
         register = self.task(
             name=name,
             queue=task.queue_name,
@@ -63,19 +70,22 @@ class ProjectApp(App):
         register(function)
 
     def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
-        """Nothing: the backend applies the options, so a call of a function would lack them."""
+        """Publishes no functions, so that other clients cannot call the tasks by name.
+
+        Such a call would bypass the Django backend, so the task's options would not be applied.
+        """
         return publication([], release)
 
     def worker_queues(self) -> list[str]:
-        """The backend's `QUEUES` in order. If that is empty, the queues that the tasks name."""
+        """Returns the backend's `QUEUES` in order, or the tasks' queues if that list is empty."""
         return self._backend.queue_order or super().worker_queues() or ["default"]
 
     def worker_discover(self, name: str) -> bool:
-        """Adds a task whose module was not loaded at the start. Returns whether there is one."""
+        """Loads a task whose module was not imported at startup. Returns whether it exists."""
         try:
-            with process_signals.kept():
+            with process_signals.kept():  # the import must not replace the worker's signal handlers
                 task = discovery.find_task(name, self._backend.configured.include)
-        except (Exception, SystemExit):  # noqa: BLE001 - the user's module; other tasks go on
+        except (Exception, SystemExit):  # noqa: BLE001 - a broken module must not stop other tasks
             _log.exception("The module of the task %s cannot be imported.", name)
             return False
         if task is not None and name not in self.tasks:
@@ -84,16 +94,16 @@ class ProjectApp(App):
 
 
 def _log_once() -> None:
-    """Keeps Django's default logging from repeating what the worker's log has."""
+    """Adjusts Django's default logging, so that the worker's log has no duplicate lines."""
     for logger in map(logging.getLogger, PACKAGES):
         if logger.level == logging.NOTSET:
-            logger.setLevel(logging.WARNING)  # the worker has a line for each success
+            logger.setLevel(logging.WARNING)  # the worker already logs each success
     if settings.DEBUG and not settings.LOGGING:
-        logging.getLogger("django").propagate = False  # Django prints these itself
+        logging.getLogger("django").propagate = False  # Django's own handler prints these records
 
 
 def backend_of(alias: str) -> Backend:
-    """The backend of an entry in `TASKS`. Raises WorkerError if it is not taskq's."""
+    """Returns the backend for an alias. Raises `WorkerError` unless it is a taskq backend."""
     if alias not in task_backends:
         raise WorkerError(f"TASKS has no backend {alias!r}; it has {', '.join(task_backends)}.")
     backend = task_backends[alias]
@@ -106,7 +116,7 @@ def backend_of(alias: str) -> Backend:
 
 
 class _Backends:
-    """Has the app of each backend under its alias, made at the first use."""
+    """Exposes each backend's app as an attribute named after its alias, created on first use."""
 
     def __getattr__(self, alias: str) -> ProjectApp:
         if alias.startswith("_"):

@@ -1,4 +1,4 @@
-"""Creates the outbox's table."""
+"""Creates the outbox table, which holds tasks until they are sent to the cluster."""
 
 from django.db import migrations, models
 

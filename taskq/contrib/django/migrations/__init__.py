@@ -1,1 +1,1 @@
-"""The migrations of the outbox's table."""
+"""The Django migrations for taskq's outbox table."""

@@ -1,1 +1,1 @@
-"""The commands of `manage.py`, one module each."""
+"""The commands that taskq adds to `manage.py`. Each module defines one command."""

@@ -1,4 +1,8 @@
-"""`manage.py taskq_outbox`: `taskq outbox` for a database of the project."""
+"""Implements `manage.py taskq_outbox`, which runs `taskq outbox` on the project's databases.
+
+The outbox is a database table of tasks that have not been sent to the cluster yet. The action
+`relay` sends them. The other actions inspect and repair the table.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +20,15 @@ _ACTIONS = ("relay", "list", "retry", "drop")
 
 
 class Command(BaseCommand):
-    """Passes its arguments on."""
+    """Calls `taskq outbox` with the databases and the cluster URL from Django's settings."""
 
     help = "Relay, list, retry or drop the rows of the outbox. Takes the options of `taskq outbox`."
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Adds the options."""
-        parser.add_argument("--backend", default="default", help="The alias in the setting TASKS.")
+        parser.add_argument(
+            "--backend", default="default", help="The backend's alias in the setting TASKS."
+        )
         parser.add_argument("action", choices=_ACTIONS)
         parser.add_argument(
             "words",
@@ -34,18 +40,19 @@ class Command(BaseCommand):
         """Runs the action, and exits with its code."""
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         parser.add_argument("--database", action="append")
-        given, rest = parser.parse_known_args(words)
-        tasks = getattr(settings, "TASKS", {})
-        if backend not in tasks and backend != "default":
+        parsed, other_arguments = parser.parse_known_args(words)
+        backends = getattr(settings, "TASKS", {})
+        if backend not in backends and backend != "default":
             raise CommandError(f"TASKS has no backend {backend!r}.")
-        params = tasks.get(backend, {})
-        is_ours = params.get("BACKEND", "").startswith("taskq.")
-        configured = read_options(backend, params if is_ours else {})
-        aliases = given.database or configured.databases or ["default"]
+        params = backends.get(backend, {})
+        is_taskq_backend = params.get("BACKEND", "").startswith("taskq.")
+        configured = read_options(backend, params if is_taskq_backend else {})
+        aliases = parsed.database or configured.databases or ["default"]
         if action != "relay" and len(aliases) > 1:
             raise CommandError(f"Pass --database with one of {', '.join(aliases)}.")
         arguments = [f"--database=django:{alias}" for alias in aliases]
         if action == "relay" and configured.url:
             arguments.append(f"--url={configured.url}")
-        if code := run(["outbox", action, *arguments, *rest]):
-            sys.exit(code)
+        exit_code = run(["outbox", action, *arguments, *other_arguments])
+        if exit_code:
+            sys.exit(exit_code)

@@ -1,4 +1,4 @@
-"""`manage.py taskq_worker`: `taskq worker` for the tasks of a Django project."""
+"""Implements `manage.py taskq_worker`, which runs `taskq worker` for a Django project's tasks."""
 
 from __future__ import annotations
 
@@ -21,9 +21,11 @@ from taskq.contrib.django import worker
 from taskq.functions.django_setup import pass_script_on
 from taskq.functions.target import WorkerError
 
-# The options of `taskq worker` that are passed on as they are given.
-_PASSED = [
-    one for one in worker_command.params if isinstance(one, click.Option) and one.name != "reload"
+# The options of `taskq worker` that this command accepts and forwards unchanged.
+_FORWARDED_OPTIONS = [
+    option
+    for option in worker_command.params
+    if isinstance(option, click.Option) and option.name != "reload"
 ]
 
 
@@ -34,38 +36,51 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
         """Adds the options."""
-        parser.add_argument("--backend", default="default", help="The alias in the setting TASKS.")
+        parser.add_argument(
+            "--backend", default="default", help="The backend's alias in the setting TASKS."
+        )
         parser.add_argument(
             "--reload",
             action=argparse.BooleanOptionalAction,
             help="Restart when a source file changes. Default: the setting DEBUG.",
         )
         parser.add_argument(
-            "--no-outbox", action="store_true", help="Do not relay the outboxes of the backend."
+            "--no-outbox",
+            action="store_true",
+            help="Do not send the tasks in the backend's outbox tables to the cluster.",
         )
-        for option in _PASSED:
-            action = "store_true" if option.is_flag else "append" if option.multiple else "store"
+        for option in _FORWARDED_OPTIONS:
+            if option.is_flag:
+                action = "store_true"
+            elif option.multiple:
+                action = "append"
+            else:
+                action = "store"
             text = (option.help or "").replace("%", "%%")
             parser.add_argument(*option.opts, dest=option.name, action=action, help=text)
 
     def handle(self, *_: str, backend: str, reload: bool | None, **options: Any) -> None:
         """Runs the worker, and exits with its code."""
         target = f"{worker.__name__}:backends.{backend}"
-        # Not `auto`: a task that is found later may be a plain function.
+        # The executor `auto` decides by the tasks that are known at startup. That is unsafe here,
+        # because a task that is discovered later may be a synchronous function.
         options["executor"] = options["executor"] or "process"
         try:
             databases = worker.backend_of(backend).configured.databases
             if not (options["outbox"] or options["no_outbox"]):
                 options["outbox"] = [f"django:{alias}" for alias in databases]
-            arguments = [target, *_words(options)]
-            worker_command.make_context("worker", list(arguments))
+            arguments = [target, *_to_arguments(options)]
+            worker_command.make_context("worker", list(arguments))  # validates the arguments
         except WorkerError as error:
             raise CommandError(str(error)) from None
         except click.UsageError as error:
             raise CommandError(error.format_message(), returncode=error.exit_code) from None
         if _is_from_command_line():
+            # Have the worker's child processes run `manage.py` too, to set up Django the same way.
             pass_script_on(worker.__name__)
-        if settings.DEBUG if reload is None else reload:
+        if reload is None:
+            reload = settings.DEBUG
+        if reload:
             code = run_reloading(target, arguments, as_json=options["as_json"], folders=_folders())
         else:
             code = run(["worker", *arguments])
@@ -74,24 +89,28 @@ class Command(BaseCommand):
 
 
 def _is_from_command_line() -> bool:
-    """Whether `manage.py` or the like runs, with this command or with one that calls it. Any other
-    program that uses `call_command` must not be run again."""
+    """Returns whether the process was started as a management command, such as by `manage.py`.
+
+    That command may be this one, or one that calls it. The result is False for any other program
+    that uses `call_command`. Child processes must not run such a program again.
+    """
     entry = BaseCommand.run_from_argv.__code__
     return any(frame.f_code is entry for frame, _ in traceback.walk_stack(None))
 
 
-def _words(options: Mapping[str, Any]) -> Iterator[str]:
-    for option in _PASSED:
-        given = options[str(option.name)]
-        if given is True:
+def _to_arguments(options: Mapping[str, Any]) -> Iterator[str]:
+    """Converts parsed options back to command-line arguments for `taskq worker`."""
+    for option in _FORWARDED_OPTIONS:
+        parsed = options[str(option.name)]
+        if parsed is True:
             yield option.opts[0]
-        elif given is not None and given is not False:
-            values = given if isinstance(given, list | tuple) else [given]
+        elif parsed is not None and parsed is not False:
+            values = parsed if isinstance(parsed, list | tuple) else [parsed]
             yield from (f"{option.opts[0]}={value}" for value in values)
 
 
 def _folders() -> list[Path]:
-    """The folders of the settings and of the project's own apps."""
+    """Returns the folders of the settings and the project's apps, for `--reload` to watch."""
     names = [app.name for app in apps.get_app_configs() if app.label != "taskq"]
     modules = filter(None, [settings.SETTINGS_MODULE, *names])
-    return sorted({one for name in modules for one in folders_of(name)})
+    return sorted({folder for name in modules for folder in folders_of(name)})
