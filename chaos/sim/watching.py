@@ -40,7 +40,7 @@ def watching(world: World) -> Iterator[None]:
     forwarding: Any = import_module("cluster.server.forwarding.forwarding")
     secrets = forwarding.secrets
     keeper: Any = import_module("cluster.replication.keeper")
-    log_store: Any = import_module("cluster.storage.log.log_store")
+    log_flags: Any = import_module("cluster.storage.log.flags")
     mark, flag_id = keeper.UnsyncedMark, keeper.new_flag_id
     last: dict[int, tuple[bytes, Any]] = {}
 
@@ -85,7 +85,7 @@ def watching(world: World) -> Iterator[None]:
     forwarding.secrets = _Secrets(world)
     keeper.UnsyncedMark = _mark
     flags = world.generator("flags")
-    keeper.new_flag_id = log_store.new_flag_id = lambda: new_flag_id(flags.randrange)
+    keeper.new_flag_id = log_flags.new_flag_id = lambda: new_flag_id(flags.randrange)
     Applier.apply, Applier.applied = watched_apply, watched_applied  # type: ignore[method-assign]
     Applier.set_voters = watched_voters  # type: ignore[method-assign]
     Changes.take = watched_take  # type: ignore[method-assign,assignment]
@@ -98,7 +98,7 @@ def watching(world: World) -> Iterator[None]:
         RemoteSession.__init__ = begin  # type: ignore[method-assign]
         forwarding.secrets = secrets
         keeper.UnsyncedMark, keeper.new_flag_id = mark, flag_id
-        log_store.new_flag_id = flag_id
+        log_flags.new_flag_id = flag_id
         structlog.configure(**before)
 
 

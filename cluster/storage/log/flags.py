@@ -42,3 +42,14 @@ def is_kept(flag_id: int) -> bool:
 def loss_in(flags: Mapping[str, int]) -> int:
     """Returns the id of the flag that restricts the node's vote, or 0 if there is none."""
     return flags.get(NON_VOTING_FLAG, 0) or flags.get(UNCERTAIN_FLAG, 0)
+
+
+def with_uncertain_end(flags: Mapping[str, int]) -> dict[str, int]:
+    """Returns the flags for a log that may have lost acknowledged entries at its end.
+
+    An existing flag gets a new id, which makes the leader check the end of this log again.
+    """
+    new_flags = {**flags, UNCERTAIN_FLAG: new_flag_id()}
+    if NON_VOTING_FLAG in new_flags:
+        new_flags[NON_VOTING_FLAG] = new_flag_id()
+    return new_flags

@@ -34,7 +34,7 @@ from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.log.entry_files import LARGE_COMMAND_SIZE, EntryFiles, read_command
-from cluster.storage.log.flags import NON_VOTING_FLAG, UNCERTAIN_FLAG, new_flag_id
+from cluster.storage.log.flags import UNCERTAIN_FLAG, with_uncertain_end
 from cluster.storage.log.log_check import check_log, check_witness, read_head
 from cluster.storage.log.log_plan import Plan, plan_batch
 from cluster.storage.log.log_records import (
@@ -365,14 +365,9 @@ def _missing_log_error(directory: Path, attestation: Attestation | None) -> Data
 def _mark_uncertain(database: OrderedStore, number: int, head: Head) -> tuple[int, Head]:
     """Durably flags a log that has no readable witness. Returns the new batch number and head.
 
-    Call this before creating a new witness. An existing flag gets a new id, because more entries
-    may have been lost since it was set. The non-voting flag also gets a new id, which makes the
-    leader check the end of this log again.
+    Call this before creating a new witness.
     """
-    flags = {**head.flags, UNCERTAIN_FLAG: new_flag_id()}
-    if NON_VOTING_FLAG in flags:
-        flags[NON_VOTING_FLAG] = new_flag_id()
-    marked = replace(head, flags=flags)
+    marked = replace(head, flags=with_uncertain_end(head.flags))
     record = encode_head(marked, encode_tail(marked.vote, marked.flags))
     database.write([(batch_key(number + 1), record)])
     return number + 1, marked

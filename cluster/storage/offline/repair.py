@@ -23,6 +23,7 @@ from cluster.storage.leveldb.batches import FENCE, batch_key
 from cluster.storage.leveldb.database import Database
 from cluster.storage.leveldb.opening import copy_folder, create_whole
 from cluster.storage.log.entry_files import read_command
+from cluster.storage.log.flags import with_uncertain_end
 from cluster.storage.log.log_check import check_log
 from cluster.storage.log.log_records import (
     ENTRY_STOP,
@@ -82,7 +83,7 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
     Raises FolderRefused if acknowledged data would be lost and `accept_loss` is false. Also raises
     the errors of `examine`.
     """
-    require_identity(path)
+    is_member = bool(require_identity(path).founding)
     lock = FolderLock(path)
     try:
         refuse_unfinished(path)
@@ -94,7 +95,8 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
             raise FolderRefused("; ".join(examination.lines()))
         originals: list[Path | None] = []
         if examination.log.plan is LogPlan.KEEP_RUN:
-            _build_log(path / "log", examination.log)
+            restricts_vote = is_member and not examination.lossless
+            _build_log(path / "log", examination.log, restricts_vote=restricts_vote)
         if examination.state.plan is not StatePlan.KEEP:
             _build_state(path / "state", examination.state)
             originals.append(swap_in(path / "state"))
@@ -107,12 +109,15 @@ def repair(path: Path, *, accept_loss: bool = False) -> Repaired:
         lock.release()
 
 
-def _build_log(directory: Path, log: LogReport) -> None:
+def _build_log(directory: Path, log: LogReport, *, restricts_vote: bool) -> None:
     """Builds the replacement log next to `directory`, from the entries in `log.keep`.
 
     The witness file records the log's id and its last batch number (`log.attestation`). The new log
     gets the same id and a higher batch number. The witness therefore stays valid without being
     changed, even if the swap is interrupted.
+
+    With `restricts_vote`, the log is flagged as uncertain. Otherwise a member that has lost entries
+    could help to elect a leader that lacks them, too.
     """
     # Start from the old log's metadata, if it is readable.
     old_head = log.head or Head(log_id=secrets.randbits(63) + 1)
@@ -120,6 +125,9 @@ def _build_log(directory: Path, log: LogReport) -> None:
     if log.attestation is not None:
         old_head = replace(old_head, log_id=log.attestation.log_id)
         number = max(number, log.attestation.number + 1)
+    flags = {**old_head.flags, REPAIRED_FLAG: 1}
+    if restricts_vote:
+        flags = with_uncertain_end(flags)
     first, last = log.keep
     ready = ready_name(directory)
     discard_unfinished(ready)
@@ -139,7 +147,7 @@ def _build_log(directory: Path, log: LogReport) -> None:
             term=term,
             commit_index=min(old_head.commit_index, last),
             vote=old_head.vote if term == old_head.term else None,
-            flags={**old_head.flags, REPAIRED_FLAG: 1},
+            flags=flags,
         )
         record = encode_head(head, encode_tail(head.vote, head.flags))
         database.write([(batch_key(number), record), FENCE])

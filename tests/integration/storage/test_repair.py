@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from cluster.storage.directory import DataDirectory
 from cluster.storage.errors import FolderInUse, FolderRefused, NoIdentity
+from cluster.storage.log.flags import UNCERTAIN_FLAG
 from cluster.storage.log.log_records import LogBatch
 from cluster.storage.log.log_store import LogStore
 from cluster.storage.offline import repair as repairs
@@ -256,3 +258,20 @@ def test_a_folder_in_use_or_without_identity_is_not_repaired(tmp_path: Path) -> 
     (root / "node.json").unlink()
     with pytest.raises(NoIdentity):
         repair(root)
+
+
+def test_a_member_that_loses_entries_in_a_repair_has_a_restricted_vote(tmp_path):
+    root = filled(tmp_path / "data", applied=30)
+    with DataDirectory.open(root, "n1") as directory:
+        directory.update_identity(replace(directory.identity, founding={"founder": "n1"}))
+    write_ahead = max((root / "log").glob("*.log"))
+    os.truncate(write_ahead, write_ahead.stat().st_size // 2)
+
+    repair(root, accept_loss=True)
+
+    with DataDirectory.open(root, "n1") as directory:
+        stores = directory.open_member_stores(listed=True)
+        assert 30 < stores.log.last_index < LAST
+        assert UNCERTAIN_FLAG in stores.log.flags
+        stores.log.close()
+        stores.state.close()
