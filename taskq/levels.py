@@ -43,7 +43,8 @@ FEATURES = {
     " generated keys of signals expire; a backlog of signals is handed on in portions; refused"
     " sends wait; deadlocks of workflows are ended;"
     " repeated step names; a redrive retries all failed children; one size limit for results,"
-    " steps, signals and values; large tasks and map values have retention budgets of their own",
+    " steps, signals and values; large tasks and map values have retention budgets of their own;"
+    " a cheaper index for listings over many queues",
 }
 LEVEL_MIN = min(FEATURES)
 LEVEL_MAX = max(FEATURES)
@@ -199,6 +200,10 @@ LARGE_DEFAULTS = 5
 LARGE_TASK_ENDS_CLAIM = 5
 # The run of a busy workflow may wait briefly for its next signal, without being suspended.
 RUNS_LINGER = 5
+# In a set of the index that gets few tasks, the ids of four seconds share a record.
+SPARSE_SETS = 5
+# A generation of noted tasks is moved to its sets by several entries.
+GRADUAL_FILING = 5
 
 
 class Build(NamedTuple):

@@ -7,6 +7,9 @@ A task that ends before its turn comes is moved once, whatever happened to it, a
 one moment cost few records. Until then the sets say what was: a noted task's `origin` is the state
 under which they have it, NEW for none.
 
+From feature level 5 on, several entries share that move. They take the tasks in the order of queue
+and id, so that each record is still written about once, and store how far they have come.
+
 A running task counts as ready, as in its head: its lease tells the difference.
 
 The index came with feature level 2. Older tasks are added step by step (`build`), in the order
@@ -25,6 +28,7 @@ from heapq import merge
 from itertools import compress, filterfalse, islice
 from typing import NamedTuple
 
+from taskq import levels
 from taskq.machine.records import id_sets, keys
 from taskq.machine.records.id_records import ID_SIZE, split_ids
 from taskq.machine.records.id_sets import IDS, POSITIONS, SET_SIZE, Layout, Places, by_place
@@ -48,6 +52,9 @@ from taskq.machine.store.timeline import Timeline
 
 # Tasks that are moved to their sets together. Twice as many are in memory, 100 bytes for each.
 GENERATION_COUNT = 8_192
+# An entry moves so many tasks of a generation, or twice as many as it has noted. So the next
+# generation grows by at most half meanwhile.
+FILED_COUNT = 1_024
 # Greater than every id: all tasks are in the index.
 _ALL = b"\xff" * (ID_SIZE + 1)
 # Heads read at once while the index is built. A step stops behind so many bytes of them: 32 headers
@@ -90,7 +97,7 @@ class Wanted(NamedTuple):
 
 
 EVERYTHING = Wanted(None, None, None)
-_shared_kind = lru_cache(maxsize=64)(TaskKind)
+_shared_kind = lru_cache(maxsize=4_096)(TaskKind)
 
 
 @lru_cache(maxsize=1_024)
@@ -101,6 +108,7 @@ def _set_name(state: int, queue: str | None, name: str | None) -> bytes:
     return bytes((state,)) + blake2b(b"\0".join(words), digest_size=SET_SIZE - 1).digest()
 
 
+@lru_cache(maxsize=4_096)
 def sets_of(kind: TaskKind) -> tuple[bytes, ...]:
     """All sets that have a task of this kind: one for each question that could ask for it."""
     return tuple([_set_name(kind[0], one.queue, one.name) for one in _questions_for(kind)])
@@ -116,12 +124,30 @@ def _questions_for(kind: TaskKind) -> list[Wanted]:
     ]
 
 
+class IndexProgress(NamedTuple):
+    """The record `l`. It has the last two fields only while a generation is partly filed."""
+
+    built_to: bytes  # tasks up to this id are in the index
+    # The notes of the older generation are void up to this queue, and in it up to this id.
+    filed_queue: str = ""
+    filed_id: bytes = b""
+
+
 class Generation:
     """Tasks that were noted one after another. `kinds`: what they are now; `origins`: of those that
     are in the sets; `positions`: of those whose ids are not timely; `noted`: how many notes the
     records have, also of tasks that are gone."""
 
-    __slots__ = ("kinds", "noted", "number", "origins", "positions", "records")
+    __slots__ = (
+        "_unfiled",
+        "filed_to",
+        "kinds",
+        "noted",
+        "number",
+        "origins",
+        "positions",
+        "records",
+    )
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -130,6 +156,8 @@ class Generation:
         self.positions: dict[bytes, bytes] = {}
         self.records = 0
         self.noted = 0
+        self.filed_to: tuple[str, bytes] | None = None  # queue and id of the last task taken
+        self._unfiled: list[bytes] = []  # ids in the order of `take`; some may be gone
 
     def key(self, record: int) -> bytes:
         """Where one of its records stands; they count from 1."""
@@ -139,6 +167,41 @@ class Generation:
         """Keeps the position of a task that is noted, unless its id tells it."""
         if not is_timely(task.id, task.submitted_wall):
             self.positions[task.id] = position_of(task.id, task.submitted_wall)
+
+    def take(self, count: int) -> Generation:
+        """Removes the first `count` tasks by queue and id, and returns them."""
+        if not self._unfiled:
+            self._unfiled = self._by_queue_and_id()
+        part = Generation(self.number)
+        last_id = b""
+        passed = 0
+        for task_id in self._unfiled:
+            if len(part.kinds) == count:
+                break
+            passed += 1
+            kind = self.kinds.get(task_id)
+            if kind is None:
+                continue
+            last_id = task_id
+            part.kinds[task_id] = kind
+            del self.kinds[task_id]
+            if task_id in self.origins:
+                part.origins[task_id] = self.origins.pop(task_id)
+            if task_id in self.positions:
+                part.positions[task_id] = self.positions.pop(task_id)
+        del self._unfiled[:passed]
+        if last_id:
+            self.filed_to = (part.kinds[last_id].queue, last_id)
+        return part
+
+    def _by_queue_and_id(self) -> list[bytes]:
+        by_queue: dict[str, list[bytes]] = {}
+        for kind, ids in _by_kind(self.kinds).items():
+            by_queue.setdefault(kind.queue, []).extend(ids)
+        ordered: list[bytes] = []
+        for queue in sorted(by_queue):
+            ordered += sorted(by_queue[queue])
+        return ordered
 
     @property
     def is_full(self) -> bool:
@@ -156,12 +219,13 @@ class TaskIndex:
 
     __slots__ = (
         *("_changed", "_done", "_fresh", "_gone", "_kinds", "_last", "_now", "_usual", "_view"),
-        *("_gone_positions", "built_to", "complete", "timeline"),
+        *("_gone_positions", "_level", "built_to", "complete", "timeline"),
     )
 
     def __init__(self, view: View, bundles: Bundles) -> None:
         """Reads what is noted, or begins the index of a state that has none."""
         self._view = view
+        self._level: int = levels.TASK_INDEX
         self._now = Generation(1)
         self._last = Generation(0)
         self._kinds = self._now.kinds
@@ -179,13 +243,18 @@ class TaskIndex:
         if record is None:
             self.build(0)
         else:
-            self.built_to = unpack(record)[0]
+            progress = IndexProgress(*unpack(record))
+            self.built_to = progress.built_to
             self.complete = self.built_to == _ALL
-            self._load(bundles)
+            self._load(bundles, progress)
             self._kinds = self._now.kinds
 
-    def _load(self, bundles: Bundles) -> None:
-        for key, record in self._view.scan(keys.NOTED, None, 2 * GENERATION_COUNT):
+    def follow_level(self, level: int) -> None:
+        """Tells the index the cluster's feature level."""
+        self._level = level
+
+    def _load(self, bundles: Bundles, progress: IndexProgress) -> None:
+        for key, record in self._view.scan(keys.NOTED, None, 4 * GENERATION_COUNT):
             number, _ = keys.from_place(key[1:])
             if number > self._now.number:
                 self._last, self._now = self._now, Generation(number)
@@ -193,7 +262,13 @@ class TaskIndex:
                 assert not self._now.records, "generations are out of order"
                 self._now = Generation(number)
             self._load_record(record, bundles)
-        if self._now.is_full:
+        if progress.filed_id:
+            filed_to = (progress.filed_queue, progress.filed_id)
+            self._last.filed_to = filed_to
+            for task_id, kind in list(self._last.kinds.items()):
+                if (kind.queue, task_id) <= filed_to:
+                    self._forget(task_id)
+        elif self._now.is_full:
             self._last, self._now = self._now, Generation(self._now.number + 1)
 
     def _load_record(self, record: bytes, bundles: Bundles) -> None:
@@ -221,7 +296,7 @@ class TaskIndex:
         """A new task is in its first state."""
         task_id, kind = task.id, self._usual
         if task.name != kind.name or task.queue != kind.queue or to != kind.state:
-            kind = self._usual = TaskKind(to, task.queue, task.name)
+            kind = self._usual = _shared_kind(to, task.queue, task.name)
         task.name = kind.name  # many tasks in memory share one text
         if self.complete or task_id <= self.built_to:
             self._kinds[task_id] = kind
@@ -232,7 +307,7 @@ class TaskIndex:
         """A running task is completed."""
         kind = self._done
         if task.name != kind.name or task.queue != kind.queue:
-            kind = self._done = TaskKind(COMPLETED, task.queue, task.name)
+            kind = self._done = _shared_kind(COMPLETED, task.queue, task.name)
         self._move(task, READY, kind)
 
     def moved(self, task: Task, origin: int, to: int) -> None:
@@ -284,48 +359,83 @@ class TaskIndex:
     def save(self) -> None:
         """Writes what this entry has changed."""
         if self._gone:
-            self._change(id_sets.remove, self._gone, IDS)
-            self._change(id_sets.remove, self._gone_positions, POSITIONS)
+            self._remove(self._gone, IDS)
+            self._remove(self._gone_positions, POSITIONS)
             self._gone, self._gone_positions = {}, {}
         if self._fresh or self._changed:
             now = self._now
             now.records += 1
-            now.noted += len(self._fresh) + len(self._changed)
+            count = len(self._fresh) + len(self._changed)
+            now.noted += count
             record = pack(b"".join(self._fresh), b"".join(self._changed))
             self._view.create(now.key(now.records), record)
             self._fresh, self._changed = [], []
             if now.is_full:
-                self._file(self._last)
-                self._last, self._now = now, Generation(now.number + 1)
-                self._kinds = self._now.kinds
+                self._file_older(max(FILED_COUNT, 2 * count))
+
+    def _file_older(self, count: int) -> None:
+        """Files `count` tasks of the older generation, or below feature level 5 all of them. After
+        its last task, a new generation begins."""
+        older = self._last
+        if self._level >= levels.GRADUAL_FILING and len(older.kinds) > count:
+            self._file(older.take(count))
+            self._save_progress()
+            return
+        self._file(older)
+        for record in range(1, older.records + 1):
+            self._view.delete(older.key(record))
+        self._last = self._now
+        self._now = Generation(self._last.number + 1)
+        self._kinds = self._now.kinds
+        if older.filed_to is not None:
+            self._save_progress()
+
+    def _save_progress(self) -> None:
+        filed_to = self._last.filed_to
+        if filed_to is None:
+            self._view.put(keys.INDEXED_TO, pack(self.built_to))
+        else:
+            self._view.put(keys.INDEXED_TO, pack(self.built_to, filed_to[0], filed_to[1]))
 
     def _file(self, generation: Generation) -> None:
         """Brings the sets up to date for the tasks of a generation."""
         gone: dict[TaskKind, list[bytes]] = {}
-        added: dict[TaskKind, list[bytes]] = {}
         kinds, origins = generation.kinds, generation.origins
+        moved: dict[int, dict[bytes, TaskKind]] = {}  # by origin
         for task_id, origin in origins.items():
             kind = kinds[task_id]
-            if origin == kind[0]:
+            if origin == kind.state:
                 del kinds[task_id]
             else:
-                gone.setdefault(TaskKind(origin, kind.queue, kind.name), []).append(task_id)
-        known: TaskKind | None = None
-        ids: list[bytes] = []
-        for task_id, kind in kinds.items():
-            if kind is not known:
-                known, ids = kind, added.setdefault(kind, [])
-            ids.append(task_id)
-        self._change(id_sets.remove, gone, IDS)
-        self._change(id_sets.add, added, IDS)
+                moved.setdefault(origin, {})[task_id] = kind
+        for origin, tasks in moved.items():
+            for kind, ids in _by_kind(tasks).items():
+                gone.setdefault(TaskKind(origin, kind.queue, kind.name), []).extend(ids)
+        added = _by_kind(kinds)
+        self._remove(gone, IDS)
+        self._add(added, IDS)
         timeline = self.timeline
         if timeline is not None:
             positions = generation.positions
-            self._change(id_sets.remove, _positions_of(gone, positions, timeline), POSITIONS)
-            self._change(id_sets.add, _positions_of(added, positions, timeline), POSITIONS)
+            self._remove(_positions_of(gone, positions, timeline), POSITIONS)
+            self._add(_positions_of(added, positions, timeline), POSITIONS)
             timeline.save(list(filterfalse(positions.__contains__, kinds)))
-        for record in range(1, generation.records + 1):
-            self._view.delete(generation.key(record))
+
+    def _add(self, kinds: dict[TaskKind, list[bytes]], layout: Layout) -> None:
+        """Adds tasks to all sets of their kinds."""
+        if self._level < levels.SPARSE_SETS:
+            self._change(id_sets.add, kinds, layout)
+            return
+        for name, ids in _by_set(kinds).items():
+            id_sets.add_sparse(self._view, name, ids, layout)
+
+    def _remove(self, kinds: dict[TaskKind, list[bytes]], layout: Layout) -> None:
+        """Removes tasks from all sets of their kinds."""
+        if self._level < levels.SPARSE_SETS:
+            self._change(id_sets.remove, kinds, layout)
+            return
+        for name, ids in _by_set(kinds).items():
+            id_sets.remove_sparse(self._view, name, ids, layout)
 
     def _change(
         self,
@@ -333,7 +443,7 @@ class TaskIndex:
         kinds: dict[TaskKind, list[bytes]],
         layout: Layout,
     ) -> None:
-        """Adds tasks to all sets of their kind, or removes them; each record is written once.
+        """Adds or removes tasks as feature levels 2 to 4 do; each record is written once.
         Sorted, because after a restart memory has another order."""
         sets: dict[bytes, Places] = {}
         for kind, ids in sorted(kinds.items()):
@@ -367,8 +477,8 @@ class TaskIndex:
                 break
             if not limit:
                 break
-        self._change(id_sets.add, added, IDS)
-        self._view.put(keys.INDEXED_TO, pack(self.built_to))
+        self._add(added, IDS)
+        self._save_progress()
 
     def build_timeline(self, limit: int, load: Callable[[bytes], Task | None]) -> None:
         """Adds at most `limit` tasks that the sets had before there was a timeline."""
@@ -396,7 +506,7 @@ class TaskIndex:
                 added.setdefault(kind, []).append(position_of(task_id, task.submitted_wall))
         if done == len(ids):
             timeline.built_to = None
-        self._change(id_sets.add, added, POSITIONS)
+        self._add(added, POSITIONS)
         timeline.save(timely)
 
     def _filed_as(self, task: Task) -> int:
@@ -459,6 +569,37 @@ class TaskIndex:
     def _not_noted(self, ids: Iterator[bytes]) -> Iterator[bytes]:
         rest = filterfalse(self._last.kinds.__contains__, ids)
         return filterfalse(self._now.kinds.__contains__, rest)
+
+
+def _by_kind(kinds: dict[bytes, TaskKind]) -> dict[TaskKind, list[bytes]]:
+    """Groups ids by their kinds. Neighbours often share the same object, which saves a lookup."""
+    found: dict[TaskKind, list[bytes]] = {}
+    previous: TaskKind | None = None
+    ids: list[bytes] = []
+    for task_id, kind in kinds.items():
+        if kind is not previous:
+            previous = kind
+            ids = found.setdefault(kind, [])
+        ids.append(task_id)
+    return found
+
+
+def _by_set(kinds: dict[TaskKind, list[bytes]]) -> dict[bytes, list[bytes]]:
+    """Returns the sorted ids of each set. The order of the sets does not depend on that of `kinds`,
+    which is different after a restart."""
+    sets: dict[bytes, list[bytes]] = {}
+    mixed: set[bytes] = set()  # the sets that have several kinds
+    for kind, ids in sorted(kinds.items()):
+        ids.sort()
+        for name in sets_of(kind):
+            if name in sets:
+                sets[name].extend(ids)
+                mixed.add(name)
+            else:
+                sets[name] = ids.copy()
+    for name in mixed:
+        sets[name].sort()
+    return sets
 
 
 def _positions_of(

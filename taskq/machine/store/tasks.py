@@ -67,6 +67,8 @@ class TaskStore:
             self.index.timeline = timeline.Timeline(self._view)
             if self._is_loaded:
                 self.index.build_timeline(0, self.load)
+        if self.index is not None:
+            self.index.follow_level(level)
         self._is_loaded = True
 
     @property

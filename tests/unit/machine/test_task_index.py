@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
 from random import Random
 from typing import Any
 
 import pytest
 
 from taskq import commands, levels
+from taskq.levels import LEVEL_MAX
 from taskq.machine.machine import Machine
-from taskq.machine.records import id_records
+from taskq.machine.records import id_records, id_sets, keys
 from taskq.machine.records.entry import encode_entry
+from taskq.machine.records.record import unpack
 from taskq.machine.records.view import MemoryView
 from taskq.machine.store import task_index
 from taskq.results import TaskState
 from tests.unit.machine.test_bounds import CountingView
-from tests.unit.machine.whole import check_whole
+from tests.unit.machine.whole import check_whole, tasks_of
 
 LEVEL = levels.TASK_INDEX
 WORKER = b"w" * 16
@@ -40,7 +43,7 @@ class Life:
 
     def __init__(self, chance: Random, new_id: Callable[[int, Random], bytes], level: int) -> None:
         self.view = MemoryView()
-        self.machine = Machine(self.view, LEVEL)
+        self.machine = Machine(self.view)
         self.chance, self.new_id = chance, new_id
         self.ids: list[bytes] = []
         self.running: dict[bytes, int] = {}
@@ -51,7 +54,7 @@ class Life:
 
     def apply(self, *many: Any) -> list[Any]:
         self.elapsed += 1
-        applied = self.machine.apply(encode_entry(self.elapsed, self.elapsed, many, LEVEL))
+        applied = self.machine.apply(encode_entry(self.elapsed, self.elapsed, many, LEVEL_MAX))
         return [self.machine.reply(result) for result in applied.results]
 
     def step(self) -> None:
@@ -167,6 +170,56 @@ def test_a_machine_that_was_loaded_anew_writes_the_same(shape: str) -> None:
                 life.apply(commands.RaiseLevel(LEVEL))
         restarted.machine = Machine(restarted.view, LEVEL)
         assert restarted.view.values == straight.view.values
+
+
+def slow_or_random_id(number: int, chance: Random) -> bytes:
+    return uuid_7(number * 150, number, chance) if number % 4 else chance.randbytes(16)
+
+
+def is_partly_filed(view: MemoryView) -> bool:
+    return bool(task_index.IndexProgress(*unpack(view.values[keys.INDEXED_TO])).filed_id)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_index_of_level_4_is_filed_gradually_after_the_upgrade(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A machine that restarts after every step writes the same as one that does not."""
+    monkeypatch.setattr(task_index, "GENERATION_COUNT", 24)
+    monkeypatch.setattr(task_index, "FILED_COUNT", 2)
+    monkeypatch.setattr(id_sets, "SPARSE_COUNT_MAX", 4)
+    straight, restarted = (Life(Random(seed), slow_or_random_id, 4) for _ in range(2))
+    partly_filed_turns = []
+    for turn in range(120):
+        for life in (straight, restarted):
+            life.step()
+            if turn == 50:
+                life.apply(life.submit(), commands.RaiseLevel(levels.GRADUAL_FILING))
+        restarted.machine = Machine(restarted.view)
+        assert restarted.view.values == straight.view.values
+        if is_partly_filed(straight.view):
+            partly_filed_turns.append(turn)
+            check_whole(straight.view)
+    assert min(partly_filed_turns) >= 50
+    check_whole(straight.view)
+    check_listings(straight)
+    assert len(straight.listed(commands.ListTasks())) == len(tasks_of(straight.view))
+
+
+def test_an_entry_files_few_records_of_many_slow_queues(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(task_index, "GENERATION_COUNT", 400)
+    monkeypatch.setattr(task_index, "FILED_COUNT", 40)
+    life = Life(Random(1), slow_or_random_id, LEVEL_MAX)
+    record_counts = [0]
+    for first in range(0, 1_000, 20):
+        numbers = range(first, first + 20)
+        life.apply(
+            *[commands.SubmitTask(uuid_7(n * 10, n, life.chance), f"q{n % 50}") for n in numbers]
+        )
+        record_counts.append(sum(key[:1] == keys.LISTED for key in life.view.values))
+    # Each queue has two sets with one record. The two sets of all queues have one for each quarter.
+    assert record_counts[-1] == 2 * 50 + 2 * 16
+    assert max(after - before for before, after in pairwise(record_counts)) <= 40
 
 
 def filled(view: MemoryView, count: int, level: int = LEVEL) -> Machine:

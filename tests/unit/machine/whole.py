@@ -30,7 +30,7 @@ from taskq.machine.store.task import (
     SUSPENDED,
     Task,
 )
-from taskq.machine.store.task_index import sets_of
+from taskq.machine.store.task_index import IndexProgress, sets_of
 from taskq.machine.store.tasks import CONTENT_SIZE_IN_HEAD
 from taskq.messages.terms import read_tags
 from taskq.text.tag import short_value, split_tag
@@ -263,12 +263,18 @@ def _check_index(families: dict[bytes, dict[bytes, bytes]], tasks: list[Task]) -
         assert not families[keys.LISTED]
         assert not families[keys.NOTED]
         return
-    (built_to,) = unpack(families[keys.INDEXED_TO][keys.INDEXED_TO])
+    progress = IndexProgress(*unpack(families[keys.INDEXED_TO][keys.INDEXED_TO]))
+    built_to = progress.built_to
+    filed_to = (progress.filed_queue, progress.filed_id)
+    filed = {task.id for task in tasks if (task.queue, task.id) <= filed_to}
+    older_generation = min(families[keys.NOTED], default=b"")[:9]
     noted = {}
-    for _, record in sorted(families[keys.NOTED].items()):
+    for key, record in sorted(families[keys.NOTED].items()):
         fresh, changed = unpack(record)
-        noted.update({fresh[at : at + 16]: 0 for at in range(0, len(fresh), 16)})
-        noted.update({changed[at : at + 16]: changed[at + 16] for at in range(0, len(changed), 17)})
+        notes = {fresh[at : at + 16]: 0 for at in range(0, len(fresh), 16)}
+        notes.update({changed[at : at + 16]: changed[at + 16] for at in range(0, len(changed), 17)})
+        void = filed if key.startswith(older_generation) else ()
+        noted.update({task_id: notes[task_id] for task_id in notes if task_id not in void})
     expected: set[tuple[bytes, bytes]] = set()
     for task in tasks:
         state = noted.get(task.id, READY if task.state == LEASED else task.state)
