@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from cluster.node import GC_THRESHOLDS
-from cluster.replication.state.overlay import Overlay
+from cluster.replication.state.overlay import Overlay, Reader
 from cluster.storage.state.state_store import StateStore
 from taskq import commands
 from taskq.client.identifier import new_task_id
@@ -58,6 +58,7 @@ class Layers(Protocol):
 
     def get(self, key: bytes) -> bytes | None: ...
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]: ...
+    def reader(self) -> Reader: ...
     def iterate(
         self, prefix: bytes = b"", start: bytes | None = None
     ) -> Iterator[tuple[bytes, bytes]]: ...
@@ -74,7 +75,15 @@ class Dictionary:
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
-        self.get = self.values.get
+
+    def get(self, key: bytes) -> bytes | None:
+        return self.values.get(key)
+
+    def reader(self) -> Reader:
+        return self
+
+    def close(self) -> None:
+        """As its own reader, it has nothing to close."""
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         return [self.get(key) for key in wanted]

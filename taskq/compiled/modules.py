@@ -45,6 +45,7 @@ _PACKAGES = {
     "cluster.storage.folder": "held_folder witness",
     "cluster.storage.leveldb": "batches",
     "cluster.storage.log": "flags log_plan log_records",
+    "cluster.storage.state.gaps": "cursor known reader revision",
 }
 
 MODULES = tuple(

@@ -31,6 +31,28 @@ SMALL_SIZE: Final = 128
 _GONE: Final = b"\0"
 # From so many ids read or written in one layer on, it pays to search the disk for the newest, once.
 BUSY_COUNT = 500
+# Keys that are read from the store between two writes before a `StateReader` takes over. So few
+# reads cause no merges, and cost less than opening its iterators.
+DIRECT_READ_COUNT = 128
+# The families of small records that a backlog reads all the time. An iterator also loads the
+# records next to the wanted one, so families with large values are not among them.
+_SMALL_FAMILIES: Final = (
+    keys.TASK,
+    keys.BUNDLE,
+    keys.FORGOTTEN,
+    keys.FORGOTTEN_TOGETHER,
+    keys.LISTED,
+    keys.LISTED_BY_TIME,
+    keys.READY_TIMES,
+)
+
+
+class Reader(Protocol):
+    """What `Store.reader` returns: `cluster.storage.state.gaps.reader.StateReader`."""
+
+    def get(self, key: bytes) -> bytes | None: ...
+
+    def close(self) -> None: ...
 
 
 class Store(Protocol):
@@ -39,6 +61,8 @@ class Store(Protocol):
     def get(self, key: bytes) -> bytes | None: ...
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]: ...
+
+    def reader(self) -> Reader: ...
 
     def iterate(
         self, prefix: bytes = b"", start: bytes | None = None
@@ -60,7 +84,7 @@ class _Family:
     """The layers of the keys with one first byte. A scan needs its family in order. So ready tasks
     are a family for each queue: the windows of many queues are refilled often."""
 
-    __slots__ = ("changed", "made", "newest", "order", "writing")
+    __slots__ = ("changed", "is_small", "made", "newest", "order", "writing")
 
     def __init__(self) -> None:
         self.made: dict[bytes, Value] = {}
@@ -68,6 +92,7 @@ class _Family:
         self.writing: dict[bytes, Value] = {}
         self.newest: NewestId | None = None
         self.order = SortedKeys()
+        self.is_small = False  # whether it is one of `_SMALL_FAMILIES`
 
     def note(self, key: bytes) -> None:
         if self.newest is not None:
@@ -118,6 +143,10 @@ class Overlay:
         ]
         for newest in self._newest:
             self._family_of(newest.family).newest = newest
+        for family in _SMALL_FAMILIES:
+            self._family_of(family).is_small = True
+        self._reader: Reader | None = None  # open until the next `end_write`
+        self._read_count = 0  # keys that a reader could have read since the last `end_write`
         self._id_read_count = 0  # ids that were looked up below the first layer since it began
         self._is_busy = False  # whether the frozen layer had many
         self._write_out: Callable[[bytes], None] = lambda family: None
@@ -161,11 +190,31 @@ class Overlay:
             if newest.rules_out(key):
                 return None
             self._id_read_count += 1
-        return family.writing[key] if key in family.writing else self._store.get(key)
+        if key in family.writing:
+            return family.writing[key]
+        reader = self._reader_for(1) if family.is_small else None
+        return self._store.get(key) if reader is None else reader.get(key)
+
+    def _reader_for(self, count: int) -> Reader | None:
+        """Counts keys that are about to be read, and returns the reader if the store is read often.
+        It is opened only if a write will follow, whose end closes it."""
+        self._read_count += count
+        if self._reader is None and self._read_count > DIRECT_READ_COUNT and self.unwritten_size:
+            self._reader = self._store.reader()
+        return self._reader
+
+    def _get_stored(self, wanted: list[bytes]) -> list[bytes | None]:
+        if not wanted:
+            return []
+        reader = self._reader_for(len(wanted))
+        if reader is None:
+            return self._store.get_many(wanted)
+        found = {key: reader.get(key) for key in sorted(wanted)}
+        return [found[key] for key in wanted]
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         below = [key for key in wanted if not self._family_of(key).has(key)]
-        values = self._store.get_many(below)
+        values = self._get_stored(below)
         if len(below) == len(wanted):
             return values
         found = dict(zip(below, values, strict=True))
@@ -282,6 +331,10 @@ class Overlay:
 
     def end_write(self) -> None:
         """The store holds what `begin_write` handed out."""
+        if self._reader is not None:
+            self._reader.close()  # it may not see that write
+            self._reader = None
+        self._read_count = 0
         for family in (*self._by_byte, *self._by_queue.values()):
             if family.writing:
                 family.writing = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import NoReturn
 
 from cluster.storage.errors import DataDamaged
 from cluster.storage.state.state_store import StateStore
@@ -39,6 +40,10 @@ class UnreadState:
     def iterate_back(self, prefix: bytes, before: bytes | None) -> Iterator[tuple[bytes, bytes]]:
         """As `StateStore.iterate_back`."""
         return iter(())
+
+    def reader(self) -> NoReturn:
+        """Never called, because no entry is applied."""
+        raise AssertionError("a state that cannot be read has no reader")
 
     def write(self, *_: object) -> None:
         """Never called, because no entry is applied."""

@@ -20,6 +20,7 @@ from cluster.storage.leveldb.compaction import Compactor
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.leveldb.opening import Condition, check_folder, create_whole, open_folder
 from cluster.storage.state.gaps.keeper import GapKeeper
+from cluster.storage.state.gaps.reader import StateReader
 from cluster.storage.state.state_export import StateExport
 from cluster.storage.state.state_records import (
     DATA,
@@ -158,6 +159,10 @@ class StateStore:
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         """The values of several keys, like `get`."""
         return self._gaps.get_many([DATA + key for key in wanted])
+
+    def reader(self) -> StateReader:
+        """Returns a reader for many single keys. The caller must close it soon."""
+        return StateReader(self._gaps.lookup)
 
     def scan(self, prefix: bytes, after: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
         """At most `limit` pairs whose keys begin with `prefix` and are greater than `after`, in

@@ -31,6 +31,9 @@ from taskq.messages.terms import NO_TERMS, Terms
 
 # A payload or result up to here stands in the head, so that most tasks have one record.
 CONTENT_SIZE_IN_HEAD: Final[int] = KIB
+# Payloads up to here are read with `get_many`, which on a busy node causes no merges of tables but
+# also loads neighbouring records. A `get` of a larger one is too rare to cause many.
+_ITERATED_SIZE_MAX: Final[int] = 16 * KIB
 
 # Returns the ids that a caller will load next, at most so many.
 Upcoming = Callable[[int], list[bytes]]
@@ -41,6 +44,11 @@ def has_payload_record(task: Task) -> bool:
     if task.state >= COMPLETED and task.state != DEAD:
         return task.payload_size > 0 and task.keeps_payload
     return task.payload_size > CONTENT_SIZE_IN_HEAD
+
+
+def _content_of(record: bytes | None) -> bytes:
+    assert record is not None, "a task without its payload or result"
+    return unpack_raw(record)
 
 
 class TaskStore:
@@ -191,18 +199,16 @@ class TaskStore:
     def payload_of(self, task: Task) -> bytes:
         """The payload of a task that has not ended, is dead, or `keeps_payload`."""
         if task.payload_size > CONTENT_SIZE_IN_HEAD or (task.terms and has_payload_record(task)):
-            return self._large(keys.PAYLOAD + task.id)
+            key = keys.PAYLOAD + task.id
+            if task.payload_size <= _ITERATED_SIZE_MAX:
+                return _content_of(self._view.get_many([key])[0])
+            return _content_of(self._view.get(key))
         return task.content if task.payload_size else b""
 
     def result_of(self, task: Task) -> bytes:
         """The result of a task that has one."""
         is_large = task.result_size > CONTENT_SIZE_IN_HEAD
-        return self._large(keys.RESULT + task.id) if is_large else task.content
-
-    def _large(self, key: bytes) -> bytes:
-        record = self._view.get(key)
-        assert record is not None, "a task without its payload or result"
-        return unpack_raw(record)
+        return _content_of(self._view.get(keys.RESULT + task.id)) if is_large else task.content
 
     def add(self, task: Task, payload: bytes) -> None:
         """Saves a new task, which is in its first state."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from hypothesis import settings
@@ -48,6 +49,10 @@ class Door:
     def get(self, key: bytes) -> bytes | None:
         found: bytes | None = self._model.state.get(key)
         return found
+
+    def reader(self) -> Any:
+        """A real reader would not outlast the reopening."""
+        return SimpleNamespace(get=self.get, close=lambda: None)
 
     def get_many(self, wanted: list[bytes]) -> Any:
         return self._model.state.get_many(wanted)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import resource
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -13,6 +13,7 @@ import pytest
 from cluster.storage.errors import DataDamaged, StorageError, StorageFailed
 from cluster.storage.leveldb.database import Database
 from cluster.storage.state.gaps.keeper import GapKeeper
+from cluster.storage.state.gaps.reader import StateReader
 from tests.integration.storage.damage import flip
 
 COUNT = 2_000
@@ -33,10 +34,16 @@ def many(database: Database) -> list[tuple[bytes, bytes]]:
     return [(key, value) for (key, _), value in zip(PAIRS, values, strict=True) if value]
 
 
+def by_reader(database: Database) -> list[tuple[bytes, bytes]]:
+    with closing(StateReader(GapKeeper(database, 1).lookup)) as reader:
+        return [(key, reader.get(key[1:]) or b"") for key, _ in PAIRS]
+
+
 READS: dict[str, Callable[[Database], list[tuple[bytes, bytes]]]] = {
     "scan": lambda database: list(database.iterate()),
     "range": lambda database: list(database.iterate(b"d", b"e")),
     "many": many,
+    "reader": by_reader,
     "gets": lambda database: [(key, database.get(key) or b"") for key, _ in PAIRS],
 }
 
@@ -94,6 +101,8 @@ def test_the_last_block(tmp_path: Path) -> None:
         database.last(b"d", b"e")
     with pytest.raises(DataDamaged, match="checksum"):
         GapKeeper(database, 1).get_many([key for key, _ in PAIRS[-20:]])
+    with pytest.raises(DataDamaged, match="checksum"):
+        by_reader(database)
     database.close()
 
 

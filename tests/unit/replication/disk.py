@@ -7,6 +7,7 @@ real `plan_batch`, a write that was not carried out leaves nothing, and a failed
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from types import SimpleNamespace
 
 from cluster.storage.errors import StorageFailed
 from cluster.storage.log.log_plan import plan_batch
@@ -115,6 +116,11 @@ class MemoryState:
         self._failed = False
         self.index, self.terms = disk.state_index, disk.state_terms
         self.digest = disk.state_digest
+
+    def reader(self) -> SimpleNamespace:
+        """Like a real one, it does not see later writes."""
+        values = dict(self._disk.state.values)
+        return SimpleNamespace(get=values.get, close=values.clear)
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         return [self.get(key) for key in wanted]

@@ -1,6 +1,7 @@
 """Scans of the state give the right pairs, and pass few deleted keys."""
 
 import random
+from contextlib import closing
 from itertools import islice
 
 import pytest
@@ -66,6 +67,9 @@ def check(store, model, chance):
         assert list(store.iterate_back(prefix, key)) == [p for p in within[::-1] if p[0] < key]
     wanted = [random_key(chance) for _ in range(20)]
     assert store.get_many(wanted) == [model.get(key) for key in wanted]
+    with closing(store.reader()) as reader:
+        for key in filter(None, wanted + sorted(wanted)):
+            assert reader.get(key) == model.get(key)
 
 
 def random_key(chance):

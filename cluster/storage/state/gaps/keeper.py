@@ -16,14 +16,13 @@ from cluster.storage.leveldb.batches import batch_key
 from cluster.storage.leveldb.database import OrderedStore
 from cluster.storage.state.gaps.cursor import DELETED_KEY_SECS, SLOW_SECS, Cursor
 from cluster.storage.state.gaps.known import END, START, Gap, Gaps
+from cluster.storage.state.gaps.reader import Lookup
 from cluster.storage.state.gaps.records import GapRecords
 from cluster.storage.state.gaps.revision import Revision, samples_of
 from cluster.storage.state.state_records import DATA
 
 # For at least this many keys an iterator is cheaper than single reads.
 ITERATED_COUNT = 8
-# Keys that share so many bytes are often neighbours: heads of tasks of one quarter of a second.
-NEAR_SIZE = 7
 # Keys that one `search` walks for a survey: about a millisecond.
 SURVEY_COUNT = 1_000
 # Slow moves that wait for `search`.
@@ -88,21 +87,18 @@ class GapKeeper:
 
     def get_many(self, wanted: Sequence[bytes]) -> list[bytes | None]:
         """The values of several keys; None for those that are absent. Many keys are read with one
-        iterator. It costs as much as single reads, but LevelDB counts each `get` that reads two
-        tables against the first one, and soon merges that table."""
+        iterator; `reader.py` says why."""
         if len(wanted) < ITERATED_COUNT:
             return [self._db.get(key) for key in wanted]
-        found: dict[bytes, bytes] = {}
+        with self.lookup() as lookup:
+            found = {key: lookup.get(key) for key in sorted(wanted)}
+        return [found[key] for key in wanted]
+
+    @contextmanager
+    def lookup(self) -> Iterator[Lookup]:
+        """Opens an iterator for reads of single keys, as they are now."""
         with self._reading() as (cursor, _):
-            at = START  # no key exists from the last wanted one to this one
-            for key in sorted(wanted):
-                if at < key and at[:NEAR_SIZE] == key[:NEAR_SIZE] and at in found:
-                    at = cursor.next(at)  # a step is cheaper than a search in every level
-                if at < key:
-                    at = cursor.seek(key)
-                if at == key:
-                    found[key] = cursor.value()
-        return [found.get(key) for key in wanted]
+            yield Lookup(cursor)
 
     @contextmanager
     def writing(
