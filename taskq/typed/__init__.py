@@ -1,12 +1,21 @@
-"""Turns Python values into plain data and back, as the annotations of a function say.
+"""Converts Python values to plain data and back, guided by a function's annotations.
 
-Plain data is what JSON or msgpack can write. It never names a type: a payload cannot make anything
-that the function has not named. This package knows nothing of tasks.
+Plain data is what JSON or msgpack can encode: None, numbers, strings, lists and so on. It contains
+no type names, so a payload can only create objects of the classes that the function's annotations
+name. This package does not depend on tasks.
 
-signature decorators     the shapes of a function | the signature below its decorators
-annotations shape        finds the shape of an annotation | what a shape is
-scalars containers       the shapes of single values | of lists, dicts and unions
-records models untyped   of dataclasses | of pydantic and msgspec | of values without a type
-difference misfits       whether a value would arrive equal | results that would not
-reading order            the same value from the same data | the same data from equal values
+A "shape" is the converter for one annotation. The main modules are:
+
+- `shape`: the base class of all shapes, and their errors.
+- `annotations`: builds the shape for an annotation.
+- `signature`: converts all the arguments and the result of a function.
+- `decorators`: finds the real signature of a decorated function.
+- `scalars`, `containers`, `records`: shapes for single values, collections and dataclasses.
+- `models`: shapes for pydantic and msgspec classes.
+- `untyped`: shapes for values without a usable annotation.
+- `difference`: checks that a value would arrive unchanged.
+- `misfits`: handles results that do not match their annotation.
+- `reading`: makes repeated reads of the same data return equal values.
+- `order`: makes equal values produce identical data.
+- `codec`: encodes plain data as bytes.
 """

@@ -1,4 +1,8 @@
-"""Finds the shape of an annotation."""
+"""Builds the shape for a type annotation.
+
+A shape converts the values of one annotation to plain data (which JSON or msgpack can encode) and
+back. `signature.py` uses this module for each parameter of a task and for its result.
+"""
 
 from __future__ import annotations
 
@@ -19,114 +23,162 @@ from taskq.typed.scalars import Base64, Derived, Enumeration, LiteralShape, Plai
 from taskq.typed.shape import Shape
 from taskq.typed.untyped import UNTYPED, Unresolved, Untyped
 
-# What is annotated -> what the function gets.
+# Maps an annotated collection class to the concrete class that the function receives.
 _COLLECTIONS: dict[type, type] = {
-    **{kind: kind for kind in (list, tuple, set, frozenset, deque)},
-    **dict.fromkeys((abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable), list),
-    **dict.fromkeys((abc.Set, abc.MutableSet), set),
+    list: list,
+    tuple: tuple,
+    set: set,
+    frozenset: frozenset,
+    deque: deque,
+    abc.Sequence: list,
+    abc.MutableSequence: list,
+    abc.Collection: list,
+    abc.Iterable: list,
+    abc.Set: set,
+    abc.MutableSet: set,
 }
-_TABLES: dict[type, type] = {
-    **{kind: kind for kind in (dict, OrderedDict, Counter)},
-    **dict.fromkeys((abc.Mapping, abc.MutableMapping, defaultdict), dict),
+# Maps an annotated mapping class to the concrete class that the function receives.
+_MAPPINGS: dict[type, type] = {
+    dict: dict,
+    OrderedDict: OrderedDict,
+    Counter: Counter,
+    abc.Mapping: dict,
+    abc.MutableMapping: dict,
+    defaultdict: dict,
 }
-# They say nothing about the value. By name, as `typing_extensions` has some of its own.
+# These qualifiers wrap a type without affecting its conversion. They are matched by name, because
+# `typing_extensions` defines its own versions of some of them.
 _WRAPPERS = {"Annotated", "Final", "Required", "NotRequired", "ReadOnly"}
 
-# The shapes of the type variables of a generic class.
+# Maps each type variable of a generic class to the shape of its type argument.
 _Variables = Mapping[Any, Shape]
 
 
-def evaluate(annotation: Any, names: dict[str, Any], inner: dict[str, Any] | None = None) -> Any:
-    """An annotation whose parts in quotes are looked up in `inner` and `names`. If that fails, a
-    shape that says why."""
+def evaluate(
+    annotation: Any, global_names: dict[str, Any], local_names: dict[str, Any] | None = None
+) -> Any:
+    """Returns the annotation with its forward references resolved.
+
+    Names are looked up in `local_names`, and then in `global_names`. If the evaluation fails, the
+    result is an `Unresolved` shape that holds the reason.
+    """
+    # `get_type_hints` needs an object that has annotations.
     holder = SimpleNamespace(__annotations__={"it": annotation})
     try:
-        return typing.get_type_hints(holder, names, inner or {}, include_extras=True)["it"]
+        hints = typing.get_type_hints(holder, global_names, local_names or {}, include_extras=True)
+        return hints["it"]
     except Exception as error:  # noqa: BLE001 - an annotation may be any expression
         return Unresolved(str(error))
 
 
 class Shapes:
-    """Makes shapes for a codec whose dicts have keys of `key_types`. If `bytes` is among them, the
-    codec carries bytes as they are."""
+    """Builds shapes for one codec.
+
+    `key_types` are the types that the codec allows as dict keys. If they include `bytes`, the codec
+    also supports bytes as values, so base64 is not needed.
+    """
 
     def __init__(self, key_types: tuple[type, ...]) -> None:
         self._key_types = key_types
-        # Classes and aliases by their type arguments, also unfinished ones: they may hold
-        # themselves.
+        # Caches the shapes of classes and type aliases. The key is the class or alias, followed by
+        # the shapes of its type arguments. A shape is cached before it is complete, so that a
+        # recursive type can refer to itself.
         self._named: dict[tuple[Any, ...], Shape] = {}
 
     def of(self, annotation: Any, variables: _Variables | None = None) -> Shape:
-        """The shape of an evaluated annotation. One that is not known counts as none."""
+        """Returns the shape for an evaluated annotation, or `UNTYPED` if it is not supported."""
         variables = variables or {}
         if isinstance(annotation, Shape):
             return annotation
         if isinstance(annotation, typing.TypeVar):
             if annotation in variables:
                 return variables[annotation]
-            return self._union(annotation.__constraints__ or (annotation.__bound__ or Any,), {})
+            if annotation.__constraints__:
+                return self._union(annotation.__constraints__, {})
+            return self._union((annotation.__bound__ or Any,), {})
         if hasattr(annotation, "__supertype__"):  # NewType
             return self.of(evaluate(annotation.__supertype__, _names_of(annotation)))
-        kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        kind = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
         if arguments and getattr(kind, "__name__", "") in _WRAPPERS:
             return self.of(arguments[0], variables)
-        if arguments and getattr(kind, "__name__", "") == "Mapped":  # a column of SQLAlchemy
-            return Nullable(self.of(arguments[0], variables))  # None until the row is flushed
+        if arguments and getattr(kind, "__name__", "") == "Mapped":
+            # A SQLAlchemy column can be None until its row is flushed.
+            return Nullable(self.of(arguments[0], variables))
         if kind is typing.Literal:
             return LiteralShape(arguments, UNTYPED.write)
         if kind in (typing.Union, UnionType):
             return self._union(arguments, variables)
-        members = [self.of(one, variables) for one in arguments if one is not ...]
+        members = [self.of(argument, variables) for argument in arguments if argument is not ...]
         if type(kind).__name__ == "TypeAliasType":
             return self._alias(kind, members)
         if not isinstance(kind, type):
             return UNTYPED
-        if model := model_shape(kind):
-            return model(kind, annotation)
+        if shape_class := model_shape(kind):
+            return shape_class(kind, annotation)
         return self._scalar(kind) or self._container(kind, members) or self._record(kind, members)
 
     def _union(self, alternatives: tuple[Any, ...], variables: _Variables) -> Shape:
-        # The results of a batch may be exceptions, which do not travel as values.
-        values = [one for one in alternatives if one is not NoneType and not _is_exception(one)]
-        members = [self.of(one, variables) for one in values] or [UNTYPED]
+        """Returns the shape for a union of annotations."""
+        members: list[Shape] = []
+        for alternative in alternatives:
+            # A batch function may return exceptions, but they are not serialized as values.
+            if alternative is not NoneType and not _is_exception(alternative):
+                members.append(self.of(alternative, variables))
+        if not members:
+            members = [UNTYPED]
         shape = members[0] if len(members) == 1 else UnionShape(members)
         return Nullable(shape) if NoneType in alternatives else shape
 
     def _scalar(self, kind: type) -> Shape | None:
+        """Returns the shape for a class of single values, or None for any other class."""
         if kind in (NoneType, bool, int, float, str):
             return Plain(kind)
         if kind in (bytes, bytearray):
             if bytes not in self._key_types:
                 return Base64(kind)
-            return Plain(kind) if kind is bytes else Scalar(kind, bytes, kind, (bytes,))
+            if kind is bytes:
+                return Plain(kind)
+            return Scalar(kind, serialize=bytes, parse=kind, data_types=(bytes,))
         if issubclass(kind, Enum):
             return Enumeration(kind, UNTYPED.write)
-        base = next((one for one in (str, int, float) if issubclass(kind, one)), None)
-        return Derived(kind, base) if base else textual(kind)
+        for base in (str, int, float):
+            if issubclass(kind, base):
+                return Derived(kind, base)
+        return textual(kind)
 
     def _container(self, kind: type, members: list[Shape]) -> Shape | None:
-        first, second, *_ = *members, UNTYPED, UNTYPED
-        # `tuple[int]` is often written for `tuple[int, ...]`.
+        """Returns the shape for a collection or mapping class, or None for any other class."""
+        first = members[0] if members else UNTYPED
+        second = members[1] if len(members) > 1 else UNTYPED
+        # `tuple[int]` is not treated as a fixed-length tuple. Users often mean `tuple[int, ...]`.
         if kind is tuple and len(members) > 1:
             return TupleShape(members)
         if kind in _COLLECTIONS:
             return CollectionShape(_COLLECTIONS[kind], first)
-        return DictShape(_TABLES[kind], first, second, self._key_types) if kind in _TABLES else None
+        if kind in _MAPPINGS:
+            return DictShape(_MAPPINGS[kind], key=first, member=second, key_types=self._key_types)
+        return None
 
     def _alias(self, alias: Any, members: list[Shape]) -> Shape:
+        """Returns the shape for an alias that was defined by a `type` statement."""
         key = (alias, *members)
         if key not in self._named:
-            self._named[key] = itself = Shape()  # stands for it in its own definition
+            # A recursive alias refers to this proxy, which later gets the real shape's methods.
+            proxy = Shape()
+            self._named[key] = proxy
             variables = dict(zip(alias.__type_params__, members, strict=False))
             try:
                 value = evaluate(alias.__value__, _names_of(alias))
             except NameError as error:
                 value = Unresolved(str(error))
-            self._named[key] = shape = self.of(value, variables)
-            vars(itself).update(owns=shape.owns, write=shape.write, read=shape.read)
+            shape = self.of(value, variables)
+            self._named[key] = shape
+            vars(proxy).update(owns=shape.owns, write=shape.write, read=shape.read)
         return self._named[key]
 
     def _record(self, kind: type, members: list[Shape]) -> Shape:
+        """Returns the shape for a class with named fields, or `UNTYPED` for any other class."""
         key = (kind, *members)
         if key in self._named:
             return self._named[key]
@@ -135,22 +187,29 @@ class Shapes:
             return UNTYPED
         self._named[key] = record
         variables = dict(zip(getattr(kind, "__parameters__", ()), members, strict=False))
+        # Add the type arguments of generic base classes, as in `class Orders(Page[Order])`.
         for owner in kind.__mro__:
             for base in vars(owner).get("__orig_bases__", ()):
                 parameters = getattr(get_origin(base), "__parameters__", ())
-                for variable, given in zip(parameters, get_args(base), strict=False):
-                    variables.setdefault(variable, self.of(given, variables))
-        annotations, fields = _fields_of(kind), {}
+                for variable, argument in zip(parameters, get_args(base), strict=False):
+                    variables.setdefault(variable, self.of(argument, variables))
+        annotations = _fields_of(kind)
+        fields = {}
         for name in record.names:
             shape = self.of(annotations.get(name, Any), variables)
-            fields[name] = Nullable(shape) if getattr(kind, name, ...) is None else shape
+            defaults_to_none = getattr(kind, name, ...) is None
+            fields[name] = Nullable(shape) if defaults_to_none else shape
         record.define(fields)
         return record
 
 
 def _empty_record(kind: Any) -> RecordShape | None:
+    """Returns a shape for a TypedDict, named tuple, attrs class or dataclass, or else None.
+
+    The caller must still define the shapes of the fields.
+    """
     if hasattr(kind, "__required_keys__"):
-        # The class itself does not see NotRequired in an annotation that is text.
+        # `__required_keys__` is wrong if `NotRequired` appears in a string annotation.
         optional = {
             name
             for name, annotation in _fields_of(kind).items()
@@ -161,32 +220,47 @@ def _empty_record(kind: Any) -> RecordShape | None:
         return NamedRow(kind, kind._fields)
     if hasattr(kind, "__attrs_attrs__"):
         return Dataclass(kind, kind.__attrs_attrs__)
-    return Dataclass(kind, dataclasses.fields(kind)) if dataclasses.is_dataclass(kind) else None
+    if dataclasses.is_dataclass(kind):
+        return Dataclass(kind, dataclasses.fields(kind))
+    return None
 
 
 def _is_exception(kind: Any) -> bool:
+    """Returns whether `kind` is an exception class that has no serializable fields."""
     return isinstance(kind, type) and issubclass(kind, BaseException) and not _empty_record(kind)
 
 
 def _fields_of(kind: type) -> dict[str, Any]:
-    """The evaluated annotations of a class and its bases."""
-    found = {}
+    """Returns the evaluated annotations of a class and its bases, by field name."""
+    annotations = {}
     for owner in reversed(kind.__mro__):
-        inner = {name: one for name, one in vars(owner).items() if isinstance(one, type)}
-        inner |= {one.__name__: one for one in (owner, *getattr(owner, "__type_params__", ()))}
-        typed = (one for one in vars(owner).get("__attrs_attrs__", ()) if not one.inherited)
-        declared = {one.name: one.type for one in typed if one.type} | declared_annotations(owner)
+        # An annotation may refer to a nested class, to the class itself or to a type parameter.
+        local_names = {name: item for name, item in vars(owner).items() if isinstance(item, type)}
+        local_names[owner.__name__] = owner
+        for parameter in getattr(owner, "__type_params__", ()):
+            local_names[parameter.__name__] = parameter
+        # attrs also accepts a type as an argument, as in `attr.ib(type=int)`.
+        declared = {}
+        for field in vars(owner).get("__attrs_attrs__", ()):
+            if not field.inherited and field.type:
+                declared[field.name] = field.type
+        declared |= declared_annotations(owner)
         for name, annotation in declared.items():
-            found[name] = evaluate(annotation, _names_of(owner), inner)
-    return found
+            annotations[name] = evaluate(annotation, _names_of(owner), local_names)
+    return annotations
 
 
-def _names_of(thing: Any) -> dict[str, Any]:
-    return getattr(sys.modules.get(thing.__module__), "__dict__", {})
+def _names_of(definition: Any) -> dict[str, Any]:
+    """Returns the global names of the module that defines a class or an alias."""
+    return getattr(sys.modules.get(definition.__module__), "__dict__", {})
 
 
 class ByClass(Untyped):
-    """The function is in another program. Each value is written as if its class were annotated."""
+    """Writes each value as if it were annotated with its own class.
+
+    This shape is used when the annotations are unavailable, because the function is defined in
+    another program.
+    """
 
     def __init__(self, key_types: tuple[type, ...]) -> None:
         self._key_types = key_types
@@ -202,6 +276,6 @@ class ByClass(Untyped):
 
     def _shape_of(self, kind: type) -> Shape:
         if kind not in self._shapes:
-            # New Shapes for each class: threads must not see each other's unfinished ones.
+            # Each class gets its own builder, so that no other thread can see an incomplete shape.
             self._shapes[kind] = Shapes(self._key_types).of(kind)
         return self._shapes[kind]

@@ -1,11 +1,11 @@
-"""How Python values travel as payloads and results: JSON or msgpack, never pickle.
+"""Encodes arguments and results as JSON or msgpack, and decodes them. Pickle is never used.
 
-    JSON      None, bool, int, float (finite), str; lists and tuples; dicts whose keys are text
-    msgpack   the same with any float, bytes, and dicts whose keys may also be int or bytes; ints
-              have 64 bits
+- JSON supports None, bool, int, finite floats, str, lists, tuples and dicts with string keys.
+- msgpack also supports all floats, bytes, and dicts with int or bytes keys. Its integers are
+  limited to 64 bits.
 
-Tuples come back as lists. What a codec cannot carry is refused by name instead of being changed:
-plain `json` would turn the key 1 into "1". Knows neither tasks nor functions.
+Tuples are decoded as lists. `Codec.flaw` finds unsupported values, so that callers can reject them
+with a precise error. Without that check, `json` would silently turn the key 1 into "1".
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import json
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgpack
 
@@ -26,53 +26,69 @@ from taskq.typed.untyped import UNTYPED
 CONTENT_TYPE_HEADER = "content-type"
 CONTENT_TYPE_JSON = "application/json"
 CONTENT_TYPE_MSGPACK = "application/msgpack"
-# Deeper values would meet the limits of the interpreter's stack or of msgpack, here or there.
+# The deepest nesting of a value. Deeper values could exceed the recursion limit of Python or of
+# msgpack, in the sender or in the receiver.
 DEPTH_MAX = 100
-# Python neither writes nor reads more than 4,300 digits.
+# Python refuses to convert an integer of more than 4,300 digits to or from a string.
 INT_BITS_MAX = 14_000
+# A longer codec name is omitted from error messages, because it may be an encryption key.
 _NAME_LENGTH_MAX = 20
-# The mark of `misfits.py` in JSON, for each value of its flags: white space at the end, which
-# readers without annotations pass over.
+# A result that does not match its return annotation may be "marked" as `[MARK, data, flags]` (see
+# `misfits.py`). JSON stores the mark as trailing whitespace, which ordinary parsers ignore. The
+# index into this tuple is the value of `flags`.
 _JSON_MARKS = (b"\t \t  ", b"\t \t \t", b"\t \t\t ", b"\t \t\t\t")
+_JSON_MARK_SIZE = len(_JSON_MARKS[0])
 
 
 @dataclass(frozen=True, slots=True)
 class Codec:
-    """A way to write values. `encode` raises TypeError or ValueError, `decode` ValueError."""
+    """A serialization format: JSON or msgpack."""
 
     name: str
     content_type: str
+    # The types that are allowed as dict keys.
     key_types: tuple[type, ...]
+    # Raises TypeError or ValueError for an unsupported value.
     encode: Callable[[Any], bytes]
+    # Raises ValueError for invalid bytes.
     decode: Callable[[bytes], Any]
 
     def encode_result(self, data: Any) -> bytes:
-        """As `encode`, for what `CallShape.write_result` has returned."""
-        if self is JSON and is_marked(data) and data[0] is MARK:  # not the task's own text
-            return self.encode(data[1]) + _JSON_MARKS[data[2]]
+        """Encodes the output of `CallShape.write_result`, which may be marked."""
+        # The identity check distinguishes a real mark from an equal string that a task returned.
+        if self is JSON and is_marked(data) and data[0] is MARK:
+            _, result, flags = data
+            return self.encode(result) + _JSON_MARKS[flags]
         return self.encode(data)
 
     def decode_result(self, packed: bytes) -> Any:
-        """As `decode`, for a reader that converts the result by its annotation."""
-        data, end = self.decode(packed), packed[-5:]
-        return [MARK, data, _JSON_MARKS.index(end)] if self is JSON and end in _JSON_MARKS else data
+        """Decodes a result and restores its mark, for callers that apply the return annotation."""
+        data = self.decode(packed)
+        suffix = packed[-_JSON_MARK_SIZE:]
+        if self is JSON and suffix in _JSON_MARKS:
+            return [MARK, data, _JSON_MARKS.index(suffix)]
+        return data
 
     def flaw(self, value: Any, where: str) -> str:
-        """What of `value` cannot be carried, in words that begin with its place; "" for nothing.
+        """Describes the first part of `value` that cannot be encoded. Returns "" if all is valid.
 
-        `where` is how the value is called, for example the name of an argument. A placeholder is no
-        flaw, but `encode` refuses it.
+        The description begins with `where`, which names the value, for example an argument. A
+        `Placeholder` passes this check, but must be replaced before `encode` is called.
         """
-        found = _flaw(self, value, 0)
-        return f"{where}{found[0]} {found[1]}" if found else ""
+        flaw = _find_flaw(self, value, depth=0)
+        if flaw is None:
+            return ""
+        return f"{where}{flaw.path} {flaw.problem}"
 
 
 _json_text = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 
 
 def _write_json(value: Any) -> bytes:
-    """`json` has a short way for a lone string, but none for an integer."""
-    return (repr(value) if type(value) is int else _json_text(value)).encode()
+    if type(value) is int:
+        # The `json` module has a fast path for a single string, but none for an integer.
+        return repr(value).encode()
+    return _json_text(value).encode()
 
 
 def _write_msgpack(value: Any) -> bytes:
@@ -99,26 +115,34 @@ _BY_CONTENT_TYPE = {codec.content_type: codec for codec in (JSON, MSGPACK)}
 
 
 def codec_named(name: object) -> Codec:
-    """The codec that the option `codec` names. Raises ValueError."""
+    """Returns the codec for a value of the `codec` option. Raises ValueError if it is unknown."""
     if isinstance(name, str) and name in CODECS:
         return CODECS[name]
-    is_word = isinstance(name, str) and len(name) <= _NAME_LENGTH_MAX  # else it may be a key
-    given = repr(name) if is_word else f"this {type(name).__name__}"
-    advice = "" if is_word else "; to encrypt, write App(codec=taskq.Encrypted([key]))"
-    raise ValueError(f"codec: must be one of {', '.join(CODECS)}, not {given}{advice}")
+    if isinstance(name, str) and len(name) <= _NAME_LENGTH_MAX:
+        description = repr(name)
+        advice = ""
+    else:
+        description = f"this {type(name).__name__}"
+        advice = "; to encrypt, write App(codec=taskq.Encrypted([key]))"
+    raise ValueError(f"codec: must be one of {', '.join(CODECS)}, not {description}{advice}")
 
 
 def codec_of(content_type: str | None) -> Codec | None:
-    """The codec that a content type names, parameters and case aside; JSON where there is none,
-    None for what we cannot read."""
+    """Returns the codec for a content type, or None if the type is not supported.
+
+    Letter case and parameters such as `charset` are ignored. A missing content type means JSON.
+    """
     if content_type is None:
         return JSON
-    found = _BY_CONTENT_TYPE.get(content_type)
-    return found or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
+    exact_match = _BY_CONTENT_TYPE.get(content_type)
+    return exact_match or _BY_CONTENT_TYPE.get(content_type.partition(";")[0].strip().lower())
 
 
 def json_data(value: Any, where: str) -> Any:
-    """A value without an annotation as data for JSON. Raises TypeError that begins with `where`."""
+    """Converts an unannotated value to data that JSON can encode.
+
+    Raises TypeError if that is impossible. The message begins with `where`, which names the value.
+    """
     try:
         data = UNTYPED.write(value)
     except Mismatch:
@@ -128,61 +152,70 @@ def json_data(value: Any, where: str) -> Any:
     return data
 
 
-# Where in a value, as text behind its name, and what is wrong there.
-_Flaw = tuple[str, str] | None
+class _Flaw(NamedTuple):
+    """A part of a value that a codec cannot encode."""
+
+    problem: str
+    # The location of the part, such as "[2]['name']". It is empty for the value itself.
+    path: str = ""
 
 
-def _flaw(codec: Codec, value: Any, depth: int) -> _Flaw:
+def _find_flaw(codec: Codec, value: Any, depth: int) -> _Flaw | None:
+    """Returns the first flaw in a value that is nested `depth` levels deep, or None."""
     if value is None or value is True or value is False:
         return None
     if isinstance(value, str):
-        return None if value.isascii() or _is_unicode(value) else ("", "contains a lone surrogate")
+        is_valid = value.isascii() or _is_unicode(value)
+        return None if is_valid else _Flaw("contains a lone surrogate")
     if isinstance(value, int):
         return _flaw_of_int(codec, value)
     if isinstance(value, float):
         if codec is JSON and not math.isfinite(value):
-            return "", f'is {value}, which json cannot carry; use codec="msgpack"'
+            return _Flaw(f'is {value}, which json cannot carry; use codec="msgpack"')
         return None
     if isinstance(value, list | tuple | dict):
         if depth == DEPTH_MAX:
-            return "", f"is nested more than {DEPTH_MAX} deep (or contains itself)"
-        return _flaw_of_many(codec, value, depth + 1)
+            return _Flaw(f"is nested more than {DEPTH_MAX} deep (or contains itself)")
+        return _flaw_of_container(codec, value, depth + 1)
     if isinstance(value, bytes):
-        return None if codec is MSGPACK else ("", 'is bytes, which need codec="msgpack"')
+        return None if codec is MSGPACK else _Flaw('is bytes, which need codec="msgpack"')
     name = type(value).__name__
-    article = "an" if name[:1].lower() in "aeio" else "a"  # a UUID, a User
-    text = f"is {article} {name}, which {codec.name} cannot carry"
-    return None if isinstance(value, Placeholder) else ("", text)
+    article = "an" if name[:1].lower() in "aeio" else "a"  # "u" is omitted: "a UUID", "a User"
+    problem = f"is {article} {name}, which {codec.name} cannot carry"
+    return None if isinstance(value, Placeholder) else _Flaw(problem)
 
 
-def _flaw_of_int(codec: Codec, value: int) -> _Flaw:
-    if codec is MSGPACK and not -(1 << 63) <= value < 1 << 64:
-        return "", "is an int beyond 64 bits, which msgpack cannot carry"
+def _flaw_of_int(codec: Codec, value: int) -> _Flaw | None:
+    if codec is MSGPACK and not -(1 << 63) <= value < (1 << 64):
+        return _Flaw("is an int beyond 64 bits, which msgpack cannot carry")
     if value.bit_length() > INT_BITS_MAX:
-        return "", f"is an int of {value.bit_length()} bits, at most {INT_BITS_MAX} can be carried"
+        return _Flaw(
+            f"is an int of {value.bit_length()} bits, at most {INT_BITS_MAX} can be carried"
+        )
     return None
 
 
-def _flaw_of_many(
+def _flaw_of_container(
     codec: Codec, value: list[Any] | tuple[Any, ...] | dict[Any, Any], depth: int
-) -> _Flaw:
+) -> _Flaw | None:
     if not isinstance(value, dict):
-        for place, member in enumerate(value):
-            if found := _flaw(codec, member, depth):
-                return f"[{place}]{found[0]}", found[1]
+        for index, member in enumerate(value):
+            if flaw := _find_flaw(codec, member, depth):
+                return _Flaw(flaw.problem, path=f"[{index}]{flaw.path}")
         return None
     for key, member in value.items():
         if not isinstance(key, codec.key_types) or isinstance(key, bool):
             kind = type(key).__name__
-            return "", f"has the key {_shown(key)} ({kind}), which {codec.name} cannot carry"
-        if found := _flaw(codec, key, depth):
-            return "", f"has the key {_shown(key)}, which {found[1]}"
-        if found := _flaw(codec, member, depth):
-            return f"[{_shown(key)}]{found[0]}", found[1]
+            return _Flaw(f"has the key {_key_text(key)} ({kind}), which {codec.name} cannot carry")
+        if flaw := _find_flaw(codec, key, depth):
+            return _Flaw(f"has the key {_key_text(key)}, which {flaw.problem}")
+        if flaw := _find_flaw(codec, member, depth):
+            return _Flaw(flaw.problem, path=f"[{_key_text(key)}]{flaw.path}")
     return None
 
 
-def _shown(key: Any) -> str:
+def _key_text(key: object) -> str:
+    """Formats a dict key for an error message. The keys of a secret value are hidden."""
     return "..." if is_secret.get() else f"{key!r:.60}"
 
 

@@ -1,4 +1,9 @@
-"""Shapes that hold other shapes: lists, sets, tuples, dicts and unions."""
+"""Defines the shapes for lists, sets, tuples, dicts and unions.
+
+A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
+encode, and `read` rebuilds the value. Each shape in this module delegates to the shapes of its
+members. `shape.py` documents the methods.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +17,15 @@ from taskq.primitives.exact import exact
 from taskq.typed.difference import PLAIN, Change, Difference, differences, field_names
 from taskq.typed.reading import current
 from taskq.typed.schemas import Definitions, JsonSchema, any_of
-from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of
+from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, convert_part, kind_of
 from taskq.typed.untyped import Untyped
 
+# The classes that are accepted for any collection annotation.
 COLLECTIONS = (list, tuple, Set, deque, range, ValuesView)
 
 
 class CollectionShape(ClassShape):
-    """Any number of members of one shape, in a `kind` of collection. It travels as a list."""
+    """Converts a collection such as `list[T]` or `set[T]` to a list and back."""
 
     def __init__(self, kind: type, member: Shape) -> None:
         super().__init__(kind)
@@ -30,12 +36,12 @@ class CollectionShape(ClassShape):
         return isinstance(value, self._kind)
 
     def write(self, value: Any) -> Any:
-        data = self._each(self._member.write, value)
-        # Sorted, so that equal sets are equal data in every process.
+        data = self._convert_each(self._member.write, value)
+        # Sort sets, so that equal sets produce identical data in every process.
         return sorted(data, key=repr) if isinstance(value, set | frozenset) else data
 
     def read(self, data: Any) -> Any:
-        members = self._each(self._member.read, data)
+        members = self._convert_each(self._member.read, data)
         if self._kind not in (set, frozenset):
             return self._kind(members)
         try:
@@ -46,10 +52,10 @@ class CollectionShape(ClassShape):
     def member(self) -> Shape:
         return self._member
 
-    def _each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
+    def _convert_each(self, convert: Callable[[Any], Any], members: Any) -> list[Any]:
         if not isinstance(members, COLLECTIONS):
-            raise self.other(members)
-        return [at(f"[{index}]", convert, one) for index, one in enumerate(members)]
+            raise self.wrong_type(members)
+        return [convert_part(f"[{index}]", convert, member) for index, member in enumerate(members)]
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         return {"type": "array", "items": self._member.schema(definitions)}
@@ -59,12 +65,12 @@ class CollectionShape(ClassShape):
 
 
 def _hashable(member: Any) -> Any:
-    """A list in a set was a tuple."""
+    """Converts lists to tuples, recursively. A list inside a set must have been a tuple."""
     return tuple(map(_hashable, member)) if isinstance(member, list) else member
 
 
 class TupleShape(Shape):
-    """A tuple with a shape for each place. It travels as a list."""
+    """Converts a fixed-length tuple such as `tuple[int, str]` to a list and back."""
 
     title = "tuple"
 
@@ -75,32 +81,39 @@ class TupleShape(Shape):
         return isinstance(value, tuple)
 
     def write(self, value: Any) -> Any:
-        return [at(f"[{index}]", shape.write, value[index]) for index, shape in self._places(value)]
+        shapes = self._shapes_by_index(value)
+        return [convert_part(f"[{index}]", shape.write, value[index]) for index, shape in shapes]
 
     def read(self, data: Any) -> Any:
-        places = self._places(data)
-        return tuple(at(f"[{index}]", shape.read, data[index]) for index, shape in places)
+        shapes = self._shapes_by_index(data)
+        return tuple(convert_part(f"[{index}]", shape.read, data[index]) for index, shape in shapes)
 
-    def _places(self, row: Any) -> Iterable[tuple[int, Shape]]:
+    def _shapes_by_index(self, row: Any) -> Iterable[tuple[int, Shape]]:
+        """Checks the type and length of `row`, and returns the index and shape of each member."""
         if not isinstance(row, list | tuple):
-            raise self.other(row)
+            raise self.wrong_type(row)
         if len(row) != len(self._members):
             raise Mismatch(f"has {len(row)} members, not {len(self._members)}")
         return enumerate(self._members)
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        places, count = [one.schema(definitions) for one in self._members], len(self._members)
-        return {"type": "array", "prefixItems": places, "minItems": count, "maxItems": count}
+        items = [member.schema(definitions) for member in self._members]
+        count = len(items)
+        return {"type": "array", "prefixItems": items, "minItems": count, "maxItems": count}
 
 
 class DictShape(Shape):
-    """A dict. A key whose data is not of one of the codec's `key_types` travels as JSON text."""
+    """Converts a mapping such as `dict[K, V]` to a plain dict and back.
+
+    `key_types` are the key types that the codec supports. Other keys are written as JSON strings.
+    """
 
     title = "dict"
 
     def __init__(self, kind: type, key: Shape, member: Shape, key_types: tuple[type, ...]) -> None:
-        native = {one.__name__ for one in key_types}
-        self._keeps_keys = isinstance(key, Untyped) or key.title in native
+        native_names = {key_type.__name__ for key_type in key_types}
+        # Whether keys are written without conversion.
+        self._keeps_keys = isinstance(key, Untyped) or key.title in native_names
         self.converts = kind is not dict or member.converts or not self._keeps_keys
         self._kind = kind
         self._key = key
@@ -111,25 +124,28 @@ class DictShape(Shape):
         return isinstance(value, Mapping)
 
     def write(self, value: Any) -> Any:
-        data = self._each(self._write_key, self._member.write, value)
+        data = self._convert_each(self._write_key, self._member.write, value)
         if len(data) != len(value):
             raise Changed("has two keys that would arrive as one", "use keys of one type")
         return data
 
     def read(self, data: Any) -> Any:
-        return self._kind(self._each(self._read_key, self._member.read, data))
+        return self._kind(self._convert_each(self._read_key, self._member.read, data))
 
-    def _each(
-        self, of_key: Callable[[Any], Any], of_member: Callable[[Any], Any], table: Any
+    def _convert_each(
+        self, convert_key: Callable[[Any], Any], convert_member: Callable[[Any], Any], mapping: Any
     ) -> dict[Any, Any]:
-        if not isinstance(table, Mapping):
-            raise self.other(table)
-        return {
-            at(" has a key that", of_key, key): at(f"[{key!r:.60}]", of_member, one)
-            for key, one in table.items()
-        }
+        if not isinstance(mapping, Mapping):
+            raise self.wrong_type(mapping)
+        converted = {}
+        for key, member in mapping.items():
+            # The path for a key yields messages such as "prices has a key that is a str".
+            new_key = convert_part(" has a key that", convert_key, key)
+            converted[new_key] = convert_part(f"[{key!r:.60}]", convert_member, member)
+        return converted
 
     def _write_key(self, key: Any) -> Any:
+        """Returns a key in a form that the codec supports."""
         if self._keeps_keys:
             return key
         try:
@@ -137,7 +153,8 @@ class DictShape(Shape):
         except Mismatch as mismatch:
             if isinstance(mismatch, Changed) or not isinstance(key, str):
                 raise
-            data = self._key.write(self._read_key(exact(key)))  # JSON text, such as "7" for an int
+            # The caller may have passed the key as a JSON string, such as "7" for an int.
+            data = self._key.write(self._read_key(exact(key)))
         if isinstance(data, self._key_types) and not isinstance(data, bool):
             return data
         text = json.dumps(data, default=repr)
@@ -148,6 +165,7 @@ class DictShape(Shape):
         return text
 
     def _read_key(self, data: Any) -> Any:
+        """Reads a key directly, or as a JSON string if that fails."""
         try:
             return self._key.read(data)
         except Mismatch as mismatch:
@@ -157,12 +175,13 @@ class DictShape(Shape):
                 raise mismatch from None
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        definitions.depends_on_codec |= self._key.title in ("int", "bytes")
+        if self._key.title in ("int", "bytes"):
+            definitions.depends_on_codec = True
         return {"type": "object", "additionalProperties": self._member.schema(definitions) or True}
 
 
 class Nullable(Shape):
-    """A shape, or None."""
+    """Converts `T | None`, given the shape for `T`."""
 
     def __init__(self, shape: Shape) -> None:
         self.title = f"{shape.title} or None"
@@ -189,51 +208,66 @@ class Nullable(Shape):
 
 
 class UnionShape(Shape):
-    """A union. The data does not say which member it is of, so the first that fits reads it.
+    """Converts a union such as `A | B`.
 
-    A value that another member would convert is refused. It may arrive as its plain data: with
-    `UUID | str`, a function says that it takes an id as text, too.
+    The data does not record which member of the union wrote it, so the first member that accepts
+    the data reads it. `write` therefore rejects a value that would be read as a different class.
+
+    A simple value may still arrive as its plain data. For example, a UUID passed for `UUID | str`
+    arrives as a string, which the annotation allows.
     """
 
     def __init__(self, members: Sequence[Shape]) -> None:
         self.title = " or ".join(member.title for member in members)
         self.converts = any(member.converts for member in members)
-        # Data that fits as it is stays so. A datetime would also read the text of a date.
-        self._members = sorted(members, key=lambda one: (one.converts, one.title != "date"))
+        # Members that leave the data unchanged are tried first. `date` is next, because
+        # `datetime` would also accept the string of a date.
+        self._members = sorted(members, key=lambda shape: (shape.converts, shape.title != "date"))
 
     def owns(self, value: Any) -> bool:
         return any(member.owns(value) for member in self._members)
 
     def member(self) -> Shape | None:
-        found = [inner for member in self._members if (inner := member.member())]
-        return UnionShape(found) if len(found) > 1 else next(iter(found), None)
+        candidates = [member.member() for member in self._members]
+        item_shapes = [shape for shape in candidates if shape]
+        if len(item_shapes) > 1:
+            return UnionShape(item_shapes)
+        return item_shapes[0] if item_shapes else None
 
     def write(self, value: Any) -> Any:
+        # The members that match the value's class are tried first.
         owners = [member for member in self._members if member.owns(value)]
-        # The outcome with each member that writes the value, but does not bring it back equal.
+        # Fallbacks in case no member returns an equal value, best first. Each is the data, paired
+        # with the difference that makes the data unacceptable, if there is one.
         inexact: list[tuple[Any, Difference | None]] = []
         mismatches: list[Mismatch] = []
         for member in dict.fromkeys(owners + self._members):
             try:
                 data = member.write(value)
                 if data is value and isinstance(value, (*COLLECTIONS, Mapping)):
-                    continue  # `Any` has left it for the codec, which would refuse it
+                    continue  # `Any` did not convert this collection, so the codec would reject it.
                 if not self.converts:
                     return data
-                back = self.read(data)
+                arrived = self.read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
                 continue
-            if not any(differences(value, back)):
+            if not any(differences(value, arrived)):
                 return data
-            meant = member.read(data)
-            confusion = next(filter(_is_confusion, differences(meant, back)), None)
-            # The value's own member counts before one that would take it as its plain form.
-            place = len(inexact) if any(differences(value, meant)) else 0
-            inexact.insert(place, (data, confusion))
+            intended = member.read(data)
+            confusion = next(filter(_is_confusion, differences(intended, arrived)), None)
+            if any(differences(value, intended)):
+                inexact.append((data, confusion))
+            else:
+                # Prefer this member, because it would preserve the value outside the union.
+                inexact.insert(0, (data, confusion))
         if not inexact:
-            reasons = [one for one in mismatches if isinstance(one, Changed)]
-            raise next(iter(reasons or (mismatches if owners else ())), self.other(value))
+            for error in mismatches:
+                if isinstance(error, Changed):
+                    raise error
+            if owners and mismatches:
+                raise mismatches[0]
+            raise self.wrong_type(value)
         data, confusion = inexact[0]
         if confusion:
             raise confusion._replace(change=Change.CLASS).error()
@@ -241,28 +275,38 @@ class UnionShape(Shape):
 
     def read(self, data: Any) -> Any:
         is_dict = isinstance(data, dict)
+        # The members whose fields are exactly the keys of the data are tried first.
         likely = [member for member in self._members if is_dict and member.keys == data.keys()]
-        if len(likely) > 1 and (reading := current.get()) and not reading.checks_time:
-            with contextlib.suppress(Mismatch):  # they may differ only in the times that they take
-                return reading.checking_time(self.read, data)
+        if len(likely) > 1:
+            reading = current.get()
+            if reading and not reading.checks_time:
+                # A constraint such as "in the future" may be all that distinguishes the members.
+                # Such constraints are disabled at the moment, so first try with them enabled.
+                with contextlib.suppress(Mismatch):
+                    return reading.checking_time(self.read, data)
         mismatches = []
         for member in dict.fromkeys(likely + self._members):
             try:
                 return member.read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
-        raise mismatches[0] if likely else self.other(data)
+        if likely:
+            raise mismatches[0]
+        raise self.wrong_type(data)
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        return any_of(*(one.schema(definitions) for one in self._members))
+        return any_of(*(member.schema(definitions) for member in self._members))
 
     def key_form(self) -> str:
-        return "plain" if all(one.key_form() == "plain" for one in self._members) else ""
+        return "plain" if all(member.key_form() == "plain" for member in self._members) else ""
 
 
-def _is_confusion(one: Difference) -> bool:
-    """Whether the function would take a value for another member of its union."""
-    if one.change is Change.LEFT_OUT or type(one.sent) is type(one.came):
+def _is_confusion(difference: Difference) -> bool:
+    """Returns whether a difference means that the wrong member of a union has read the data."""
+    sent = difference.sent
+    arrived = difference.arrived
+    if difference.change is Change.LEFT_OUT or type(sent) is type(arrived):
         return False
-    needs_class = isinstance(one.sent, bytes | bytearray) or field_names(one.sent) is not None
-    return needs_class or type(one.came) not in PLAIN
+    # Bytes and objects with fields must keep their class. Other values may become plain data.
+    must_keep_class = isinstance(sent, bytes | bytearray) or field_names(sent) is not None
+    return must_keep_class or type(arrived) not in PLAIN

@@ -1,17 +1,18 @@
-"""The signature with which a decorated function is really called.
+"""Finds out which arguments a decorated function really accepts.
 
-`functools.wraps` makes a wrapper claim the signature of the function below it, even if it passes
-that function an argument of its own. A wrapper without it claims `(*args, **kwargs)`. So the
-wrapper's source is read, never run, for its calls of the function:
+`inspect.signature` is unreliable here. With `functools.wraps`, it reports the signature of the
+inner (wrapped) function, even if the wrapper supplies one of the arguments itself. Without `wraps`,
+it usually reports `(*args, **kwargs)`. This module therefore parses the wrapper's source, without
+running it, and looks at how the wrapper calls the inner function:
 
-    function(*args, **kwargs)                the signature of the function
-    function(session, *args, **kwargs)       without the first parameter
-    function(*args, session=..., **kwargs)   without `session`
+    function(*args, **kwargs)                callers pass all parameters
+    function(session, *args, **kwargs)       callers pass all but the first parameter
+    function(*args, session=..., **kwargs)   callers pass all but `session`
 
-A parameter that the wrapper passes on as it is has the annotation of the function below, and so has
-a result that it returns as it is. Otherwise the wrapper's own annotation counts.
+If the wrapper forwards an argument or the result unchanged, the inner function's annotation applies
+to that value. Otherwise, the wrapper's own annotation applies.
 
-If that tells nothing, the claimed signature counts, and `Callee.doubt` names the decorator.
+If the source is inconclusive, the inner signature is used, and `Callee.doubt` names the decorator.
 """
 
 from __future__ import annotations
@@ -36,63 +37,74 @@ _VARIABLE = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 _FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
 
-# `runner(function, ...)` and `adapter(function)(...)` stand for `function(...)`.
+# For these functions, `runner(function, ...)` is equivalent to `function(...)`.
 _RUNNERS = {"to_thread", "run_in_threadpool"}
+# For these functions, `adapter(function)(...)` is equivalent to `function(...)`.
 _ADAPTERS = {"sync_to_async", "async_to_sync"}
-# `waiter(coroutine, ...)` gives the result of the coroutine.
+# For these functions, `waiter(coroutine, ...)` produces the result of the coroutine.
 _WAITERS = {"asyncio.run", "asyncio.wait_for", "asyncio.shield"}
 
 
 class _Supplied:
-    """The default of a parameter that a decorator fills in if the caller does not."""
+    """A stand-in default for a parameter that the decorator supplies if the caller omits it."""
 
     def __repr__(self) -> str:
         return "<from its decorator>"
 
 
 class Callee(NamedTuple):
-    """How a function is called. `doubt`: a decorator of which it is not known what it passes."""
+    """The signature that the callers of a function must follow."""
 
     signature: Signature
+    # The name of a decorator that could not be analyzed. If it is set, the signature may be wrong.
     doubt: str = ""
 
 
-def callee_of(function: Function, above: tuple[int, ...] = ()) -> Callee:
-    """Raises ValueError for a function that does not tell its signature. `above` has the ids of
-    the wrappers that have led here."""
-    inner = None if id(function) in above else _called_by(function)
+def callee_of(function: Function, outer_ids: tuple[int, ...] = ()) -> Callee:
+    """Returns the effective signature of a function, taking its decorators into account.
+
+    `outer_ids` are the ids of the wrappers visited so far, which prevent endless recursion. Raises
+    ValueError if the function has no signature, as is the case for some built-in functions.
+    """
+    inner = None if id(function) in outer_ids else _called_by(function)
     if inner is None or getattr(function, "__signature__", None) or inspect.ismethod(function):
         return Callee(declared_signature(function))
-    below, wrapper = callee_of(inner, (*above, id(function))), _Wrapper(function)
+    inner_callee = callee_of(inner, (*outer_ids, id(function)))
+    wrapper = _Wrapper(function)
     if _is_async_to_sync(function):
-        return below
+        return inner_callee
     try:
-        return below._replace(signature=wrapper.signature(inner, below.signature))
+        return inner_callee._replace(signature=wrapper.signature(inner, inner_callee.signature))
     except ValueError:
         if _wrapped_by(function) is None:
             return Callee(wrapper.own_signature())
-        return Callee(wrapper.claimed(inner, below.signature), below.doubt or wrapper.title)
+        signature = wrapper.with_return_annotation(inner, inner_callee.signature)
+        return Callee(signature, doubt=inner_callee.doubt or wrapper.title)
 
 
 def layers(
-    function: Function, below: Callable[[Function], Function | None] | None = None
+    function: Function, unwrap: Callable[[Function], Function | None] | None = None
 ) -> Iterator[Function]:
-    """A function, and each one below it."""
-    found: Function | None = function
+    """Yields a function and then each function that it wraps, from the outside in.
+
+    `unwrap` returns the next inner function. It defaults to `_wrapped_by`.
+    """
+    unwrap = unwrap or _wrapped_by
+    layer: Function | None = function
     seen = set()
-    while found is not None and id(found) not in seen:
-        seen.add(id(found))
-        yield found
-        found = (below or _wrapped_by)(found)
+    while layer is not None and id(layer) not in seen:
+        seen.add(id(layer))
+        yield layer
+        layer = unwrap(layer)
 
 
 def innermost(function: Function) -> Function:
-    """The function below all decorators, whose annotations `callee_of` has."""
+    """Returns the original function inside all decorators."""
     return list(layers(function, _called_by))[-1]
 
 
 def _wrapped_by(function: Function) -> Function | None:
-    """The function directly below a decorator's wrapper; None if `function` is no wrapper."""
+    """Returns the function that `function` directly wraps, or None if it is not a wrapper."""
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or not inspect.isfunction(function):
         return inner
@@ -101,33 +113,42 @@ def _wrapped_by(function: Function) -> Function | None:
 
 
 def _called_by(function: Function) -> Function | None:
-    """Like `_wrapped_by`, but also for an object, or a closure with fixed parameters, that passes
-    its arguments to a function it holds. Such a one keeps its own name."""
+    """Returns the function to which `function` forwards its arguments, or None.
+
+    Unlike `_wrapped_by`, this also looks into callable objects and closures with fixed parameters.
+    They are treated separately because a task made from them keeps the outer name.
+    """
     inner: Function | None = getattr(function, "__wrapped__", None)
     if inner is not None or (inspect.isfunction(function) and not function.__closure__):
         return inner
     if _is_async_to_sync(function):
         return getattr(function, "awaitable", None)
     wrapper = _Wrapper(function)
-    called: list[Function] = [
-        one
-        for one in wrapper.known.values()
-        if one is not function and callable(one)
-        if inspect.isfunction(one) or inspect.getattr_static(one, "__wrapped__", None) is not None
-        if any(wrapper.forwards(call) for call in wrapper.calls_of(one))
-    ]
+    called: list[Function] = []
+    for candidate in wrapper.known.values():
+        if candidate is function or not callable(candidate):
+            continue
+        is_function = (
+            inspect.isfunction(candidate)
+            or inspect.getattr_static(candidate, "__wrapped__", None) is not None
+        )
+        if is_function and any(wrapper.forwards(call) for call in wrapper.calls_of(candidate)):
+            called.append(candidate)
     if len(called) > 1:
-        called = [one for one in called if wrapper.returns_result_of(one)]
+        called = [candidate for candidate in called if wrapper.returns_result_of(candidate)]
     return called[0] if len(called) == 1 else None
 
 
 def _is_async_to_sync(function: Function) -> bool:
-    """asgiref's adapter passes everything on, though its source does not show that."""
+    """Returns whether `function` is asgiref's `AsyncToSync` adapter.
+
+    That adapter forwards all arguments, but too indirectly for the source analysis to detect.
+    """
     return (type(function).__module__, type(function).__name__) == ("asgiref.sync", "AsyncToSync")
 
 
-def _tells(annotation: Any) -> bool:
-    """Whether a wrapper's annotation names a type. Most are written to fit any function."""
+def _is_specific(annotation: Any) -> bool:
+    """Returns whether an annotation names a concrete type. Most wrappers use generic ones."""
     return not (
         any(annotation is vague for vague in (Parameter.empty, Any, object))
         or isinstance(annotation, TypeVar | Shape)
@@ -137,239 +158,320 @@ def _tells(annotation: Any) -> bool:
 
 
 class _Wrapper:
-    """A function or a callable object that a decorator has returned."""
+    """Analyzes the source of a function or callable object that a decorator has returned."""
 
     def __init__(self, function: Any) -> None:
         self._function = function
         body = function if type(function) is FunctionType else type(function).__call__
         code = getattr(body, "__code__", None)
+        # The syntax tree of the wrapper, or None if its source is unavailable.
         self._tree = _tree_of(code, code.co_filename) if code else None
-        self._names = getattr(body, "__globals__", {})
+        self._globals = getattr(body, "__globals__", {})
+        # Whether `functools.wraps` was applied.
         self._has_wraps = hasattr(function, "__wrapped__")
-        # What the expressions in its source stand for.
+        # The values of closure variables or instance attributes, by their spelling in the source.
         self.known: dict[str, Any] = {}
         if body is function:
             self.title = function.__code__.co_qualname.partition(".<locals>")[0]
             cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
             for name, cell in cells:
-                with contextlib.suppress(ValueError):  # not assigned yet
+                with contextlib.suppress(ValueError):  # The variable may not be assigned yet.
                     self.known[name] = cell.cell_contents
         else:
             self.title = type(function).__name__
             self.known = {
-                f"self.{key}": one for key, one in getattr(function, "__dict__", {}).items()
+                f"self.{key}": value for key, value in getattr(function, "__dict__", {}).items()
             }
         arguments = self._tree.args if self._tree else None
+        # The names of the wrapper's `*args` and `**kwargs` parameters, if it has them.
         self._args = arguments.vararg.arg if arguments and arguments.vararg else None
         self._kwargs = arguments.kwarg.arg if arguments and arguments.kwarg else None
 
     def _nodes(self) -> Iterator[ast.AST]:
-        for statement in self._tree.body if self._tree else ():
-            yield from ast.walk(statement)
+        """Yields all syntax nodes in the wrapper's body."""
+        if self._tree:
+            for statement in self._tree.body:
+                yield from ast.walk(statement)
 
     def calls_of(self, inner: Function) -> list[ast.Call]:
-        """The calls of `inner` in its source."""
+        """Returns the calls of `inner` in the wrapper's source."""
         calls = (self._as_call_of(inner, node) for node in self._nodes())
         return [call for call in calls if call is not None]
 
     def _as_call_of(self, inner: Function, node: ast.AST) -> ast.Call | None:
-        call = _as_direct_call(node) if isinstance(node, ast.Call) else None
-        return call if call and self.known.get(ast.unparse(call.func)) is inner else None
+        """Returns `node` as a direct call if it calls `inner`, or else None."""
+        if not isinstance(node, ast.Call):
+            return None
+        call = _as_direct_call(node)
+        target = self.known.get(ast.unparse(call.func))
+        return call if target is inner else None
 
     def returns_result_of(self, inner: Function) -> bool:
-        """Whether it returns what `inner` has returned, as it is."""
+        """Returns whether the wrapper returns the result of `inner` unchanged."""
         return self._tree is not None and _returns_only(
             self._tree, lambda node: self._as_call_of(inner, node) is not None
         )
 
     def forwards(self, call: ast.Call) -> bool:
-        """Whether a call passes on the wrapper's `*args` or `**kwargs`, or, if it has neither, one
-        of its parameters."""
-        if self._tree is None or self._args or self._kwargs:
-            passed = {ast.unparse(one) for one in (*call.args, *call.keywords)}
-            return bool(passed & {f"*{self._args}", f"**{self._kwargs}"})
-        passed = {ast.unparse(one) for one in (*call.args, *(one.value for one in call.keywords))}
-        return bool(passed & self._written().keys())
+        """Returns whether a call forwards the wrapper's `*args` or `**kwargs`.
 
-    def _written(self) -> dict[str, ast.expr | None]:
-        """The annotations in its source, by parameter and for "return"."""
+        If the wrapper has neither, it is enough to forward any one of its parameters.
+        """
+        if self._tree is None or self._args or self._kwargs:
+            passed = {ast.unparse(argument) for argument in (*call.args, *call.keywords)}
+            return bool(passed & {f"*{self._args}", f"**{self._kwargs}"})
+        keyword_values = [keyword.value for keyword in call.keywords]
+        passed = {ast.unparse(argument) for argument in (*call.args, *keyword_values)}
+        return bool(passed & self._source_annotations().keys())
+
+    def _source_annotations(self) -> dict[str, ast.expr | None]:
+        """Returns the annotations in the wrapper's source, keyed by parameter name or "return"."""
         if self._tree is None:
             return {}
         named = (node for node in ast.walk(self._tree.args) if isinstance(node, ast.arg))
-        return {one.arg: one.annotation for one in named} | {"return": self._tree.returns}
+        return {node.arg: node.annotation for node in named} | {"return": self._tree.returns}
 
     def own_signature(self) -> Signature:
-        """Its signature as it is written, with evaluated annotations."""
-        signature, written = declared_signature(self._function, follow=False), self._written()
+        """Returns the signature in the wrapper's own definition, with evaluated annotations."""
+        signature = declared_signature(self._function, follow=False)
+        source_annotations = self._source_annotations()
 
-        def own(name: str, annotation: Any) -> Any:
-            if self._has_wraps:  # that has overwritten them
-                source = written.get(name)
+        def own_annotation(name: str, annotation: Any) -> Any:
+            if self._has_wraps:
+                # `functools.wraps` has overwritten the annotations, so take them from the source.
+                source = source_annotations.get(name)
                 annotation = Parameter.empty if source is None else ast.unparse(source)
             if annotation is Parameter.empty:
                 return annotation
-            return evaluate(annotation, self._names)
+            return evaluate(annotation, self._globals)
 
         return signature.replace(
             parameters=[
-                one.replace(annotation=own(name, one.annotation))
-                for name, one in signature.parameters.items()
+                parameter.replace(annotation=own_annotation(name, parameter.annotation))
+                for name, parameter in signature.parameters.items()
             ],
-            return_annotation=own("return", signature.return_annotation),
+            return_annotation=own_annotation("return", signature.return_annotation),
         )
 
-    def claimed(self, inner: Function, below: Signature) -> Signature:
-        """`below`, with the result that the wrapper returns."""
+    def with_return_annotation(self, inner: Function, inner_signature: Signature) -> Signature:
+        """Returns `inner_signature` with the return annotation that applies to the wrapper."""
         try:
             own = self.own_signature().return_annotation
         except ValueError:
-            return below
-        is_same = self.returns_result_of(inner)
-        return below.replace(return_annotation=self._choose(own, below.return_annotation, is_same))
+            return inner_signature
+        is_forwarded = self.returns_result_of(inner)
+        annotation = self._choose_annotation(own, inner_signature.return_annotation, is_forwarded)
+        return inner_signature.replace(return_annotation=annotation)
 
-    def _choose(self, own: Any, below: Any, is_same: bool) -> Any:
-        """The annotation of a value. `is_same`: the wrapper passes it on as it is. If it does not,
-        `functools.wraps` still claims the annotation below."""
-        if below is Parameter.empty:
-            return own if _tells(own) or not self._has_wraps else below
+    def _choose_annotation(self, own: Any, inner: Any, is_forwarded: bool) -> Any:
+        """Chooses between the wrapper's and the inner function's annotation for a value.
+
+        `is_forwarded` is true if the wrapper passes the value on unchanged.
+        """
+        is_specific = _is_specific(own)
         if self._has_wraps:
-            return own if _tells(own) and not is_same else below
-        return below if is_same and not _tells(own) else own
+            # `functools.wraps` declares that the inner annotations apply, so they are the default.
+            if is_specific and (inner is Parameter.empty or not is_forwarded):
+                return own
+            return inner
+        if inner is not Parameter.empty and is_forwarded and not is_specific:
+            return inner
+        return own
 
-    def signature(self, inner: Function, below: Signature) -> Signature:
-        """What the wrapper takes. Raises ValueError if its source does not tell."""
+    def signature(self, inner: Function, inner_signature: Signature) -> Signature:
+        """Returns the effective signature. Raises ValueError if the source is inconclusive."""
         calls = self.calls_of(inner)
-        written = self.own_signature().parameters
-        own = {name: one for name, one in written.items() if one.kind not in _VARIABLE}
-        # For each of these: the parameter below that stands for it, and whether it gets its value.
-        targets = {name: (below.parameters.get(name), False) for name in own}
-        left = dict(below.parameters)
-        for name, value in self._given(calls, below).items():
-            filled = left.pop(name, None)
+        declared = self.own_signature().parameters
+        own = {
+            name: parameter
+            for name, parameter in declared.items()
+            if parameter.kind not in _VARIABLE
+        }
+
+        # Pair each of the wrapper's named parameters with an inner parameter, and record whether
+        # the value is forwarded unchanged. Unless a call shows otherwise, they are paired by name.
+        targets = {name: (inner_signature.parameters.get(name), False) for name in own}
+        unfilled = dict(inner_signature.parameters)
+        for name, value in self._explicit_arguments(calls, inner_signature).items():
+            filled = unfilled.pop(name, None)
             if filled and isinstance(value, ast.Name) and value.id in own:
-                targets[value.id] = filled, not _is_assigned(value.id, self._nodes())
-        for name, (target, is_same) in targets.items():
-            other = target.annotation if target else Parameter.empty
-            annotation = self._choose(own[name].annotation, other, is_same)
+                is_forwarded = not _is_assigned(value.id, self._nodes())
+                targets[value.id] = (filled, is_forwarded)
+        for name, (target, is_forwarded) in targets.items():
+            inner_annotation = target.annotation if target else Parameter.empty
+            annotation = self._choose_annotation(
+                own[name].annotation, inner_annotation, is_forwarded
+            )
             own[name] = own[name].replace(annotation=annotation)
-        for name in self._keys("pop") - left.keys() - own.keys():
+
+        # A key that the wrapper pops from `kwargs` is an additional optional parameter.
+        for name in self._kwargs_keys("pop") - unfilled.keys() - own.keys():
             own[name] = Parameter(name, Parameter.KEYWORD_ONLY, default=_Supplied())
-        optional = self._keys("setdefault", "update") | {
-            keyword.arg for call in calls for keyword in call.keywords if keyword.arg
-        }
-        reachable = self._reachable(calls[0], below, left, optional)
-        parameters = [*own.values(), *(one for one in reachable if one.name not in own)]
-        parameters.sort(key=lambda one: one.kind)
-        return self.claimed(inner, below).replace(parameters=parameters)
 
-    def _given(self, calls: list[ast.Call], below: Signature) -> dict[str, ast.expr]:
-        """The parameters that each of the calls fills in, with their expressions."""
-        places = [name for name, one in below.parameters.items() if one.kind in _POSITIONAL]
-        forms = {tuple(isinstance(one, ast.Starred) for one in call.args) for call in calls}
-        if len(forms) != 1 or _is_assigned(self._args, self._nodes()):
+        # Callers may omit the keywords that the wrapper supplies.
+        supplied = self._kwargs_keys("setdefault", "update")
+        for call in calls:
+            supplied |= {keyword.arg for keyword in call.keywords if keyword.arg}
+        reachable = self._reachable(calls[0], inner_signature, unfilled, supplied)
+        parameters = list(own.values())
+        parameters += [parameter for parameter in reachable if parameter.name not in own]
+        parameters.sort(key=lambda parameter: parameter.kind)
+        return self.with_return_annotation(inner, inner_signature).replace(parameters=parameters)
+
+    def _explicit_arguments(
+        self, calls: list[ast.Call], inner_signature: Signature
+    ) -> dict[str, ast.expr]:
+        """Returns the arguments that all the calls pass explicitly, by inner parameter name."""
+        positional = [
+            name
+            for name, parameter in inner_signature.parameters.items()
+            if parameter.kind in _POSITIONAL
+        ]
+        # A layout records which positional arguments of a call are starred.
+        layouts = set()
+        for call in calls:
+            layouts.add(tuple(isinstance(argument, ast.Starred) for argument in call.args))
+        if len(layouts) != 1 or _is_assigned(self._args, self._nodes()):
             raise ValueError("no call, or calls that differ")
-        call = calls[0]
-        spread = [ast.unparse(one) for one in call.args if isinstance(one, ast.Starred)]
-        spread += [ast.unparse(one) for one in call.keywords if one.arg is None]
-        if not set(spread) <= {f"*{self._args}", f"**{self._kwargs}"}:
+        first_call = calls[0]
+        unpacked = [ast.unparse(node) for node in first_call.args if isinstance(node, ast.Starred)]
+        unpacked += [ast.unparse(keyword) for keyword in first_call.keywords if keyword.arg is None]
+        if not set(unpacked) <= {f"*{self._args}", f"**{self._kwargs}"}:
             raise ValueError("it passes a list or a dict of its own")
-        (form,) = forms
-        star = form.index(True) if True in form else len(form)
-        given = dict(zip(places, call.args[:star], strict=False))
-        given |= zip(reversed(places), reversed(call.args[star + 1 :]), strict=False)
-        always = set.intersection(*({one.arg for one in each.keywords} for each in calls))
-        return given | {
-            one.arg: one.value for one in call.keywords if one.arg and one.arg in always
-        }
 
-    def _keys(self, *methods: str) -> set[str]:
-        """The keys for which the wrapper calls these methods of `kwargs`. An assignment to a key
-        counts as `update`."""
-        found: list[Any] = []
+        # Arguments before `*args` fill the first parameters. Arguments after it fill the last ones.
+        (layout,) = layouts
+        star_index = layout.index(True) if True in layout else len(layout)
+        leading = first_call.args[:star_index]
+        trailing = first_call.args[star_index + 1 :]
+        arguments = dict(zip(positional, leading, strict=False))
+        arguments |= zip(reversed(positional), reversed(trailing), strict=False)
+
+        common_keywords = {keyword.arg for keyword in first_call.keywords}
+        for call in calls[1:]:
+            common_keywords &= {keyword.arg for keyword in call.keywords}
+        for keyword in first_call.keywords:
+            if keyword.arg and keyword.arg in common_keywords:
+                arguments[keyword.arg] = keyword.value
+        return arguments
+
+    def _kwargs_keys(self, *methods: str) -> set[str]:
+        """Returns the keys that the wrapper passes to the named methods of `kwargs`.
+
+        An assignment such as `kwargs["key"] = ...` counts as a call of `update`.
+        """
+        keys: list[object] = []
         for node in self._nodes():
             if isinstance(node, ast.Call):
                 if ast.unparse(node.func) in [f"{self._kwargs}.{name}" for name in methods]:
-                    found += [getattr(one, "value", None) for one in node.args[:1]]
-                    found += [one.arg for one in node.keywords]
+                    if node.args:
+                        keys.append(getattr(node.args[0], "value", None))
+                    keys += [keyword.arg for keyword in node.keywords]
             elif "update" in methods and isinstance(node, ast.Subscript):
                 is_stored = isinstance(node.ctx, ast.Store)
                 if is_stored and ast.unparse(node.value) == self._kwargs:
-                    found.append(getattr(node.slice, "value", None))
-        return {one for one in found if isinstance(one, str)}
+                    keys.append(getattr(node.slice, "value", None))
+        return {key for key in keys if isinstance(key, str)}
 
     def _reachable(
-        self, call: ast.Call, below: Signature, left: dict[str, Parameter], optional: set[str]
+        self,
+        call: ast.Call,
+        inner_signature: Signature,
+        unfilled: dict[str, Parameter],
+        supplied: set[str],
     ) -> Iterator[Parameter]:
-        """The parameters in `left`, as a caller reaches them through `*args` and `**kwargs`."""
-        by_place = any(isinstance(one, ast.Starred) for one in call.args)
-        by_name = any(one.arg is None for one in call.keywords)
-        has_default = False
-        for name, one in below.parameters.items():
-            if name not in left:
-                by_place = by_place and not (name in optional and one.kind in _POSITIONAL)
+        """Yields the `unfilled` parameters that a caller can set through `*args` or `**kwargs`.
+
+        Parameters in `supplied` become optional. Parameters that cannot be passed by position
+        become keyword-only.
+        """
+        by_position = any(isinstance(argument, ast.Starred) for argument in call.args)
+        by_name = any(keyword.arg is None for keyword in call.keywords)
+        follows_default = False
+        for name, parameter in inner_signature.parameters.items():
+            kind = parameter.kind
+            if name not in unfilled:
+                if name in supplied and kind in _POSITIONAL:
+                    # Another positional argument would collide with the wrapper's keyword.
+                    by_position = False
                 continue
-            if name in optional and one.default is one.empty and one.kind not in _VARIABLE:
-                one = one.replace(default=_Supplied())
-            if one.kind in _POSITIONAL:
-                by_place = by_place and not (has_default and one.default is one.empty)
-                has_default = one.default is not one.empty
-            if by_place and one.kind in (*_POSITIONAL, Parameter.VAR_POSITIONAL):
-                yield one
-            elif by_name and one.kind not in (one.POSITIONAL_ONLY, one.VAR_POSITIONAL):
-                yield one.replace(kind=max(one.kind, one.KEYWORD_ONLY))
-
-
-# --- questions about a syntax tree ----------------------------------------------------------------
+            if name in supplied and parameter.default is Parameter.empty and kind not in _VARIABLE:
+                parameter = parameter.replace(default=_Supplied())
+            if kind in _POSITIONAL:
+                has_default = parameter.default is not Parameter.empty
+                if follows_default and not has_default:
+                    # A required positional parameter cannot follow an optional one.
+                    by_position = False
+                follows_default = has_default
+            if by_position and kind in (*_POSITIONAL, Parameter.VAR_POSITIONAL):
+                yield parameter
+            elif by_name and kind is Parameter.POSITIONAL_OR_KEYWORD:
+                yield parameter.replace(kind=Parameter.KEYWORD_ONLY)
+            elif by_name and kind in (Parameter.KEYWORD_ONLY, Parameter.VAR_KEYWORD):
+                yield parameter
 
 
 @functools.lru_cache(maxsize=256)
 def _tree_of(code: CodeType, file: str) -> _FunctionNode | None:
-    """`file` is part of the key: equal code objects may come from different files."""
+    """Returns the syntax tree of a function, or None if its source cannot be found.
+
+    `file` is part of the cache key, because equal code objects may come from different files.
+    """
     try:
         source = inspect.getsource(code)
-        # Not dedented: a string in it may have lines that begin at the margin.
-        tree = ast.parse(f"if 1:\n{source}" if source[0].isspace() else source, file)
+        if source[0].isspace():
+            # Make the indentation valid. Dedenting fails if a multi-line string is not indented.
+            source = f"if 1:\n{source}"
+        tree = ast.parse(source, file)
     except (OSError, SyntaxError):
         return None
     if code.co_name == "<lambda>":
         return _only_lambda(tree)
-    found = next((node for node in ast.walk(tree) if isinstance(node, _FunctionNode)), None)
-    return found if found is not None and found.name == code.co_name else None
+    for node in ast.walk(tree):
+        if isinstance(node, _FunctionNode):
+            return node if node.name == code.co_name else None
+    return None
 
 
 def _only_lambda(tree: ast.AST) -> _FunctionNode | None:
-    """The lambda in these lines as a definition; None if there are several."""
-    found = [node for node in ast.walk(tree) if isinstance(node, ast.Lambda)]
-    if len(found) != 1:
+    """Returns the lambda in `tree` as a `def` statement, or None unless there is exactly one."""
+    lambdas = [node for node in ast.walk(tree) if isinstance(node, ast.Lambda)]
+    if len(lambdas) != 1:
         return None
-    made = ast.parse("def wrapper(): pass").body[0]
-    assert isinstance(made, ast.FunctionDef)
-    made.args, made.body = found[0].args, [ast.Return(found[0].body)]
-    return made
+    definition = ast.parse("def wrapper(): pass").body[0]
+    assert isinstance(definition, ast.FunctionDef)
+    definition.args = lambdas[0].args
+    definition.body = [ast.Return(lambdas[0].body)]
+    return definition
 
 
 def _as_direct_call(call: ast.Call) -> ast.Call:
-    """`function(x)` for `asyncio.to_thread(function, x)` and the like."""
+    """Rewrites an indirect call such as `asyncio.to_thread(function, x)` as `function(x)`."""
     if call.args and _last_name(call.func) in _RUNNERS:
         return ast.Call(call.args[0], call.args[1:], call.keywords)
-    made = call.func
-    if isinstance(made, ast.Call) and made.args and _last_name(made.func) in _ADAPTERS:
-        return ast.Call(made.args[0], call.args, call.keywords)
+    callee = call.func
+    if isinstance(callee, ast.Call) and callee.args and _last_name(callee.func) in _ADAPTERS:
+        return ast.Call(callee.args[0], call.args, call.keywords)
     return call
 
 
 def _last_name(node: ast.expr) -> str:
+    """Returns the last component of a dotted name."""
     return ast.unparse(node).rpartition(".")[2]
 
 
 def _is_assigned(name: str | None, nodes: Iterable[ast.AST]) -> bool:
-    """Whether one of the nodes gives this variable a value."""
+    """Returns whether any of the nodes assigns to the variable `name`."""
     names = (node for node in nodes if isinstance(node, ast.Name))
     return any(node.id == name and isinstance(node.ctx, ast.Store) for node in names)
 
 
 def _returns_only(function: _FunctionNode, is_call: Callable[[ast.AST], bool]) -> bool:
-    """Whether a function returns the result of such a call, and besides that only None."""
+    """Returns whether a function returns only the result of a call that `is_call` accepts.
+
+    The result may be awaited, or stored in a variable first. Statements that return None are
+    ignored.
+    """
     nodes = list(_scope(function))
 
     def is_result(value: ast.expr) -> bool:
@@ -382,20 +484,22 @@ def _returns_only(function: _FunctionNode, is_call: Callable[[ast.AST], bool]) -
                 if isinstance(node, ast.Assign | ast.AnnAssign | ast.AugAssign)
                 if _is_assigned(value.id, ast.walk(node))
             ]
-            return _all_results(assigned, lambda one: not _is_name(one) and is_result(one))
+            # Do not follow one variable to another, because that could recurse forever.
+            return _all_results(assigned, lambda node: not _is_name(node) and is_result(node))
         if not isinstance(value, ast.Call) or is_call(value):
             return is_call(value)
         if value.args and ast.unparse(value.func) in _WAITERS:
             return not _is_name(value.args[0]) and is_result(value.args[0])
-        inner = (node for node in nodes if isinstance(node, _FunctionNode))
+        # The result may also come from a nested function.
+        nested = (node for node in nodes if isinstance(node, _FunctionNode))
         called = ast.unparse(value.func)
-        return any(one.name == called and _returns_only(one, is_call) for one in inner)
+        return any(node.name == called and _returns_only(node, is_call) for node in nested)
 
     return _all_results([node.value for node in nodes if isinstance(node, ast.Return)], is_result)
 
 
 def uses_value_of_yield(function: object) -> bool:
-    """Whether a generator function has a statement such as `result = yield`."""
+    """Returns whether a generator function contains a statement such as `result = yield`."""
     code = getattr(function, "__code__", None)
     tree = _tree_of(code, code.co_filename) if isinstance(code, CodeType) else None
     assignments = ast.Assign | ast.AnnAssign | ast.NamedExpr
@@ -405,16 +509,21 @@ def uses_value_of_yield(function: object) -> bool:
 
 
 def _is_name(value: ast.expr) -> bool:
+    """Returns whether an expression is just a variable, with or without `await`."""
     return isinstance(value.value if isinstance(value, ast.Await) else value, ast.Name)
 
 
 def _all_results(values: list[ast.expr | None], is_result: Callable[[ast.expr], bool]) -> bool:
-    given = [one for one in values if one is not None and ast.unparse(one) != "None"]
-    return bool(given) and all(map(is_result, given))
+    """Returns whether `is_result` accepts all the values. None is ignored.
+
+    The answer is false if there are no other values.
+    """
+    candidates = [value for value in values if value is not None and ast.unparse(value) != "None"]
+    return bool(candidates) and all(map(is_result, candidates))
 
 
 def _scope(parent: ast.AST) -> Iterator[ast.AST]:
-    """The nodes of a function, without the bodies of the functions in it."""
+    """Yields the nodes of a function, except those inside its nested functions."""
     for node in ast.iter_child_nodes(parent):
         yield node
         if not isinstance(node, _FunctionNode | ast.Lambda):

@@ -1,7 +1,10 @@
-"""Compares the value that is sent with the one that would arrive, and judges each difference.
+"""Checks whether a value survives serialization unchanged.
 
-`==` alone would not do. It names no place, it is false for NaN and for classes that do not define
-it, and it is true for two named tuples of different classes.
+The sender serializes a value and reads it back, to see what would arrive at the receiver.
+`differences` compares the two values. `judge` then accepts, warns about or rejects each difference.
+
+Comparing with `==` would not be enough. It does not say where the values differ. It is false for
+NaN and for classes without `__eq__`, and it is true for named tuples of different classes.
 """
 
 from __future__ import annotations
@@ -20,116 +23,144 @@ from taskq.primitives.exact import exact
 from taskq.typed.shape import Changed, kind_of, log
 from taskq.warning import warn_once
 
+# The types of decoded JSON data.
 PLAIN = frozenset({type(None), bool, int, float, str, list, dict})
 _COLLECTIONS = (list, tuple, deque, Set)
 _ABSENT = object()
-# What pydantic writes in place of a secret.
+# The string that pydantic writes in place of a secret.
 MASK = "**********"
+# Floats count as equal if they differ by at most this many units in the last place.
+_ROUNDING_ULPS = 4
 
 
 class Change(Enum):
-    """What happens to a part of a value."""
+    """The ways in which serialization can change a part of a value."""
 
-    FORM = auto()  # the same data as another type: a date as text, a tuple as a list
-    LEFT_OUT = auto()  # its class does not write it
-    ORDER = auto()  # of a list, as by `list(set(...))`
-    DEFAULT = auto()  # of a model, which only the receiver validates
-    VALUE = auto()
-    CLASS = auto()  # a record, or a member of an Enum, becomes one of another class
+    FORM = auto()  # Only the type changes: a date becomes a string, or a tuple becomes a list.
+    LEFT_OUT = auto()  # The class does not serialize this field.
+    ORDER = auto()  # A list is reordered, for example by a validator that calls `list(set(...))`.
+    DEFAULT = auto()  # A model's default changes, because only the receiver validates it.
+    VALUE = auto()  # The content changes.
+    CLASS = auto()  # An object or an Enum member arrives as an instance of another class.
 
 
 class Difference(NamedTuple):
-    """A part of a value that would not arrive equal."""
+    """A part of a value that would not arrive unchanged."""
 
     change: Change
     sent: Any
-    came: Any
+    arrived: Any
+    # The path to the part, such as ".lines[2].price".
     place: str
-    # The innermost class around it, and the field. Unlike `place`, it has no index or key.
+    # The innermost enclosing class and its field, such as `(Line, ".price")`. Warnings show this.
     field: tuple[type, str] | None = None
 
     def error(self) -> Changed:
-        """The error that refuses it."""
+        """Returns the error that rejects a value because of this difference."""
         problem = "would arrive with another value"
         remedy = "a validator or __post_init__ must leave a finished value as it is"
         if self.change is not Change.VALUE:
-            problem = f"is {kind_of(self.sent)}, but would arrive as {kind_of(self.came)}"
+            problem = f"is {kind_of(self.sent)}, but would arrive as {kind_of(self.arrived)}"
             remedy = "annotate its own class; in a union, classes can differ by a Literal field"
         return Changed(problem, remedy, self.place)
 
 
-def judge(found: list[Difference], *, is_stable: bool = True) -> None:
-    """Raises Changed if a value with these differences must not be sent; else warns of any loss.
+def judge(all_differences: list[Difference], *, is_stable: bool = True) -> None:
+    """Raises Changed if any difference is unacceptable. Otherwise, warns about any lost data.
 
-    `is_stable`: whether the value that arrives has the data that was sent. If so, a changed value
-    is the work of the class's serializer, and not of a validator that runs a second time.
+    `is_stable` is true if serializing the arrived value again produces the same data. A changed
+    value is then accepted, because the class's own serializer made the change. If the data is not
+    stable, a validator changes the value each time it runs, and the value is rejected.
     """
-    for one in found:
-        if one.change is Change.LEFT_OUT:
+    for difference in all_differences:
+        if difference.change is Change.LEFT_OUT:
             continue
-        is_secret = hasattr(one.came, "get_secret_value") and one.change is not Change.FORM
-        if is_secret or ("***" if one.change is Change.VALUE else MASK) in repr(one.came):
+        change = difference.change
+        sent = difference.sent
+        arrived = difference.arrived
+        is_secret = hasattr(arrived, "get_secret_value") and change is not Change.FORM
+        mask = "***" if change is Change.VALUE else MASK
+        if is_secret or mask in repr(arrived):
             remedy = "pass a key by which the task can look it up"
-            raise Changed("holds a secret, which would arrive masked", remedy, one.place)
-        if isinstance(one.sent, float) and not math.isfinite(one.sent) and one.came is None:
-            problem = f"is {one.sent}, which its class cannot write"
-            raise Changed(problem, "use None or a finite number", one.place)
-        if one.change is Change.CLASS or (one.change is Change.VALUE and not is_stable):
-            raise one.error()
-    for one in found:
-        if one.change is not Change.FORM:
-            kind, name = one.field or (type(one.sent), "")
-            what = "is left out" if one.change is Change.LEFT_OUT else "changes"
+            raise Changed("holds a secret, which would arrive masked", remedy, difference.place)
+        if isinstance(sent, float) and not math.isfinite(sent) and arrived is None:
+            problem = f"is {sent}, which its class cannot write"
+            raise Changed(problem, "use None or a finite number", difference.place)
+        if change is Change.CLASS or (change is Change.VALUE and not is_stable):
+            raise difference.error()
+    for difference in all_differences:
+        if difference.change is not Change.FORM:
+            kind, name = difference.field or (type(difference.sent), "")
+            effect = "is left out" if difference.change is Change.LEFT_OUT else "changes"
             advice = "If the receiver needs its value, pass that separately."
-            warn_once(log, f"{kind.__name__}{name} {what} when it is serialized. {advice}")
+            warn_once(log, f"{kind.__name__}{name} {effect} when it is serialized. {advice}")
 
 
-def differences(sent: Any, came: Any, place: str = "") -> Iterator[Difference]:
-    """The parts in which two values differ."""
-    if sent is came:
+def differences(sent: Any, arrived: Any, place: str = "") -> Iterator[Difference]:
+    """Yields the differences between two values, recursively. `place` is the path so far."""
+    if sent is arrived:
         return
     names = field_names(sent)
-    are_dicts = isinstance(sent, Mapping) and isinstance(came, Mapping)
-    are_collections = isinstance(sent, _COLLECTIONS) and isinstance(came, _COLLECTIONS)
-    if isinstance(sent, Iterator):  # writing has used it up
-        yield Difference(Change.FORM, sent, came, place)
-    elif _is_record(sent) and _is_record(came) and _title(type(sent)) != _title(type(came)):
-        yield Difference(Change.CLASS, sent, came, place)
-    elif names is not None and _is_record(came):
-        yield from _of_records(sent, came, names, place)
-    elif (are_dicts or are_collections) and len(sent) != len(came):
-        yield Difference(Change.VALUE, sent, came, place)
+    are_dicts = isinstance(sent, Mapping) and isinstance(arrived, Mapping)
+    are_collections = isinstance(sent, _COLLECTIONS) and isinstance(arrived, _COLLECTIONS)
+    if isinstance(sent, Iterator):  # Serializing has exhausted it, so it cannot be compared.
+        yield Difference(Change.FORM, sent, arrived, place)
+    elif (
+        _is_record(sent)
+        and _is_record(arrived)
+        and _class_name(type(sent)) != _class_name(type(arrived))
+    ):
+        yield Difference(Change.CLASS, sent, arrived, place)
+    elif names is not None and _is_record(arrived):
+        yield from _compare_records(sent, arrived, names, place)
+    elif (are_dicts or are_collections) and len(sent) != len(arrived):
+        yield Difference(Change.VALUE, sent, arrived, place)
     elif are_dicts:
-        is_same = sent.keys() == came.keys()
-        for key, other in zip(sent, sent if is_same else came, strict=True):
-            if not is_same:
-                yield from differences(key, other, f"{place} has a key that")
-            yield from differences(sent[key], came[other], f"{place}[{key!r:.60}]")
-    elif type(sent) is type(came) is list and _is_shuffled(sent, came):
-        yield Difference(Change.ORDER, sent, came, place)
+        # If the keys have changed, the entries are paired by position.
+        has_same_keys = sent.keys() == arrived.keys()
+        arrived_keys = sent if has_same_keys else arrived
+        for key, arrived_key in zip(sent, arrived_keys, strict=True):
+            if not has_same_keys:
+                yield from differences(key, arrived_key, f"{place} has a key that")
+            yield from differences(sent[key], arrived[arrived_key], f"{place}[{key!r:.60}]")
+    elif type(sent) is list and type(arrived) is list and _is_shuffled(sent, arrived):
+        yield Difference(Change.ORDER, sent, arrived, place)
     elif are_collections:
-        yield from _of_collections(sent, came, place)
-    elif not is_equal(sent, came):
-        yield Difference(_change_of(sent, came), sent, came, place)
+        yield from _compare_collections(sent, arrived, place)
+    elif not is_equal(sent, arrived):
+        yield Difference(_change_of(sent, arrived), sent, arrived, place)
         for name in _excluded(sent):
-            yield Difference(Change.LEFT_OUT, sent, came, place, (type(sent), f".{name}"))
+            yield Difference(Change.LEFT_OUT, sent, arrived, place, (type(sent), f".{name}"))
 
 
-def _change_of(sent: Any, came: Any) -> Change:
-    if isinstance(sent, Enum) and isinstance(came, Enum):
-        return Change.CLASS if type(sent) is not type(came) else Change.VALUE
-    is_lossy = isinstance(came, Decimal) or (isinstance(came, PurePath) and "//" in str(sent))
-    is_lossy = is_lossy or (isinstance(came, date) and str(sent).isdigit())
-    if is_lossy and type(sent) is str and str(came) != sent:
-        return Change.CLASS  # a URL would lose a slash, "007" its zeros, and "2030" be in 1970
-    is_converted = type(exact(sent)) not in PLAIN if type(came) in PLAIN else type(sent) in PLAIN
-    is_text = {type(sent), type(came)} in ({str, int}, {str, float}, {str, bool})
-    is_form = is_text or (is_converted and sent is not None and came is not None)
+def _change_of(sent: Any, arrived: Any) -> Change:
+    """Classifies the difference between two unequal values that are compared as a whole."""
+    if isinstance(sent, Enum) and isinstance(arrived, Enum):
+        return Change.CLASS if type(sent) is not type(arrived) else Change.VALUE
+    # Parsing a string can lose information. "007" loses its zeros as a Decimal, a URL loses a slash
+    # as a path, and "2030" becomes a time in 1970 as a date.
+    is_lossy = (
+        isinstance(arrived, Decimal)
+        or (isinstance(arrived, PurePath) and "//" in str(sent))
+        or (isinstance(arrived, date) and str(sent).isdigit())
+    )
+    if is_lossy and type(sent) is str and str(arrived) != sent:
+        return Change.CLASS
+    # The value was converted if exactly one of the two sides is plain data.
+    if type(arrived) in PLAIN:
+        is_converted = type(exact(sent)) not in PLAIN
+    else:
+        is_converted = type(sent) in PLAIN
+    is_text_conversion = {type(sent), type(arrived)} in ({str, int}, {str, float}, {str, bool})
+    is_form = is_text_conversion or (is_converted and sent is not None and arrived is not None)
     return Change.FORM if is_form else Change.VALUE
 
 
 def field_names(value: Any) -> Iterable[str] | None:
-    """The fields that count for the equality of a value; None if its class has no fields."""
+    """Returns the names of the fields that take part in comparing a value.
+
+    Returns None unless the value is a dataclass, or an attrs, pydantic or msgspec object.
+    """
     kind = type(value)
     if kind in PLAIN:
         return None
@@ -144,11 +175,15 @@ def field_names(value: Any) -> Iterable[str] | None:
 
 
 def _is_record(value: Any) -> bool:
+    """Returns whether a value has named fields. That includes named tuples."""
     return field_names(value) is not None or hasattr(type(value), "_fields")
 
 
-def _title(kind: type) -> tuple[str, str]:
-    """The same for `Page` and `Page[Order]`, and for a class that was defined again."""
+def _class_name(kind: type) -> tuple[str, str]:
+    """Returns the module and name of a class, ignoring type arguments as in `Page[Order]`.
+
+    Classes are compared by name, so that a redefined class counts as the same class.
+    """
     kind = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
     return kind.__module__, kind.__qualname__
 
@@ -159,74 +194,117 @@ def _model_fields(value: Any) -> Mapping[str, Any]:
 
 
 def _excluded(value: Any) -> list[str]:
-    return [name for name, one in _model_fields(value).items() if one.exclude]
+    """Returns the names of the fields that a pydantic model excludes from serialization."""
+    return [name for name, field in _model_fields(value).items() if field.exclude]
 
 
-def _of_records(sent: Any, came: Any, names: Iterable[str], place: str) -> Iterator[Difference]:
-    received = getattr(came, "__pydantic_fields_set__", names)
-    given, fields = getattr(sent, "__pydantic_fields_set__", names), _model_fields(sent)
+def _compare_records(
+    sent: Any, arrived: Any, names: Iterable[str], place: str
+) -> Iterator[Difference]:
+    """Yields the differences between the fields of two objects."""
+    set_on_arrival = getattr(arrived, "__pydantic_fields_set__", names)
+    set_by_sender = getattr(sent, "__pydantic_fields_set__", names)
+    fields = _model_fields(sent)
     private = getattr(sent, "__pydantic_private__", None) or ()
-    related = [
-        one for one in getattr(sent, "__sqlmodel_relationships__", ()) if vars(sent).get(one)
-    ]
-    for name in (*names, *private, *related):
-        ours, theirs = _part(sent, name), _part(came, name)
-        for one in differences(ours, theirs, f"{place}.{name}"):
-            if name not in received or name in related or name in _excluded(sent):
-                yield one._replace(change=Change.LEFT_OUT, field=(type(sent), f".{name}"))
+    relationships = getattr(sent, "__sqlmodel_relationships__", ())
+    loaded_relationships = [name for name in relationships if vars(sent).get(name)]
+    for name in (*names, *private, *loaded_relationships):
+        sent_part = _field_value(sent, name)
+        arrived_part = _field_value(arrived, name)
+        for difference in differences(sent_part, arrived_part, f"{place}.{name}"):
+            field = (type(sent), f".{name}")
+            if (
+                name not in set_on_arrival
+                or name in loaded_relationships
+                or name in _excluded(sent)
+            ):
+                yield difference._replace(change=Change.LEFT_OUT, field=field)
                 break
-            if one.change is Change.VALUE and name not in given:
-                one = one._replace(change=Change.DEFAULT)
-            elif type(one.came) is dict and _is_record(one.sent) and name in fields:
-                is_named = _names(fields[name].annotation, type(one.sent))
-                one = one._replace(change=Change.CLASS) if is_named else one
-            yield one._replace(field=one.field or (type(sent), f".{name}"))
+            change = difference.change
+            if change is Change.VALUE and name not in set_by_sender:
+                change = Change.DEFAULT
+            elif name in fields and _loses_annotated_class(difference, fields[name]):
+                change = Change.CLASS
+            yield difference._replace(change=change, field=difference.field or field)
 
 
-def _names(annotation: Any, kind: type) -> bool:
-    """Whether an annotation names a class, for example as one member of a union."""
-    return annotation is kind or any(_names(one, kind) for one in get_args(annotation))
+def _loses_annotated_class(difference: Difference, field: Any) -> bool:
+    """Returns whether an object arrives as a dict, although its pydantic field names its class."""
+    became_dict = type(difference.arrived) is dict and _is_record(difference.sent)
+    return became_dict and _mentions(field.annotation, type(difference.sent))
 
 
-def _part(record: Any, name: str) -> Any:
-    extra = getattr(record, "__pydantic_extra__", None) or {}  # may have the name of a method
+def _mentions(annotation: Any, kind: type) -> bool:
+    """Returns whether an annotation contains a class, for example as a member of a union."""
+    return annotation is kind or any(_mentions(argument, kind) for argument in get_args(annotation))
+
+
+def _field_value(record: Any, name: str) -> Any:
+    # Look at pydantic's extra fields first, because a method of the same name would hide them.
+    extra = getattr(record, "__pydantic_extra__", None) or {}
     return extra[name] if name in extra else getattr(record, name, _ABSENT)
 
 
-def _of_collections(sent: Any, came: Any, place: str) -> Iterator[Difference]:
-    if not any(isinstance(sent, one) and isinstance(came, one) for one in _COLLECTIONS):
-        yield Difference(Change.FORM, sent, came, place)
+def _compare_collections(sent: Any, arrived: Any, place: str) -> Iterator[Difference]:
+    """Yields the differences between two collections of the same length."""
+    if not any(isinstance(sent, kind) and isinstance(arrived, kind) for kind in _COLLECTIONS):
+        yield Difference(Change.FORM, sent, arrived, place)
     elif isinstance(sent, Set):
-        sent, came = sent - came, came - sent
-    if isinstance(sent, Set) or isinstance(came, Set):
-        sent, came = sorted(sent, key=str), sorted(came, key=str)
-    for index, (ours, theirs) in enumerate(zip(sent, came, strict=False)):
-        yield from differences(ours, theirs, f"{place}[{index}]")
+        # Compare only the members that the sets do not share.
+        only_sent = sent - arrived
+        arrived = arrived - sent
+        sent = only_sent
+    if isinstance(sent, Set) or isinstance(arrived, Set):
+        sent = sorted(sent, key=str)
+        arrived = sorted(arrived, key=str)
+    for index, (sent_part, arrived_part) in enumerate(zip(sent, arrived, strict=False)):
+        yield from differences(sent_part, arrived_part, f"{place}[{index}]")
 
 
-def _is_shuffled(sent: list[Any], came: list[Any]) -> bool:
-    return not is_equal(sent, came) and is_equal(sorted(sent, key=repr), sorted(came, key=repr))
+def _is_shuffled(sent: list[Any], arrived: list[Any]) -> bool:
+    """Returns whether two lists differ only in their order."""
+    if is_equal(sent, arrived):
+        return False
+    return is_equal(sorted(sent, key=repr), sorted(arrived, key=repr))
 
 
-def is_equal(sent: Any, came: Any) -> bool:
-    """`==`, also for NaN, rounding, arrays, locks, and objects whose class does not define it."""
+def is_equal(sent: Any, arrived: Any) -> bool:
+    """Returns whether two values are equal, more leniently than `==`.
+
+    NaN equals NaN, and rounding errors are ignored. Arrays are supported, as are objects without
+    `__eq__`, such as locks.
+    """
     try:
-        same = sent == came
-        if same.all() if hasattr(same, "all") else same:  # arrays compare member by member
+        same = sent == arrived
+        if hasattr(same, "all"):  # Comparing arrays returns an array of booleans.
+            same = same.all()
+        if same:
             return True
-        if isinstance(sent, datetime) and isinstance(came, datetime):
-            return not sent - came  # in the hour that occurs twice, `==` is false between zones
+        if isinstance(sent, datetime) and isinstance(arrived, datetime):
+            # `==` is false across time zones in the hour that repeats when the clocks go back.
+            gap = sent - arrived
+            return not gap
     except (TypeError, ValueError, ArithmeticError):
-        pass  # they cannot be compared in that way
-    if type(sent) is not type(came) or isinstance(sent, Enum):
+        pass  # The values do not support this comparison.
+    if type(sent) is not type(arrived) or isinstance(sent, Enum):
         return False
     if isinstance(sent, float | Decimal):
-        return str(sent) == str(came) or (
-            type(sent) is float and abs(sent - came) <= 4 * math.ulp(sent) < math.inf
-        )
-    if any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1]):
+        is_same_text = str(sent) == str(arrived)
+        return is_same_text or (type(sent) is float and _is_rounding_error(sent, arrived))
+    defines_equality = any("__eq__" in vars(owner) for owner in type(sent).__mro__[:-1])
+    if defines_equality:
         return False
-    # Only its plain attributes: a connection or a client leads to the whole program.
-    state = getattr(sent, "__dict__", {}).items()
-    simple = [(name, one) for name, one in state if isinstance(one, str | int | float | Decimal)]
-    return all(is_equal(one, getattr(came, name, None)) for name, one in simple)
+    # Compare only simple attributes. Following a connection or a client could reach every object
+    # in the program.
+    attributes = getattr(sent, "__dict__", {}).items()
+    simple = [
+        (name, value)
+        for name, value in attributes
+        if isinstance(value, str | int | float | Decimal)
+    ]
+    return all(is_equal(value, getattr(arrived, name, None)) for name, value in simple)
+
+
+def _is_rounding_error(sent: float, arrived: float) -> bool:
+    tolerance = _ROUNDING_ULPS * math.ulp(sent)
+    return math.isfinite(tolerance) and abs(sent - arrived) <= tolerance

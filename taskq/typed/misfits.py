@@ -1,8 +1,12 @@
-"""Results that do not fit their annotation. They are stored all the same, because the work is done,
-and a dead letter would invite a redrive that repeats it.
+"""Handles results that do not match their function's return annotation.
 
-If the annotation would make another value of such a result, it is marked: `[MARK, data, flags]`.
-A workflow then stops instead of going on with that value.
+Such a result is stored anyway, as plain data. The work is already done, and failing the task would
+prompt an operator to run it again.
+
+Readers convert a result with the annotation's shape (its converter, see `shape.py`). If that would
+produce a different value than the function returned, the result is "marked": it is stored as
+`[MARK, data, flags]`. A workflow that reads a marked result stops, rather than continuing with a
+wrong value. It can be run again after the annotation has been corrected.
 """
 
 from __future__ import annotations
@@ -21,45 +25,59 @@ from taskq.typed.reading import Reading
 from taskq.typed.shape import Changed, Mismatch, Shape
 
 MARK = "taskq:plain"
-# The flags. The annotation does not keep the data, so one that keeps it has been corrected.
+# This flag means that the annotation lost some of the data when the result was written. If a later
+# annotation preserves all the data, it counts as corrected.
 IS_LOST = 1
-# It gives an object of a base class, or of a dict's known keys. Version 0.2.0 returned that.
+# This flag means that the annotation produces an approximation: an instance of a base class, or an
+# object with only some of a dict's keys. Clients still get the approximation, as in version 0.2.0.
 IS_CLOSE = 2
-# In the higher bits a step has the checksum of its value's class, if it would be read as another.
+# If the result of a workflow step would be read as another class, the bits above the two flags
+# hold a checksum of the original class name.
 _CLASS_SHIFT = 2
 
 
 def is_marked(data: Any) -> bool:
-    """Whether a result must not be read by its annotation."""
+    """Returns whether a stored result has the form `[MARK, data, flags]`."""
     return type(data) is list and len(data) == 3 and data[0] == MARK
 
 
 def unmarked(shape: Shape, data: Any) -> Any:
-    """The data of a result, if the annotation reads it correctly. Raises Changed."""
-    # A date that was in the past when it was written has never been accepted.
-    return Reading(checks_time=True)(_unmarked, shape, data) if is_marked(data) else data
+    """Returns the data of a stored result without its mark.
+
+    Raises Changed if the result is marked and `shape` would still read it incorrectly.
+    """
+    if not is_marked(data):
+        return data
+    # Enforce "must be in the future" constraints. A marked result has never passed them.
+    reading = Reading(checks_time=True)
+    return reading(_remove_mark, shape, data)
 
 
-def _unmarked(shape: Shape, data: Any) -> Any:
-    if shape.converts and not _is_corrected(shape, data[1], data[2]):
-        problem, place = "does not fit the return annotation", ""
-        try:
-            shape.read(data[1])
-        except Exception as error:  # noqa: BLE001 - a class may raise anything
-            if isinstance(error, Mismatch):
-                problem, place = error.problem, error.place
-        how = "correct or remove" if data[2] & ~IS_CLOSE else "remove"
-        raise Changed(problem, f"{how} the annotation, and redrive", place)
-    return data[1]
+def _remove_mark(shape: Shape, marked_result: list[Any]) -> Any:
+    _, data, flags = marked_result
+    if not shape.converts or _is_corrected(shape, data, flags):
+        return data
+    problem = "does not fit the return annotation"
+    place = ""
+    try:
+        shape.read(data)  # If this fails, it may give a more precise message.
+    except Exception as error:  # noqa: BLE001 - a class may raise anything
+        if isinstance(error, Mismatch):
+            problem = error.problem
+            place = error.place
+    action = "correct or remove" if _is_correctable(flags) else "remove"
+    raise Changed(problem, f"{action} the annotation, and redrive", place)
 
 
 class Anything(ByClass):
-    """Writes whatever has a form as plain data, without asking how it will arrive."""
+    """Converts nearly any value to plain data, without checking that it can be read back."""
 
     def write(self, value: Any) -> Any:
         if isinstance(value, Mapping):
-            table = {self._key(key): one for key, one in value.items()}
-            value = table if len(table) == len(value) else value  # the codec refuses it
+            converted = {self._key(key): member for key, member in value.items()}
+            # If two converted keys collide, keep the original, which the codec will reject.
+            if len(converted) == len(value):
+                value = converted
         return super().write(value)
 
     def _key(self, key: Any) -> Any:
@@ -71,47 +89,68 @@ class Anything(ByClass):
             return self.write(list(value))
         if isinstance(value, SimpleNamespace):
             return self.write(vars(value))
-        if hasattr(value, "tolist"):  # an array or a number of NumPy, or a Series of pandas
-            members, table = value.tolist(), dict(getattr(value, "items", dict)())
-            has_labels = list(table) != list(range(len(table))) and len(table) == len(members)
-            return self.write(table if has_labels else members)
+        if hasattr(value, "tolist"):  # a NumPy array or number, or a pandas Series
+            members = value.tolist()
+            by_label = dict(value.items()) if hasattr(value, "items") else {}
+            has_default_index = list(by_label) == list(range(len(by_label)))
+            has_unique_labels = not has_default_index and len(by_label) == len(members)
+            return self.write(by_label if has_unique_labels else members)
         try:
             parts = self._shape_of(type(value)).unchecked(value)
-        except (TypeError, ValueError):  # a field has no JSON form; serializers may hide others
+        except (TypeError, ValueError):
+            # A field has no JSON form. Use `model_dump` instead of reading the attributes, because
+            # the model's serializers may hide some fields on purpose.
             parts = value.model_dump(warnings=False) if hasattr(value, "model_dump") else value
-        if parts is not value or isinstance(value, bytes):
-            return parts if isinstance(parts, bytes) else self.write(parts)
-        if isinstance(value, Sequence):  # a row of a database
+        if isinstance(parts, bytes):
+            return parts
+        if parts is not value:
+            return self.write(parts)
+        if isinstance(value, Sequence):  # for example, a database row
             return self.write(list(value))
-        has_text = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
-        return str(value) if has_text else value
+        defines_str = any("__str__" in vars(owner) for owner in type(value).__mro__[:-1])
+        return str(value) if defines_str else value
 
 
 def marked(shape: Shape, value: Any, data: Any, *, is_exact: bool = False) -> Any:
-    """The data of a value that does not fit, with a mark unless the annotation gives the value
-    back. If it `is_exact`, not even a date may become a datetime, or a time stamp be new."""
+    """Returns what to store for a result that does not match its annotation.
+
+    `data` is `value` converted to plain data. It is marked if `shape` would read it as a different
+    value. Harmless differences are tolerated unless `is_exact` is true. Examples are a date that
+    becomes a datetime, and a newly generated timestamp.
+    """
     if not shape.converts:
         return data
     flags = 0 if _keeps(shape, data) else IS_LOST
     try:
-        came = shape.read(data)
-        stamps = {one.place for one in differences(came, shape.read(data))}
-        found = [one for one in differences(value, came) if one.place not in stamps]
+        arrived = shape.read(data)
+        # Parts that differ between two reads are generated, like timestamps. They are ignored.
+        generated = {difference.place for difference in differences(arrived, shape.read(data))}
+        changes = [
+            difference
+            for difference in differences(value, arrived)
+            if difference.place not in generated
+        ]
     except Exception:  # noqa: BLE001 - a class may raise anything
-        # Any reader refuses a single value by itself, except a date that is merely in the past.
-        is_late = takes(shape, data)
-        return [MARK, data, flags] if is_late or isinstance(data, dict | list) else data
-    if is_exact and not flags and type(came) is not type(value):
+        # An invalid scalar needs no mark, because every reader rejects it. The exception is a date
+        # that should be in the future, because readers may skip that constraint.
+        is_only_expired = takes(shape, data)
+        if is_only_expired or isinstance(data, dict | list):
+            return [MARK, data, flags]
+        return data
+    if is_exact and not flags and type(arrived) is not type(value):
         flags = _class_flags(value)
-    if is_exact or any(map(_is_wrong, found)):
+    if is_exact or any(map(_is_wrong, changes)):
         return [MARK, data, flags]
-    # A dict is the plain form of its record, unless that lacks some of its keys.
-    is_close = any(_is_close(one) and (flags or not isinstance(one.sent, Mapping)) for one in found)
-    return [MARK, data, flags | IS_CLOSE] if is_close else data
+    for difference in changes:
+        # A dict may stand in for an object, provided that the object keeps all of its keys.
+        is_complete_dict = not flags and isinstance(difference.sent, Mapping)
+        if _is_close(difference) and not is_complete_dict:
+            return [MARK, data, flags | IS_CLOSE]
+    return data
 
 
 def takes(shape: Shape, data: Any) -> bool:
-    """Whether a shape reads this data, if dates need not lie in the future."""
+    """Returns whether a shape can read the data, ignoring "must be in the future" constraints."""
     try:
         Reading(checks_time=False)(shape.read, data)
     except Exception:  # noqa: BLE001 - a class may raise anything
@@ -119,41 +158,55 @@ def takes(shape: Shape, data: Any) -> bool:
     return True
 
 
+def _is_correctable(flags: int) -> bool:
+    """Returns whether the flags hold enough information to recognize a corrected annotation."""
+    return bool(flags & ~IS_CLOSE)
+
+
 def _is_corrected(shape: Shape, data: Any, flags: int) -> bool:
-    if not (flags & ~IS_CLOSE and _keeps(shape, data)):
+    """Returns whether `shape` no longer has the problem for which the data was marked."""
+    if not _is_correctable(flags) or not _keeps(shape, data):
         return False
     return bool(flags & IS_LOST) or flags == _class_flags(shape.read(data))
 
 
 def _class_flags(value: Any) -> int:
+    """Returns the flags that hold the checksum of the value's class name."""
     return crc32(type(value).__qualname__.encode()) << _CLASS_SHIFT
 
 
-def _is_close(one: Difference) -> bool:
-    is_base = type(one.came) in type(one.sent).__mro__[1:]
-    return (is_base or isinstance(one.sent, Mapping)) and bool(field_names(one.came))
+def _is_close(difference: Difference) -> bool:
+    """Returns whether an object was built from a dict, or from an instance of its subclass."""
+    is_base = type(difference.arrived) in type(difference.sent).__mro__[1:]
+    was_dict = isinstance(difference.sent, Mapping)
+    return (is_base or was_dict) and bool(field_names(difference.arrived))
 
 
-def _is_wrong(one: Difference) -> bool:
-    kinds = type(one.sent), type(one.came)
-    if kinds == (str, bytes):  # text that is valid base64 by chance
+def _is_wrong(difference: Difference) -> bool:
+    """Returns whether a difference would give the reader a wrong value."""
+    kinds = type(difference.sent), type(difference.arrived)
+    if kinds == (str, bytes):  # The string happened to be valid base64.
         return True
-    is_harmless = _is_close(one) or kinds == (date, datetime) or one.came is None
-    return one.change in (Change.VALUE, Change.DEFAULT, Change.CLASS) and not is_harmless
+    is_harmless = _is_close(difference) or kinds == (date, datetime) or difference.arrived is None
+    return difference.change in (Change.VALUE, Change.DEFAULT, Change.CLASS) and not is_harmless
 
 
 def _keeps(shape: Shape, data: Any) -> bool:
-    """Whether the value that is read from this data has all of it."""
+    """Returns whether reading the data with `shape` preserves all of it."""
     try:
-        return _contains(Anything((str, int, bytes)).write(shape.read(data)), data)
+        rewritten = Anything(key_types=(str, int, bytes)).write(shape.read(data))
+        return _contains(rewritten, data)
     except Exception:  # noqa: BLE001 - a class may raise anything
         return False
 
 
 def _contains(kept: Any, data: Any) -> bool:
-    """Equality, except that dicts in `kept` may have further keys. JSON makes text of keys."""
+    """Returns whether `kept` equals `data`, except that dicts in `kept` may have extra keys.
+
+    Keys are compared as strings, because JSON converts them to strings.
+    """
     if isinstance(data, dict) and isinstance(kept, dict):
-        kept = {str(key): one for key, one in kept.items()}
+        kept = {str(key): value for key, value in kept.items()}
         return all(str(key) in kept and _contains(kept[str(key)], data[key]) for key in data)
     if isinstance(data, list | tuple) and isinstance(kept, list | tuple):
         return len(kept) == len(data) and all(map(_contains, kept, data))

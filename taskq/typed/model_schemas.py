@@ -1,8 +1,11 @@
-"""What a class of pydantic or msgspec may accept, as a JSON Schema.
+"""Builds a JSON Schema for all the input that a pydantic or msgspec class might accept.
 
-The libraries' own schemas are too narrow for a check: they leave out conversions, other names of
-fields, and validators that run first. So this reads what the library validates by. Whatever it does
-not know accepts anything, and is left to the worker.
+The broker uses this schema to check arguments before a worker sees them. The libraries' own
+JSON Schemas are too strict for that. They ignore type coercion, alternative field names, and
+validators that preprocess the input. This module reads the libraries' validation rules instead.
+
+An unknown rule becomes the empty schema `{}`, which accepts anything. The worker still validates
+such values.
 """
 
 from __future__ import annotations
@@ -13,46 +16,63 @@ from typing import Any
 from taskq.typed.schemas import REQUIRED_ALIASES, Definitions, JsonSchema, any_of, one_of, record
 
 _NULL: JsonSchema = {"type": "null"}
+_NUMERIC = any_of({"type": "number"}, {"type": "string", "format": "decimal"})
+# The input that each of pydantic's scalar types accepts.
 _OF_PYDANTIC: dict[str, JsonSchema] = {
     "none": _NULL,
     "bool": {"type": ["boolean", "number", "string"]},
     "uuid": {"type": "string"},
-    **dict.fromkeys(
-        ("int", "float"), any_of({"type": "number"}, {"type": "string", "format": "decimal"})
-    ),
-    **{one: {"type": ["string", "number"]} for one in ("date", "time", "datetime", "timedelta")},
+    "int": _NUMERIC,
+    "float": _NUMERIC,
+    "date": {"type": ["string", "number"]},
+    "time": {"type": ["string", "number"]},
+    "datetime": {"type": ["string", "number"]},
+    "timedelta": {"type": ["string", "number"]},
 }
+# The JSON type for each scalar type of `msgspec.inspect`.
 _OF_MSGSPEC = {
     "NoneType": "null",
     "BoolType": "boolean",
     "IntType": "integer",
     "FloatType": "number",
-    **dict.fromkeys(("StrType", "UUIDType", "DateType", "TimeType", "DateTimeType"), "string"),
+    "StrType": "string",
+    "UUIDType": "string",
+    "DateType": "string",
+    "TimeType": "string",
+    "DateTimeType": "string",
 }
 
 
 def is_closed(kind: type[Enum]) -> bool:
-    """Whether an Enum takes only the values of its members."""
+    """Returns whether an Enum accepts only the values of its members."""
     has_aliases = len(kind._value2member_map_) > len(kind)
-    has_hook = next(one for one in kind.__mro__ if "_missing_" in vars(one)) is not Enum
-    return not (has_aliases or has_hook) and type(kind).__call__ is type(Enum).__call__
+    hook_owner = next(base for base in kind.__mro__ if "_missing_" in vars(base))
+    overrides_missing = hook_owner is not Enum
+    overrides_call = type(kind).__call__ is not type(Enum).__call__
+    return not (has_aliases or overrides_missing or overrides_call)
 
 
-def _texts(values: list[Any]) -> JsonSchema:
-    """Other values than text may be converted first."""
-    return one_of(values) if all(type(one) is str for one in values) else {}
+def _choices(values: list[Any]) -> JsonSchema:
+    """Returns the schema for a fixed set of values.
+
+    Only sets of strings are enforced, because the library may coerce its input to other types.
+    """
+    return one_of(values) if all(type(value) is str for value in values) else {}
 
 
 class PydanticInput:
-    """Reads a core schema, of which `nodes` are all parts."""
+    """Translates a pydantic core schema into a JSON Schema of the accepted input.
+
+    `nodes` lists all the dicts that are nested in the core schema.
+    """
 
     def __init__(self, nodes: list[dict[str, Any]], definitions: Definitions) -> None:
-        self._by_ref = {one["ref"]: one for one in nodes if isinstance(one.get("ref"), str)}
-        self._takes_numbers = any(one.get("coerce_numbers_to_str") for one in nodes)
+        self._by_ref = {node["ref"]: node for node in nodes if isinstance(node.get("ref"), str)}
+        self._takes_numbers = any(node.get("coerce_numbers_to_str") for node in nodes)
         self._definitions = definitions
 
     def of(self, node: Any) -> JsonSchema:
-        """What one part accepts."""
+        """Returns the JSON Schema for one node of the core schema."""
         match node:
             case {"custom_init": True} | {"on_error": "omit" | "default"}:
                 return {}
@@ -82,20 +102,31 @@ class PydanticInput:
             case "str":
                 return {"type": ["string", "number"] if self._takes_numbers else "string"}
             case "literal":
-                return _texts(node["expected"])
+                return _choices(node["expected"])
             case "enum" if is_closed(node["cls"]):
-                return _texts([one.value for one in node["members"]])
+                return _choices([member.value for member in node["members"]])
         return _OF_PYDANTIC.get(node["type"], {})
 
     def _record(self, fields: dict[str, Any]) -> JsonSchema:
-        """A worker also takes a field by its own name. One with several aliases is left out."""
-        aliases = {name: one.get("validation_alias", name) for name, one in fields.items()}
-        names = {alias: name for name, alias in aliases.items() if isinstance(alias, str)}
-        own = {alias: fields[name]["schema"] for alias, name in names.items()}
-        required = [alias for alias, one in own.items() if not _has_default(one)]
-        others = {alias: names[alias] for alias in required if names[alias] != alias}
-        found = record({alias: self.of(one) for alias, one in own.items()}, required)
-        return found | ({REQUIRED_ALIASES: others} if others else {})
+        """Returns the schema for the fields of a model, keyed by their aliases.
+
+        A field with several aliases is not checked.
+        """
+        names_by_alias = {}
+        for name, field in fields.items():
+            alias = field.get("validation_alias", name)
+            if isinstance(alias, str):
+                names_by_alias[alias] = name
+        nodes = {alias: fields[name]["schema"] for alias, name in names_by_alias.items()}
+        required = [alias for alias, node in nodes.items() if not _has_default(node)]
+        schema = record({alias: self.of(node) for alias, node in nodes.items()}, required)
+        # A worker also accepts a field's own name in place of its alias.
+        alternatives = {
+            alias: names_by_alias[alias] for alias in required if names_by_alias[alias] != alias
+        }
+        if alternatives:
+            schema[REQUIRED_ALIASES] = alternatives
+        return schema
 
 
 def _has_default(node: dict[str, Any]) -> bool:
@@ -103,22 +134,25 @@ def _has_default(node: dict[str, Any]) -> bool:
 
 
 def struct_input(info: Any, definitions: Definitions) -> JsonSchema:
-    """What a type of `msgspec.inspect` accepts."""
+    """Returns the JSON Schema of the accepted input for a type from `msgspec.inspect`."""
 
     def fields() -> JsonSchema:
-        schemas = {one.encode_name: struct_input(one.type, definitions) for one in info.fields}
-        return record(schemas, [one.encode_name for one in info.fields if one.required])
+        schemas = {
+            field.encode_name: struct_input(field.type, definitions) for field in info.fields
+        }
+        return record(schemas, [field.encode_name for field in info.fields if field.required])
 
-    match kind := type(info).__name__:
+    kind = type(info).__name__
+    match kind:
         case "StructType" if not info.array_like:
             return definitions.named(("input", info.cls), "Input", fields)
         case "UnionType":
-            return any_of(*(struct_input(one, definitions) for one in info.types))
+            return any_of(*(struct_input(option, definitions) for option in info.types))
         case "ListType" | "SetType" | "FrozenSetType" | "VarTupleType":
             return {"type": "array", "items": struct_input(info.item_type, definitions)}
         case "DictType":
             member = struct_input(info.value_type, definitions)
             return {"type": "object", "additionalProperties": member}
         case "LiteralType":
-            return _texts(list(info.values))
+            return _choices(list(info.values))
     return {"type": _OF_MSGSPEC[kind]} if kind in _OF_MSGSPEC else {}

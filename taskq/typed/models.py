@@ -1,6 +1,14 @@
-"""Shapes of the classes of pydantic and msgspec, which write and check their own values.
+"""Defines the shapes for pydantic and msgspec classes.
 
-Neither library is imported unless the program uses it.
+A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
+encode, and `read` rebuilds the value. Here the libraries do the conversion. The shapes add two
+guarantees:
+
+- A value is read back before it is sent, to check that it would arrive unchanged.
+- Within a `Reading` (see `reading.py`), generated defaults such as random ids are recorded. A
+  workflow then gets the same value each time it reads the same data.
+
+Neither library is imported unless the program already uses it.
 """
 
 from __future__ import annotations
@@ -14,7 +22,7 @@ from collections.abc import Callable, Iterator
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from taskq.typed.difference import differences, is_equal, judge
+from taskq.typed.difference import Difference, differences, is_equal, judge
 from taskq.typed.model_schemas import PydanticInput, struct_input
 from taskq.typed.order import sets_sorted
 from taskq.typed.reading import Additions, Reading, changes, current, filled, lacking, parts_of
@@ -22,15 +30,18 @@ from taskq.typed.scalars import textual
 from taskq.typed.schemas import ACCEPTS, Definitions, JsonSchema
 from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, library_of, unreadable
 
+# The types of the nodes in a pydantic core schema that have fields.
 _WITH_FIELDS = ("model-fields", "dataclass-args", "typed-dict")
 _COMPLETE = "__pydantic_complete__"
-# Held while classes are marked as incomplete.
+# This lock is held while `_timeless_validator` temporarily modifies pydantic classes.
 _building = threading.Lock()
 
 
 def model_shape(kind: type) -> Callable[[type, Any], Shape] | None:
-    """If a class belongs to one of the two libraries: what makes its shape, given the class without
-    and with its type arguments."""
+    """Returns the shape class for a pydantic or msgspec class, or None for any other class.
+
+    The shape's constructor takes the class and the full annotation, including any type arguments.
+    """
     library = library_of(kind)
     if library == "pydantic":
         return _TableRow if getattr(kind, "model_config", {}).get("table") else _Pydantic
@@ -38,17 +49,31 @@ def model_shape(kind: type) -> Callable[[type, Any], Shape] | None:
 
 
 class _Traits(NamedTuple):
-    """What a class has, also in the classes that it holds."""
+    """The features of a model, or of its nested models, that need special handling."""
 
     # The names and aliases of fields with a `default_factory`.
     generated: set[str]
     has_sets: bool
-    # Whether a date must lie in the future.
+    # Whether any field requires a date in the future.
     is_timed: bool = False
 
 
+class _RoundTrip(NamedTuple):
+    """The outcome of serializing a value and reading it back."""
+
+    differences: list[Difference]
+    form: dict[str, Any]
+    data: Any
+    arrived: Any
+
+
 class _Model(ClassShape):
-    # The options of `unchecked` that write all fields, under each key that may be read.
+    """The logic that the shapes for pydantic and msgspec share.
+
+    A "form" is a set of serialization options for `unchecked`, such as `{"by_alias": True}`.
+    """
+
+    # The forms that write every field. Together they cover each key that the class may accept.
     _WHOLE_FORMS: tuple[dict[str, Any], ...] = ({},)
     # The class with its type arguments.
     _annotation: Any
@@ -56,9 +81,9 @@ class _Model(ClassShape):
     def write(self, value: Any) -> Any:
         if not self.owns(value):
             self._refuse_subclass(value)
-            # Not every class has objects of its own: an AwareDatetime is a datetime.
-            form = textual(type(value))
-            value = self.read(form.write(value) if form else value)
+            # Some annotations have no instances. A value for `AwareDatetime` is a plain datetime.
+            text_shape = textual(type(value))
+            value = self.read(text_shape.write(value) if text_shape else value)
         try:
             return self._dump(value)
         except (TypeError, ValueError) as error:
@@ -69,95 +94,130 @@ class _Model(ClassShape):
             raise unreadable(self.title, error) from error
 
     def read(self, data: Any) -> Any:
-        value, reading = self._read(data), current.get()
+        value = self._read(data)
+        reading = current.get()
         if reading is None:
             return value
-        reading.is_timed |= self._traits.is_timed
+        if self._traits.is_timed:
+            reading.is_timed = True
         return self._with_defaults(reading, data, value) if self._traits.generated else value
 
     def _with_defaults(self, reading: Reading, data: Any, fresh: Any) -> Any:
-        """The value with the defaults that the reading has. It learns those that it lacks."""
+        """Reads the data with the defaults recorded in `reading`, and records any new defaults.
+
+        `fresh` is the value that was read without the recorded defaults.
+        """
         key = reading.key_of(data)
-        known = reading.defaults.get(key)
-        first = self._read(data := filled(data, known)) if known else fresh
-        if more := self._learned(data, first):
-            data, reading.defaults[key] = filled(data, more), filled(known or {}, more)
-        value = self._read(data)  # writing the first one has used up its iterators
+        recorded = reading.defaults.get(key)
+        first = fresh
+        if recorded:
+            data = filled(data, recorded)
+            first = self._read(data)
+        new_defaults = self._generated_defaults(data, first)
+        if new_defaults:
+            data = filled(data, new_defaults)
+            reading.defaults[key] = filled(recorded or {}, new_defaults)
+        # Read again, because serializing `first` has exhausted any iterators in it.
+        value = self._read(data)
         if any(changes(first, value)):
             reading.unstable = self.title
-        if known or more:
+        if recorded or new_defaults:
             _keep_unset(fresh, value)
         return value
 
-    def _learned(self, data: Any, value: Any) -> Additions:
-        """The generated defaults that a value has and its data has not, if they come back as they
-        are. All are tried together, and then field by field."""
+    def _generated_defaults(self, data: Any, value: Any) -> Additions:
+        """Returns the serialized defaults that were generated when `value` was read from `data`.
+
+        Only defaults that can be read back unchanged are returned. All fields are tried together
+        first, and then one at a time.
+        """
         try:
-            forms = [self.unchecked(value, **form) for form in self._WHOLE_FORMS]
-        except (TypeError, ValueError):  # a class may be for reading only
+            dumps = [self.unchecked(value, **form) for form in self._WHOLE_FORMS]
+        except (TypeError, ValueError):  # The class may not support serialization.
             return {}
-        found: Additions = {}
-        for keys in (self._traits.generated, *([one] for one in sorted(self._traits.generated))):
-            whole = filled(data, found) if found else data
-            if not all(lacking(whole, one, self._traits.generated) for one in forms):
-                break
-            fitting = []
-            for more in filter(None, (lacking(whole, one, keys) for one in forms)):
+        generated = self._traits.generated
+        single_keys = [{key} for key in sorted(generated)]
+        defaults: Additions = {}
+        for keys in (generated, *single_keys):
+            extended = filled(data, defaults) if defaults else data
+            if not all(lacking(extended, dump, generated) for dump in dumps):
+                break  # No default is missing any more.
+            candidates = []
+            for dump in dumps:
+                additions = lacking(extended, dump, keys)
+                if not additions:
+                    continue
                 with contextlib.suppress(Mismatch):
-                    came, again = (self._read(filled(whole, more)) for _ in range(2))
-                    varying = set(changes(came, again))
-                    if varying.issuperset(changes(value, came)):
-                        fitting.append((len(varying), more))
-            if fitting:
-                found = filled(found, min(fitting, key=lambda pair: pair[0])[1])
-        return found
+                    first = self._read(filled(extended, additions))
+                    second = self._read(filled(extended, additions))
+                    # Only the parts that are still generated on each read may differ from `value`.
+                    varying = set(changes(first, second))
+                    if varying.issuperset(changes(value, first)):
+                        candidates.append((len(varying), additions))
+            if candidates:
+                # Choose the additions that leave the fewest varying parts.
+                _, best = min(candidates, key=lambda candidate: candidate[0])
+                defaults = filled(defaults, best)
+        return defaults
 
     def _read(self, data: Any) -> Any:
-        # By way of JSON: a strict model takes a date as text only from there.
+        # Convert to JSON first, because a strict model accepts a date as a string only from JSON.
         try:
             text = json.dumps(data)
         except (TypeError, ValueError):
-            raise self.other(data) from None
+            raise self.wrong_type(data) from None
         return self._load(text)
 
     def _dump(self, value: Any) -> Any:
-        """The data of a value, in the first form that comes back equal, or else in the best."""
-        inexact, mismatches = [], []
+        """Serializes a value. Raises Changed if it would arrive with an unacceptable difference."""
+        changed_parts, form, data, arrived = self._best_round_trip(value)
+        second_data = self.unchecked(arrived, **form) if changed_parts else data
+        if second_data != data:
+            # The first comparison cannot see inside objects that became plain data. A second round
+            # trip reveals whether a validator changes such data.
+            changed_parts = [*changed_parts, *differences(arrived, self._read(second_data))]
+        judge(changed_parts, is_stable=second_data == data)
+        # `has_sets` misses a set in an untyped field, but such a set is among the changed parts.
+        if changed_parts or self._traits.has_sets:
+            return sets_sorted(data, value)
+        return data
+
+    def _best_round_trip(self, value: Any) -> _RoundTrip:
+        """Tries each form, and returns the first exact round trip, or else the closest one."""
+        inexact = []
+        mismatches = []
         for form in self._forms(value):
             data = self.unchecked(value, **form)
             try:
-                came = self._read(data)
+                arrived = self._read(data)
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
                 continue
-            found = list(differences(value, came))
-            if not found or is_equal(value, came):
-                break
-            if any(isinstance(one.sent, Iterator) for one in found):
-                break  # it would be empty in the next form
+            trip = _RoundTrip(list(differences(value, arrived)), form, data, arrived)
+            if not trip.differences or is_equal(value, arrived):
+                return trip
+            if any(isinstance(difference.sent, Iterator) for difference in trip.differences):
+                return trip  # The iterator is exhausted, so the next form would write it as empty.
+            # A form that omits default values is acceptable only if it is exact.
             if "exclude" not in form:
-                inexact.append((found, form, data, came))
-        else:
-            if not inexact:
-                raise mismatches[0]
-            found, form, data, came = min(reversed(inexact), key=lambda one: len(one[0]))
-        again = self.unchecked(came, **form) if found else data
-        if again != data:  # a second trip shows a validator that changes what became plain data
-            found = [*found, *differences(came, self._read(again))]
-        judge(found, is_stable=again == data)
-        # A set in a field without an annotation is among the differences.
-        return sets_sorted(data, value) if found or self._traits.has_sets else data
+                inexact.append(trip)
+        if not inexact:
+            raise mismatches[0]
+        # In a tie, the later form wins.
+        inexact.reverse()
+        return min(inexact, key=lambda trip: len(trip.differences))
 
     def _forms(self, value: Any) -> list[dict[str, Any]]:
-        """The options of `unchecked` to try."""
+        """Returns the forms to try for a value, in order of preference."""
         return [{}]
 
     def _load(self, text: str) -> Any:
+        """Builds a validated value from a JSON string. Raises Mismatch if the input is invalid."""
         raise NotImplementedError
 
     @cached_property
     def _traits(self) -> _Traits:
-        """Found after the first read: until then the class may name undefined ones."""
+        """Inspects the class. Use it only after a read has resolved the forward references."""
         raise NotImplementedError
 
     def schema(self, definitions: Definitions) -> JsonSchema:
@@ -171,11 +231,13 @@ class _Model(ClassShape):
         return definitions.named(self._annotation, self.title, make)
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
-        """The schema that its library writes, and that of all data that it may accept."""
+        """Returns the library's own JSON Schema, and a wider one for all the accepted input."""
         raise NotImplementedError
 
 
 class _Struct(_Model):
+    """The shape for a `msgspec.Struct`."""
+
     def __init__(self, kind: Any, annotation: Any) -> None:
         super().__init__(kind)
         self.keys = frozenset(kind.__struct_encode_fields__)
@@ -196,17 +258,23 @@ class _Struct(_Model):
     @cached_property
     def _traits(self) -> _Traits:
         info = self._msgspec.inspect
-        nodes, seen = [info.type_info(self._annotation)], set()
+        nodes = [info.type_info(self._annotation)]
+        seen = set()
+        # Walk the type breadth-first. The list grows during the loop.
         for node in nodes:
-            if id(node) not in seen:  # a class may hold itself
+            if id(node) not in seen:  # The class may be recursive.
                 seen.add(id(node))
                 nodes += [
-                    one for one in parts_of(node) if isinstance(one, tuple | info.Type | info.Field)
+                    part
+                    for part in parts_of(node)
+                    if isinstance(part, tuple | info.Type | info.Field)
                 ]
-        fields = [one for one in nodes if isinstance(one, info.Field)]
+        fields = [node for node in nodes if isinstance(node, info.Field)]
         return _Traits(
-            {one.encode_name for one in fields if one.default_factory is not info.NODEFAULT},
-            any(isinstance(one, info.SetType | info.FrozenSetType) for one in nodes),
+            generated={
+                field.encode_name for field in fields if field.default_factory is not info.NODEFAULT
+            },
+            has_sets=any(isinstance(node, info.SetType | info.FrozenSetType) for node in nodes),
         )
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
@@ -215,20 +283,23 @@ class _Struct(_Model):
 
 
 class _Pydantic(_Model):
+    """The shape for a class that pydantic validates."""
+
     _WHOLE_FORMS = ({"by_alias": True}, {"by_alias": False})
 
     def __init__(self, kind: type, annotation: Any) -> None:
         super().__init__(kind)
         fields = getattr(kind, "model_fields", {})
         self.keys = frozenset(field.alias or name for name, field in fields.items())
-        # A default is not validated: `tags: list[str] = ()` arrives equal only if it is left out.
-        self._tuples = {name for name, one in fields.items() if isinstance(one.default, tuple)}
+        # The fields whose default is a tuple. pydantic does not validate defaults, so the default
+        # in `tags: list[str] = ()` stays a tuple only if the field is omitted from the data.
+        self._tuples = {name for name, field in fields.items() if isinstance(field.default, tuple)}
         self._pydantic = importlib.import_module("pydantic")
         self._annotation = annotation
         self._adapter = self._pydantic.TypeAdapter(annotation)
-        knows_names = "by_name" in inspect.signature(self._adapter.validate_json).parameters
-        self._options = {"by_name": True} if knows_names else {}
-        # `Page(...)` is a value for the annotation `Page[Order]`.
+        supports_by_name = "by_name" in inspect.signature(self._adapter.validate_json).parameters
+        self._options = {"by_name": True} if supports_by_name else {}
+        # The generic class, if any. A plain `Page` is accepted for the annotation `Page[Order]`.
         self._generic = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
 
     def owns(self, value: Any) -> bool:
@@ -239,41 +310,52 @@ class _Pydantic(_Model):
         return self._adapter.dump_python(value, **options, **form)
 
     def _forms(self, value: Any) -> list[dict[str, Any]]:
-        # If possible, fields that were not set stay so. An alias may be for writing only. Unique
-        # keys depend on this order, so it must not change.
+        # Prefer a form in which unset fields stay unset. Try names as well as aliases, because an
+        # alias may be valid only for serialization. Do not change this order: the unique keys that
+        # deduplicate tasks are computed from the data.
         forms: list[dict[str, Any]] = [{"by_alias": True}, {"by_alias": False}]
         if _is_patch(value):
             forms.insert(0, {"by_alias": True, "exclude_unset": True})
-        if self._tuples and (defaults := self._tuples - value.model_fields_set):
-            forms.append({"by_alias": True, "exclude": defaults})
+        if self._tuples:
+            unset_tuples = self._tuples - value.model_fields_set
+            if unset_tuples:
+                forms.append({"by_alias": True, "exclude": unset_tuples})
         return forms
 
     @cached_property
     def _traits(self) -> _Traits:
-        nodes, generated = list(_nodes(self._adapter.core_schema)), set()
-        for fields in (node["fields"] for node in nodes if node.get("type") in _WITH_FIELDS):
-            if isinstance(fields, list):  # of a dataclass
-                fields = {one["name"]: one for one in fields}
+        nodes = list(_nodes(self._adapter.core_schema))
+        generated = set()
+        for node in nodes:
+            if node.get("type") not in _WITH_FIELDS:
+                continue
+            fields = node["fields"]
+            if isinstance(fields, list):  # A dataclass has a list of fields instead of a dict.
+                fields = {field["name"]: field for field in fields}
             for name, field in fields.items():
                 if field["schema"].get("default_factory") not in (None, list, dict, set):
                     generated |= {name, field.get("serialization_alias", name)}
         has_sets = any(node.get("type") in ("set", "frozenset") for node in nodes)
-        return _Traits(generated, has_sets, any(node.get("now_op") == "future" for node in nodes))
+        is_timed = any(node.get("now_op") == "future" for node in nodes)
+        return _Traits(generated, has_sets, is_timed)
 
     @cached_property
-    def _timeless(self) -> Any:
-        """A validator for which no date must lie in the future."""
+    def _timeless_validator(self) -> Any:
+        """Builds a validator that ignores "must be in the future" constraints on dates."""
         schema = self._adapter.core_schema
-        # For a class that is complete, pydantic would ignore the schema and use the class's own.
+        # pydantic reuses the existing validator of a class that is marked as complete, and would
+        # ignore the modified schema. So the mark is removed while the validator is built.
         classes = [node.get("cls") for node in _nodes(schema) if "schema" in node]
-        complete = {one for one in classes if isinstance(one, type) and vars(one).get(_COMPLETE)}
+        complete = {
+            kind for kind in classes if isinstance(kind, type) and vars(kind).get(_COMPLETE)
+        }
         try:
-            for one in complete:
-                setattr(one, _COMPLETE, False)
+            for kind in complete:
+                setattr(kind, _COMPLETE, False)
             return importlib.import_module("pydantic_core").SchemaValidator(_timeless(schema))
         finally:
-            for one in complete:
-                setattr(one, _COMPLETE, True)
+            for kind in complete:
+                setattr(kind, _COMPLETE, True)
 
     def _load(self, text: str) -> Any:
         try:
@@ -283,33 +365,41 @@ class _Pydantic(_Model):
                 reading = current.get()
                 if reading is None or reading.checks_time or not self._traits.is_timed:
                     raise
+                # A date may have passed since it was written. Retry without that constraint.
                 with _building:
-                    validator = self._timeless
+                    validator = self._timeless_validator
                 return validator.validate_json(text, **self._options)
         except self._pydantic.ValidationError as error:
             first = error.errors()[0]
-            place = "".join(f"[{one}]" if type(one) is int else f".{one}" for one in first["loc"])
+            place = "".join(f"[{key}]" if type(key) is int else f".{key}" for key in first["loc"])
             raise Mismatch(f"is not valid for {self.title}: {first['msg']}", place) from None
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
-        usual, core = self._adapter.json_schema(), self._adapter.core_schema
-        return usual, PydanticInput(list(_nodes(core)), definitions).of(core)
+        usual = self._adapter.json_schema()
+        core = self._adapter.core_schema
+        accepted = PydanticInput(list(_nodes(core)), definitions).of(core)
+        return usual, accepted
 
 
 class _TableRow(_Pydantic):
-    """A class of SQLModel with `table=True`. It validates nothing: a date would stay text."""
+    """The shape for a SQLModel class with `table=True`.
+
+    Such a class skips validation, so a date would arrive as a string. This shape therefore converts
+    each column separately.
+    """
 
     def __init__(self, kind: Any, annotation: Any) -> None:
         super().__init__(kind, annotation)
         self._columns = {}
         for name, field in kind.model_fields.items():
-            with contextlib.suppress(self._pydantic.PydanticUserError):  # an arbitrary class
+            # Skip the columns whose type pydantic does not support.
+            with contextlib.suppress(self._pydantic.PydanticUserError):
                 self._columns[name] = self._pydantic.TypeAdapter(field.annotation)
 
     def _dump(self, value: Any) -> Any:
         for name in self._columns:
             try:
-                getattr(value, name, None)  # loads a column that a commit has expired
+                getattr(value, name, None)  # This reloads a column that expired at a commit.
             except Exception as error:
                 remedy = "refresh the row while its session is open, or pass its primary key"
                 raise Changed("is not loaded", remedy, f".{name}") from error
@@ -318,9 +408,10 @@ class _TableRow(_Pydantic):
     def _load(self, text: str) -> Any:
         row = super()._load(text)
         for name, adapter in self._columns.items():
-            # Data that does not fit stays, as in the class itself: an id may still be None.
+            # Keep invalid data, as the class itself does. For example, an id may still be None.
             with contextlib.suppress(KeyError, TypeError, ValueError):
-                setattr(row, name, adapter.validate_json(json.dumps(vars(row)[name]), strict=True))
+                column_json = json.dumps(vars(row)[name])
+                setattr(row, name, adapter.validate_json(column_json, strict=True))
         return row
 
     def _schemas(self, definitions: Definitions) -> tuple[JsonSchema, JsonSchema]:
@@ -328,39 +419,59 @@ class _TableRow(_Pydantic):
 
 
 def _nodes(schema: Any) -> Iterator[dict[str, Any]]:
-    """All dicts in a schema of pydantic."""
+    """Yields all the dicts in a pydantic core schema, except those in default values."""
     if type(schema) is dict:
         yield schema
-        schema = [one for key, one in schema.items() if key != "default" or "schema" not in schema]
-    for one in schema if type(schema) in (list, tuple) else ():
-        yield from _nodes(one)
+        for key, child in list(schema.items()):
+            is_default_value = key == "default" and "schema" in schema
+            if not is_default_value:
+                yield from _nodes(child)
+    elif type(schema) in (list, tuple):
+        for child in schema:
+            yield from _nodes(child)
 
 
 def _timeless(schema: Any) -> Any:
-    """A copy of a schema of pydantic without the constraints that dates lie in the future."""
+    """Returns a copy of a pydantic core schema without "must be in the future" constraints."""
     if type(schema) is dict:
         pairs = schema.items()
-        return {key: _timeless(one) for key, one in pairs if (key, one) != ("now_op", "future")}
-    return type(schema)(map(_timeless, schema)) if type(schema) in (list, tuple) else schema
+        return {key: _timeless(item) for key, item in pairs if (key, item) != ("now_op", "future")}
+    if type(schema) in (list, tuple):
+        return type(schema)(map(_timeless, schema))
+    return schema
 
 
-def _keep_unset(fresh: Any, value: Any, owners: tuple[int, ...] = ()) -> None:
-    """A default that was filled in does not count as set, for example for `exclude_unset`."""
-    if type(fresh) is type(value) and id(value) not in owners:
-        if (given := getattr(fresh, "__pydantic_fields_set__", None)) is not None:
-            object.__setattr__(value, "__pydantic_fields_set__", given)
-        for pair in zip(parts_of(fresh), parts_of(value), strict=False):
-            _keep_unset(*pair, (*owners, id(value)))
+def _keep_unset(fresh: Any, value: Any, parent_ids: tuple[int, ...] = ()) -> None:
+    """Copies pydantic's record of explicitly set fields from `fresh` to `value`, recursively.
+
+    Otherwise, the recorded defaults would count as set, which would affect `exclude_unset`.
+    """
+    if type(fresh) is not type(value) or id(value) in parent_ids:
+        return
+    set_fields = getattr(fresh, "__pydantic_fields_set__", None)
+    if set_fields is not None:
+        object.__setattr__(value, "__pydantic_fields_set__", set_fields)
+    for fresh_part, part in zip(parts_of(fresh), parts_of(value), strict=False):
+        _keep_unset(fresh_part, part, (*parent_ids, id(value)))
 
 
 def _is_patch(value: Any) -> bool:
-    """Whether all fields of a model that were not set are None, also in the models that it holds.
-    Other defaults must travel: they may be today's date, or tell the members of a union apart."""
+    """Returns whether every unset field of a model and its nested models is None.
+
+    Only then can the unset fields be omitted. Other defaults must be sent, because they may vary,
+    like today's date, or may distinguish the members of a union.
+    """
     if isinstance(value, dict):
         value = list(value.values())
     if isinstance(value, list | tuple | set | frozenset):
         return all(map(_is_patch, value))
-    given = getattr(value, "model_fields_set", None)
-    return given is None or all(
-        _is_patch(one) if name in given else one is None for name, one in vars(value).items()
-    )
+    set_fields = getattr(value, "model_fields_set", None)
+    if set_fields is None:
+        return True
+    for name, field_value in vars(value).items():
+        if name in set_fields:
+            if not _is_patch(field_value):
+                return False
+        elif field_value is not None:
+            return False
+    return True

@@ -1,7 +1,10 @@
-"""Gives equal values the same data, and the same text in a unique key, in every process.
+"""Puts serialized data into a canonical order, so that equal values produce identical data.
 
-Plain data does not say where its order means nothing: a set is a list in it. So `in_order` reads
-the data side by side with the value that it stands for.
+A task's unique key, which detects duplicate submits, can be computed from its arguments. The key
+must be the same in every process, but the iteration order of a set is not.
+
+Once serialized, a set looks like any other list. To find the lists that need sorting, this module
+walks the serialized data and the original value together.
 """
 
 from __future__ import annotations
@@ -15,81 +18,98 @@ from typing import Any
 from taskq.typed.shape import library_of
 
 _SETS = (set, frozenset)
-_ROWS = (list, tuple, deque)
+_SEQUENCES = (list, tuple, deque)
 _SCALARS = (str, int, float, bytes, type(None))
 
 
 def text_of(data: Any) -> str:
-    """Compact JSON. Only the order of an OrderedDict counts."""
+    """Formats data as compact JSON. Dict entries are sorted, except those of an OrderedDict."""
     if isinstance(data, dict):
         pairs = [f"{text_of(key)}:{text_of(value)}" for key, value in data.items()]
-        return f"{{{','.join(pairs if type(data) is _Ordered else sorted(pairs))}}}"
+        if type(data) is not _Ordered:
+            pairs.sort()
+        return "{" + ",".join(pairs) + "}"
     if isinstance(data, list | tuple):
         return f"[{','.join(map(text_of, data))}]"
     return repr(data) if isinstance(data, bytes) else json.dumps(data, ensure_ascii=False)
 
 
 class _Ordered(dict[Any, Any]):
-    """The data of an OrderedDict."""
+    """Marks data that came from an OrderedDict, so that `text_of` keeps its order."""
 
 
-def in_order(data: Any, given: Any, received: Any) -> Any:
-    """The data of an argument with its sets sorted. `given` is the value of the submit, `received`
-    the one that the function will get: either may have a set where the other has a list."""
-    return _walk(_walk(data, [given], _by_repr), [received], _by_repr)
+def in_order(data: Any, submitted: Any, received: Any) -> Any:
+    """Returns the serialized `data` of an argument with its sets sorted.
+
+    `submitted` is the value that the caller passed, and `received` is the value that the task will
+    get. Both are needed, because either may have a set where the other has a list.
+    """
+    data = _walk(data, [submitted], _by_repr)
+    return _walk(data, [received], _by_repr)
 
 
 def sets_sorted(data: Any, value: Any) -> Any:
-    """The data of a value with its sets sorted."""
+    """Returns `data`, the serialized form of `value`, with its sets sorted."""
     return _walk(data, [value], _by_repr)
 
 
 def sets_as_lists(value: Any) -> Any:
-    """A value without an annotation, with a sorted list in place of each set."""
+    """Returns a copy of an unannotated value in which each set is replaced by a sorted list."""
     if isinstance(value, dict):
-        return {key: sets_as_lists(one) for key, one in value.items()}
+        return {key: sets_as_lists(member) for key, member in value.items()}
     if isinstance(value, _SETS):
         return sorted(map(sets_as_lists, value), key=repr)
     return list(map(sets_as_lists, value)) if isinstance(value, list | tuple) else value
 
 
-def _walk(data: Any, values: Sequence[Any], rank: Callable[[Any], tuple[int, str]]) -> Any:
-    """`data` stands for one of `values`: inside a set it is not known for which. Lists are sorted
-    by `rank` where all of them have a set."""
+def _walk(data: Any, values: Sequence[Any], sort_key: Callable[[Any], tuple[int, str]]) -> Any:
+    """Returns `data` with the lists that came from sets sorted by `sort_key`.
+
+    `values` are the candidates for the original value of `data`. Usually there is just one. Inside
+    a set, any member could be the original. A list is sorted only if all its candidates are sets.
+    """
     if not isinstance(data, list | tuple | dict):
         return data
     values = [_root(value) for value in values if not isinstance(value, _SCALARS)]
     if any(library_of(type(value)) for value in values):
-        rank = _by_number
+        sort_key = _by_number
     if isinstance(data, dict):
-        tables = [_members_by_key(value, data) for value in values]
-        kind = _Ordered if values and all(type(one) is OrderedDict for one in values) else dict
-        return kind(
-            (key, _walk(one, [table[key] for table in tables if key in table], rank))
-            for key, one in data.items()
-        )
+        mappings = [_members_by_key(value, data) for value in values]
+        is_ordered = values and all(type(value) is OrderedDict for value in values)
+        result: dict[Any, Any] = _Ordered() if is_ordered else {}
+        for key, item in data.items():
+            candidates = [mapping[key] for mapping in mappings if key in mapping]
+            result[key] = _walk(item, candidates, sort_key)
+        return result
     if values and all(isinstance(value, _SETS) for value in values):
         members = [member for value in values for member in value]
-        inner = members if any(map(_may_hold_sets, members)) else []
-        found = [_walk(one, inner, rank) for one in data]
-        if len(found) > max(map(len, values)):  # a list with repeats was given for the set
-            found = list({text_of(one): one for one in found}.values())
-        return sorted(found, key=rank)
-    rows = [_members_by_place(value, len(data)) for value in values]
-    if not all(rows):
+        candidates = members if any(map(_may_hold_sets, members)) else []
+        items = [_walk(item, candidates, sort_key) for item in data]
+        if len(items) > max(map(len, values)):
+            # The caller passed a list with duplicates where a set is expected. Remove them.
+            items = list({text_of(item): item for item in items}.values())
+        return sorted(items, key=sort_key)
+    sequences = [_members_by_index(value, len(data)) for value in values]
+    if not all(sequences):
         return data
-    return [_walk(one, [row[place] for row in rows], rank) for place, one in enumerate(data)]
-
-
-# The two orders of a set are those of the keys of version 0.2.0. The payload has the first. Inside
-# a model, small whole numbers came in ascending order.
+    items = []
+    for index, item in enumerate(data):
+        candidates = [sequence[index] for sequence in sequences]
+        items.append(_walk(item, candidates, sort_key))
+    return items
 
 
 def _by_repr(data: Any) -> tuple[int, str]:
+    """Returns the usual sort key for a set member. It matches the unique keys of version 0.2.0."""
     return 0, repr(data)
 
 
 def _by_number(data: Any) -> tuple[int, str]:
+    """Returns the sort key for a set member inside a pydantic or msgspec model.
+
+    Version 0.2.0 wrote small integers in ascending order there, and its unique keys must still
+    match.
+    """
     return (data, "") if type(data) is int else _by_repr(data)
 
 
@@ -101,45 +121,53 @@ def _may_hold_sets(value: Any) -> bool:
 
 
 def _root(value: Any) -> Any:
-    """A RootModel of pydantic has the data of its only field."""
+    """Unwraps a pydantic `RootModel`, which is serialized as its only field."""
     while getattr(type(value), "__pydantic_root_model__", False):
         value = value.root
     return value
 
 
 def _members_by_key(value: Any, data: Mapping[Any, Any]) -> Mapping[Any, Any]:
+    """Returns the members of `value`, under the keys that they have in the serialized `data`."""
     if not isinstance(value, Mapping):
         return _fields(value)
-    # Keys may have become text, but they are in the same order.
+    # Serialization may have converted the keys to strings, but it preserves their order.
     return dict(zip(data, value.values(), strict=True)) if len(value) == len(data) else {}
 
 
-def _members_by_place(value: Any, count: int) -> Sequence[Any]:
-    """Empty if they are not known."""
-    if isinstance(value, _ROWS):
+def _members_by_index(value: Any, count: int) -> Sequence[Any]:
+    """Returns the members of a value that was serialized as a list of `count` items.
+
+    The result is empty if the members cannot be matched to the items.
+    """
+    if isinstance(value, _SEQUENCES):
         return list(value) if len(value) == count else ()
     config = getattr(type(value), "__struct_config__", None)
     if config is None:
         return ()
-    tag = [] if config.tag is None else [config.tag]  # a Struct of msgspec with `array_like`
+    # A msgspec Struct with `array_like` is serialized as its tag, followed by its fields.
+    tag = [] if config.tag is None else [config.tag]
     members = [*tag, *_fields(value).values()]
     return members if len(members) >= count else ()
 
 
 def _fields(value: Any) -> dict[str, Any]:
-    """The fields of a model or a dataclass, by each name that they may have in the data."""
+    """Returns the field values of a model or dataclass, under each key that its data may use."""
     kind = type(value)
     if hasattr(kind, "__struct_fields__"):
         names = zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True)
-        return {written: getattr(value, name, None) for written, name in names}
+        return {key: getattr(value, name, None) for key, name in names}
     if dataclasses.is_dataclass(kind):
-        found = {one.name: getattr(value, one.name, None) for one in dataclasses.fields(kind)}
+        by_name = {
+            field.name: getattr(value, field.name, None) for field in dataclasses.fields(kind)
+        }
     elif library_of(kind) and hasattr(kind, "model_fields"):
-        found = dict(value)
+        by_name = dict(value)
     else:
         return {}
     declared = getattr(kind, "__pydantic_fields__", None) or getattr(kind, "model_fields", {})
-    aliases = {one.serialization_alias or one.alias: name for name, one in declared.items()}
-    return found | {
-        alias: found[name] for alias, name in aliases.items() if alias and name in found
+    aliases = {field.serialization_alias or field.alias: name for name, field in declared.items()}
+    by_alias = {
+        alias: by_name[name] for alias, name in aliases.items() if alias and name in by_name
     }
+    return by_name | by_alias

@@ -1,4 +1,8 @@
-"""An argument whose value is not known yet."""
+"""Defines the placeholder for an argument whose value is not known yet.
+
+In a graph of tasks, one task can take the result of another as an argument. While the graph is
+being declared, a placeholder represents that result.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,11 @@ _ADVICE = (
 
 
 class Placeholder:
-    """Stands for the result of `source`. It fits every annotation, and stays as it is in the data
-    of an argument."""
+    """Represents the future result of `source`, which is a part of a graph.
+
+    A placeholder is accepted for any annotation, and argument conversion leaves it unchanged. Using
+    it like a real value raises an error that explains the mistake.
+    """
 
     __slots__ = ("source",)
 
@@ -26,13 +33,26 @@ class Placeholder:
         raise AttributeError(f"cannot read .{name}: this placeholder {_ADVICE}")
 
     def __eq__(self, other: object) -> bool:
-        return self is other or self._refuse()
+        if self is not other:
+            self._refuse()
+        return True
 
     __hash__ = object.__hash__
 
     def _refuse(self, *_: Any) -> NoReturn:
         raise TypeError(f"{self!r} {_ADVICE}")
 
-    # Type checkers take it for the result, so they allow all of these.
-    __str__ = __format__ = __bool__ = __len__ = __iter__ = __getitem__ = _refuse
-    __add__ = __radd__ = __sub__ = __rsub__ = __mul__ = __rmul__ = __truediv__ = _refuse
+    # Type checkers see a placeholder as the real result, so they cannot catch these operations.
+    __str__ = _refuse
+    __format__ = _refuse
+    __bool__ = _refuse
+    __len__ = _refuse
+    __iter__ = _refuse
+    __getitem__ = _refuse
+    __add__ = _refuse
+    __radd__ = _refuse
+    __sub__ = _refuse
+    __rsub__ = _refuse
+    __mul__ = _refuse
+    __rmul__ = _refuse
+    __truediv__ = _refuse

@@ -1,8 +1,14 @@
-"""Reads the same data again and again, and gets the same value, as a workflow must at each wake.
+"""Makes deserialization deterministic, so that the same data always produces the same value.
 
-Two things would make the value differ: a default that is generated, such as a random id, and a
-date that must lie in the future. Shapes ask the `current` reading about both. Without one, defaults
-are new and all constraints are checked.
+A workflow deserializes its arguments and stored results again each time it resumes. Two things
+could change the outcome:
+
+- A generated default, such as a random id, would get a new value.
+- A date that is required to be in the future may have passed.
+
+A `Reading` records generated defaults and can disable the date constraint. The converters in this
+package find it in the context variable `current`. If there is none, they generate new defaults and
+check all constraints.
 """
 
 from __future__ import annotations
@@ -18,27 +24,33 @@ from taskq.typed.difference import MASK, field_names, is_equal
 
 R = TypeVar("R")
 
-# Data to add to other data: by key, or by index as text, a missing value or further additions.
+# A patch that adds missing values to serialized data. Each key is a dict key, or a list index as a
+# string. It maps to the missing value, or to a nested patch if the data already has that key.
 Additions = dict[str, Any]
 
 
 class Reading:
-    """One read of a value. `defaults` are those of an earlier reading of the same data."""
+    """The context for deserializing one value.
+
+    - `checks_time`: whether to enforce constraints that require a date to be in the future.
+    - `defaults`: the defaults that an earlier reading of the same data has recorded.
+    """
 
     __slots__ = ("_counts", "checks_time", "defaults", "is_timed", "unstable")
 
     def __init__(self, *, checks_time: bool, defaults: dict[str, Additions] | None = None) -> None:
         self.checks_time = checks_time
-        # Whether it has met a constraint that a later time may break.
+        # Whether the value has a constraint that requires a date to be in the future.
         self.is_timed = False
-        # For each record that lacks a generated default, the data of these defaults.
+        # The serialized defaults that were generated for each object. The keys come from `key_of`.
         self.defaults = defaults or {}
-        # The title of a class with a generated default that no data brings back.
+        # The name of a class whose generated default could not be recorded, or "".
         self.unstable = ""
+        # How often `key_of` has seen each checksum.
         self._counts: dict[int, int] = {}
 
     def __call__(self, convert: Callable[..., R], *args: Any) -> R:
-        """Calls a function that reads or writes values."""
+        """Calls `convert(*args)` with this reading as the current one."""
         token = current.set(self)
         try:
             return convert(*args)
@@ -46,7 +58,7 @@ class Reading:
             current.reset(token)
 
     def checking_time(self, read: Callable[[Any], R], data: Any) -> R:
-        """Reads a part of the value with all its constraints."""
+        """Calls `read(data)` with the date constraints enabled, and disables them afterwards."""
         self.checks_time = True
         try:
             return read(data)
@@ -54,9 +66,14 @@ class Reading:
             self.checks_time = False
 
     def key_of(self, data: Any) -> str:
-        """The key of the next record in `defaults`. It names no class: a deploy may rename that."""
+        """Returns the key in `defaults` for the object that is being read from `data`.
+
+        A counter distinguishes objects with identical data. The key does not include the class
+        name, because a deployment may rename the class.
+        """
         checksum = crc32(ascii(data).encode())
-        self._counts[checksum] = count = self._counts.get(checksum, 0) + 1
+        count = self._counts.get(checksum, 0) + 1
+        self._counts[checksum] = count
         return f"{checksum:08x}.{count}"
 
 
@@ -64,12 +81,15 @@ current: ContextVar[Reading | None] = ContextVar("taskq_reading", default=None)
 
 
 def is_generated(data: Any) -> bool:
-    """Whether the data of a default is worth keeping. A masked secret is not its value."""
+    """Returns whether a serialized default should be recorded.
+
+    Empty defaults need no record, and a masked secret could not be restored from one.
+    """
     return data not in (None, [], {}) and MASK not in repr(data)
 
 
 def parts_of(value: Any) -> Iterable[Any]:
-    """The members or fields of a value."""
+    """Returns the values of a mapping, the items of a sequence, or an object's field values."""
     if isinstance(value, Mapping):
         return value.values()
     if isinstance(value, list | tuple | deque):
@@ -78,49 +98,64 @@ def parts_of(value: Any) -> Iterable[Any]:
 
 
 def changes(first: Any, second: Any) -> Iterator[str]:
-    """The places at which two values differ, if only in a type or a time zone."""
-    pairs, seen = [(first, second, "value")], set()
-    for one, other, place in pairs:
-        if one is other or (id(one), id(other)) in seen:  # a part may refer to its owner
+    """Yields the paths at which two values differ. A different type or time zone counts, too."""
+    pairs = [(first, second, "value")]
+    seen = set()
+    # Walk both values breadth-first. The list grows during the loop.
+    for left, right, path in pairs:
+        if left is right or (id(left), id(right)) in seen:  # The values may contain cycles.
             continue
-        ours, theirs = _compared(one), _compared(other)
-        if type(one) is not type(other) or len(ours) != len(theirs):
-            yield place
-        elif ours:
-            seen.add((id(one), id(other)))
-            pairs += [(part, theirs[at], f"{place}.{at}") for at, part in enumerate(ours)]
-        elif not is_equal(one, other) or (isinstance(one, datetime) and one.tzinfo != other.tzinfo):
-            yield place
+        left_parts = _comparable_parts(left)
+        right_parts = _comparable_parts(right)
+        if type(left) is not type(right) or len(left_parts) != len(right_parts):
+            yield path
+        elif left_parts:
+            seen.add((id(left), id(right)))
+            for index, part in enumerate(left_parts):
+                pairs.append((part, right_parts[index], f"{path}.{index}"))
+        elif not is_equal(left, right) or (
+            isinstance(left, datetime) and left.tzinfo != right.tzinfo
+        ):
+            yield path
 
 
-def _compared(value: Any) -> list[Any]:
+def _comparable_parts(value: Any) -> list[Any]:
+    """Returns the parts of a value, including the members of a set and the keys of a mapping."""
     if isinstance(value, Set):
         return sorted(value, key=repr)
-    return [*parts_of(value), *(value if isinstance(value, Mapping) else ())]
+    if isinstance(value, Mapping):
+        return [*value.values(), *value]
+    return list(parts_of(value))
 
 
-def lacking(data: Any, written: Any, keys: Container[str]) -> Additions:
-    """What `written` has under one of these keys and `data` does not, at any depth."""
-    found = {}
-    if type(data) is type(written) is list and len(data) == len(written):
-        data, written = _by_index(data), _by_index(written)
-    if isinstance(data, dict) and isinstance(written, dict):
-        for key, one in written.items():
+def lacking(data: Any, complete: Any, keys: Container[str]) -> Additions:
+    """Returns a patch with the values that are in `complete` but missing from `data`.
+
+    Only values under one of `keys` are included. They may be nested at any depth.
+    """
+    additions = {}
+    if type(data) is list and type(complete) is list and len(data) == len(complete):
+        data = _by_index(data)
+        complete = _by_index(complete)
+    if isinstance(data, dict) and isinstance(complete, dict):
+        for key, value in complete.items():
             if key not in data:
-                if key in keys and is_generated(one):
-                    found[key] = one
-            elif isinstance(one, dict | list) and (inner := lacking(data[key], one, keys)):
-                found[key] = inner
-    return found
+                if key in keys and is_generated(value):
+                    additions[key] = value
+            elif isinstance(value, dict | list):
+                nested = lacking(data[key], value, keys)
+                if nested:
+                    additions[key] = nested
+    return additions
 
 
 def filled(data: Any, additions: Additions) -> Any:
-    """A copy of the data with what `lacking` has found."""
+    """Returns a copy of the data with a patch from `lacking` applied."""
     if isinstance(data, list):
         return list(filled(_by_index(data), additions).values())
-    inner = {key: filled(data[key], one) for key, one in additions.items() if key in data}
-    return {**data, **additions, **inner}
+    nested = {key: filled(data[key], patch) for key, patch in additions.items() if key in data}
+    return {**data, **additions, **nested}
 
 
 def _by_index(members: list[Any]) -> dict[str, Any]:
-    return {str(index): one for index, one in enumerate(members)}
+    return {str(index): member for index, member in enumerate(members)}

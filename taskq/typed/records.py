@@ -1,6 +1,10 @@
-"""Shapes of classes with named fields: dataclasses, classes of attrs, named tuples and TypedDict.
+"""Defines the shapes for dataclasses, attrs classes, named tuples and TypedDicts.
 
-Fields that a reader does not know are no error: the writer may be a newer version of the program.
+A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
+encode, and `read` rebuilds the value. `shape.py` documents the methods.
+
+Unknown fields in the data are not an error, because a newer version of the program may have written
+them.
 """
 
 from __future__ import annotations
@@ -18,12 +22,24 @@ from taskq.typed.declarations import declared_annotations, declared_signature
 from taskq.typed.difference import Change, Difference, differences, field_names, is_equal, judge
 from taskq.typed.reading import Reading, changes, current, is_generated
 from taskq.typed.schemas import Definitions, JsonSchema, record
-from taskq.typed.shape import Changed, ClassShape, Mismatch, Shape, at, kind_of, unreadable
+from taskq.typed.shape import (
+    Changed,
+    ClassShape,
+    Mismatch,
+    Shape,
+    convert_part,
+    kind_of,
+    unreadable,
+)
 from taskq.typed.untyped import UNTYPED
 
 
 class RecordShape(ClassShape):
-    """A class with fields. `define` follows later, as a field may be of the class itself."""
+    """The base of the shapes for classes with named fields.
+
+    The shapes of the fields are set later, by `define`, because a field may refer to the class
+    itself.
+    """
 
     def __init__(self, kind: Any, names: Iterable[str]) -> None:
         super().__init__(kind)
@@ -40,171 +56,227 @@ class RecordShape(ClassShape):
 
     def _write_fields(self, value: Any) -> dict[str, Any]:
         fields = self.unchecked(value).items()
-        return {name: at(f".{name}", self._fields[name].write, one) for name, one in fields}
+        return {
+            name: convert_part(f".{name}", self._fields[name].write, item) for name, item in fields
+        }
 
     def _check(self, value: Any, data: Any, fields: Mapping[str, Any]) -> Any:
-        """Returns an object made from its `data`, as the worker will make it. Raises Changed if the
-        class's own code changes one of the `fields`, which are given as data, too."""
+        """Rebuilds `value` from its `data`, as the worker will, and returns the new object.
+
+        `fields` holds the serialized fields to verify. Raises Changed if the class's own code, such
+        as `__post_init__`, modifies one of them.
+        """
         try:
-            made = self.read(data)
+            instance = self.read(data)
         except Mismatch:
             raise
         except Exception as error:
             raise unreadable(self.title, error) from error
         for name, written in fields.items():
-            place, came = f".{name}", getattr(made, name, None)
-            found = next(differences(getattr(value, name), came, place), None)
-            # The shape of a field may convert it: a tuple without an annotation, for example.
-            again = at(place, self._fields[name].write, came) if found else written
-            changes = {one.change for one in differences(written, again)}
-            if found and changes:
-                change = Change.ORDER if changes == {Change.ORDER} else Change.VALUE
-                judge([found._replace(change=change, field=(self._kind, place))], is_stable=False)
-        return made
+            place = f".{name}"
+            arrived = getattr(instance, name, None)
+            difference = next(differences(getattr(value, name), arrived, place), None)
+            if difference is None:
+                continue
+            # The field's own conversion may explain the difference, as when an untyped tuple
+            # becomes a list. The class is responsible only if the serialized data differs, too.
+            rewritten = convert_part(place, self._fields[name].write, arrived)
+            data_changes = {part.change for part in differences(written, rewritten)}
+            if data_changes:
+                change = Change.ORDER if data_changes == {Change.ORDER} else Change.VALUE
+                difference = difference._replace(change=change, field=(self._kind, place))
+                judge([difference], is_stable=False)
+        return instance
 
     def _read_fields(self, data: Mapping[str, Any]) -> dict[str, Any]:
         return {
-            name: at(f".{name}", shape.read, data[name])
+            name: convert_part(f".{name}", shape.read, data[name])
             for name, shape in self._fields.items()
             if name in data
         }
 
     def _make(self, fields: Mapping[str, Any]) -> Any:
+        """Calls the constructor. Raises Mismatch if it or `__post_init__` rejects a field."""
         try:
             return self._kind(**fields)
-        except (TypeError, ValueError, AssertionError) as error:  # also of `__post_init__`
+        except (TypeError, ValueError, AssertionError) as error:
             raise Mismatch(f"is not a valid {self.title}: {error}") from None
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         def make() -> JsonSchema:
             return self._schema(
-                {name: one.schema(definitions) for name, one in self._fields.items()}
+                {name: shape.schema(definitions) for name, shape in self._fields.items()}
             )
 
         return definitions.named(self, self.title, make)
 
     def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
+        """Returns the JSON Schema of the class, given the schemas of its fields."""
         raise NotImplementedError
 
 
 class Dataclass(RecordShape):
-    """A dataclass, or a class of attrs. It travels as a dict."""
+    """Converts an instance of a dataclass or an attrs class to a dict and back."""
 
     def __init__(self, kind: Any, fields: Sequence[Any]) -> None:
-        super().__init__(kind, (one.name for one in fields))
-        # The name in `__init__` of each field that it takes. attrs leaves out leading underscores.
-        omitted = "_" if hasattr(kind, "__attrs_attrs__") else ""
-        self._parameters = {
-            one.name: getattr(one, "alias", one.name.lstrip(omitted)) for one in fields if one.init
-        }
-        # What `__init__` takes and an object does not keep, and of that what it needs.
-        others = [
-            one
-            for name, one in declared_signature(kind).parameters.items()
-            if name not in self._parameters.values() and name not in self.names
-            if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+        super().__init__(kind, (field.name for field in fields))
+        # Maps field names to the parameter names of `__init__`. attrs strips leading underscores.
+        self._parameters: dict[str, str] = {}
+        prefix = "_" if hasattr(kind, "__attrs_attrs__") else ""
+        for field in fields:
+            if field.init:
+                self._parameters[field.name] = getattr(field, "alias", field.name.lstrip(prefix))
+        # "Init vars" are parameters of `__init__` that are not fields, so they are not serialized.
+        init_vars = [
+            parameter
+            for parameter in _named_parameters(kind)
+            if parameter.name not in self._parameters.values() and parameter.name not in self.names
         ]
-        self._has_init_vars = bool(others)
-        self._lost = [one.name for one in others if one.default is one.empty]
+        self._has_init_vars = bool(init_vars)
+        self._required_init_vars = [
+            parameter.name for parameter in init_vars if parameter.default is parameter.empty
+        ]
         self._is_passive = _is_passive(kind, self.names)
-        # The default of each field, or what stands for its factory or for none.
-        self._defaults = {one.name: one.default for one in fields}
+        # Each field's default. A field with a factory, or without a default, has a marker object.
+        self._defaults = {field.name: field.default for field in fields}
 
     def write(self, value: Any) -> Any:
-        if self._lost:
+        if self._required_init_vars:
             problem = f"is required by {self.title}, but is not a field; give it a default"
-            raise Mismatch(problem, f".{self._lost[0]}")
-        if not (self.owns(value) or self._is_twin(type(value))):
+            raise Mismatch(problem, f".{self._required_init_vars[0]}")
+        if not (self.owns(value) or self._is_redefinition(type(value))):
             self._refuse_subclass(value)
-            if isinstance(value, dict) and (unknown := value.keys() - self._fields.keys()):
-                raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
+            if isinstance(value, dict):
+                unknown = value.keys() - self._fields.keys()
+                if unknown:
+                    raise Mismatch(f"is not a field of {self.title}", f".{min(map(str, unknown))}")
+            # The caller may have passed a dict of fields instead of an instance.
             value = self.read(all_exact(value))
         data = self._write_fields(value)
         if not self._is_passive:
             compared = field_names(value) or ()
-            made = self._check(value, data, {name: data[name] for name in compared if name in data})
-            for name, one in getattr(value, "__dict__", {}).items() if self._has_init_vars else ():
-                if name not in data and not is_equal(one, getattr(made, name, None)):
-                    judge([Difference(Change.LEFT_OUT, one, None, "", (self._kind, f".{name}"))])
+            compared_data = {name: data[name] for name in compared if name in data}
+            instance = self._check(value, data, compared_data)
+            if self._has_init_vars:
+                self._warn_of_lost_attributes(value, instance, data)
         return data
 
-    def _is_twin(self, kind: type) -> bool:
-        """Whether it is the same class defined again: by a notebook, or in an imported script."""
+    def _warn_of_lost_attributes(self, value: Any, rebuilt: Any, data: dict[str, Any]) -> None:
+        """Warns about each attribute that is not serialized and differs in the rebuilt object."""
+        for name, attribute in getattr(value, "__dict__", {}).items():
+            if name not in data and not is_equal(attribute, getattr(rebuilt, name, None)):
+                field = (self._kind, f".{name}")
+                judge([Difference(Change.LEFT_OUT, attribute, arrived=None, place="", field=field)])
+
+    def _is_redefinition(self, kind: type) -> bool:
+        """Returns whether `kind` is another definition of this shape's class.
+
+        That happens when a notebook cell runs again, or when a running script is also imported.
+        """
         same_name = dataclasses.is_dataclass(kind) and kind.__qualname__ == self._kind.__qualname__
         return same_name and [field.name for field in dataclasses.fields(kind)] == self.names
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, dict):
-            raise self.other(data)
+            raise self.wrong_type(data)
         fields = self._read_fields(data)
-        if len(fields) == len(self._fields) or (reading := current.get()) is None:
+        if len(fields) == len(self._fields):
             return self._build(fields)
+        reading = current.get()
+        if reading is None:
+            return self._build(fields)
+        # A workflow must get the same value each time it reads this data. So defaults that a
+        # factory generates, such as random ids, are recorded in the reading and then reused.
         key = reading.key_of(data)
-        known = reading.defaults.get(key, {})
-        made = self._build(self._read_fields(known) | fields)
-        data = known | data
-        lacked = {name: getattr(made, name, None) for name in self._fields if name not in data}
-        generated = {name: one for name, one in lacked.items() if one is not self._defaults[name]}
-        if more := self._kept(generated, data):
-            reading.defaults[key] = known | more
-        if len(more) < len(generated) and self._changed(generated, data | more):
+        recorded = reading.defaults.get(key, {})
+        instance = self._build(self._read_fields(recorded) | fields)
+        data = recorded | data
+        defaults = {
+            name: getattr(instance, name, None) for name in self._fields if name not in data
+        }
+        generated = {
+            name: value for name, value in defaults.items() if value is not self._defaults[name]
+        }
+        new_defaults = self._serialize_defaults(generated, data)
+        if new_defaults:
+            reading.defaults[key] = recorded | new_defaults
+        if len(new_defaults) < len(generated) and self._changed(generated, data | new_defaults):
+            # A default that could not be recorded changes with each read.
             reading.unstable = self.title
-        return made
+        return instance
 
-    def _kept(self, generated: dict[str, Any], data: dict[str, Any]) -> dict[str, Any]:
-        """The data of those defaults that come back as they are."""
-        found = {}
+    def _serialize_defaults(
+        self, generated: dict[str, Any], data: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Serializes the generated defaults, omitting any that cannot be read back unchanged."""
+        serialized = {}
         for name, value in generated.items():
-            with contextlib.suppress(Mismatch, TypeError, ValueError):  # such as a lock
-                json.dumps(written := self._fields[name].write(value), default=bytes.hex)
+            # Skip values that cannot be encoded, such as locks.
+            with contextlib.suppress(Mismatch, TypeError, ValueError):
+                written = self._fields[name].write(value)
+                json.dumps(written, default=bytes.hex)  # This only tests the encoding.
                 if is_generated(written):
-                    found[name] = written
-        changed = self._changed(generated, data | found) if found else ()
-        return {name: one for name, one in found.items() if name not in changed}
+                    serialized[name] = written
+        changed = self._changed(generated, data | serialized) if serialized else ()
+        return {name: written for name, written in serialized.items() if name not in changed}
 
     def _changed(self, values: dict[str, Any], data: dict[str, Any]) -> list[str]:
-        """The names of the fields that get other values than these from the data."""
+        """Builds an object from `data`, and returns the fields in which `values` differ from it."""
         try:
-            again = self._build(Reading(checks_time=False)(self._read_fields, data))
+            reading = Reading(checks_time=False)
+            rebuilt = self._build(reading(self._read_fields, data))
         except Mismatch:
             return list(values)
-        return [name for name in values if any(changes(values[name], getattr(again, name, None)))]
+        return [name for name in values if any(changes(values[name], getattr(rebuilt, name, None)))]
 
     def _build(self, fields: dict[str, Any]) -> Any:
-        taken = {key: fields.pop(name) for name, key in self._parameters.items() if name in fields}
-        made = self._make(taken)
+        """Creates an instance. Fields that `__init__` does not accept are assigned afterwards."""
+        arguments = {}
+        for name, parameter in self._parameters.items():
+            if name in fields:
+                arguments[parameter] = fields.pop(name)
+        instance = self._make(arguments)
         for name, value in fields.items():
-            object.__setattr__(made, name, value)  # it may be frozen
-        return made
+            object.__setattr__(instance, name, value)  # This also works for a frozen class.
+        return instance
 
     def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
         needed = _required_by(self._kind)
         return record(fields, [name for name, key in self._parameters.items() if key in needed])
 
 
-def _required_by(kind: Any) -> list[str]:
-    """The arguments without which a class makes no object."""
+def _named_parameters(kind: type) -> list[inspect.Parameter]:
+    """Returns the parameters of a class's constructor, except `*args` and `**kwargs`."""
+    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
     parameters = declared_signature(kind).parameters.values()
-    named = (one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD))
-    return [one.name for one in named if one.default is one.empty]
+    return [parameter for parameter in parameters if parameter.kind not in variadic]
+
+
+def _required_by(kind: type) -> list[str]:
+    """Returns the names of the required parameters of a class's constructor."""
+    parameters = _named_parameters(kind)
+    return [parameter.name for parameter in parameters if parameter.default is parameter.empty]
 
 
 def _is_passive(kind: Any, names: list[str]) -> bool:
-    """Whether a class only stores what it is given, so that its objects need not be read back."""
+    """Returns whether a class just stores its arguments, without running any custom code.
+
+    Such a class cannot modify its fields, so `write` does not need to verify them.
+    """
     methods = (kind.__new__, kind.__init__, kind.__setattr__)
-    # The methods that `dataclass` writes have no file.
-    files = {one.__code__.co_filename for one in methods if hasattr(one, "__code__")}
-    attributes = {type(inspect.getattr_static(kind, name, None)) for name in names}
-    has_setter = any(hasattr(one, "__set__") for one in attributes - {MemberDescriptorType})
+    # The methods that `dataclass` generates have the file name "<string>".
+    files = {method.__code__.co_filename for method in methods if hasattr(method, "__code__")}
+    attribute_types = {type(inspect.getattr_static(kind, name, None)) for name in names}
+    has_setter = any(hasattr(cls, "__set__") for cls in attribute_types - {MemberDescriptorType})
     return files == {"<string>"} and not has_setter and not hasattr(kind, "__post_init__")
 
 
 class NamedRow(RecordShape):
-    """A named tuple. It travels as a list, like any tuple."""
+    """Converts a named tuple to a list and back."""
 
     def write(self, value: Any) -> Any:
         if not isinstance(value, list | tuple) or len(value) > len(self._fields):
-            raise self.other(value)
+            raise self.wrong_type(value)
         if hasattr(value, "_fields") and type(value).__qualname__ != self._kind.__qualname__:
             problem = f"is {kind_of(value)}, but would arrive as {self.title}"
             raise Changed(problem, f"name {type(value).__name__} in the annotation")
@@ -212,22 +284,23 @@ class NamedRow(RecordShape):
             value = self._make(dict(zip(self._fields, value, strict=False)))
         fields = self._write_fields(value)
         data = list(fields.values())
-        if "_fields" not in vars(self._kind):  # a subclass, which may have its own `__new__`
+        if "_fields" not in vars(self._kind):
+            # This is a subclass of a named tuple, whose `__new__` may modify the fields.
             self._check(value, data, fields)
         return data
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, list):
-            raise self.other(data)
+            raise self.wrong_type(data)
         return self._make(self._read_fields(dict(zip(self._fields, data, strict=False))))
 
     def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
-        least = len(_required_by(self._kind))
-        return {"type": "array", "prefixItems": list(fields.values()), "minItems": least}
+        required_count = len(_required_by(self._kind))
+        return {"type": "array", "prefixItems": list(fields.values()), "minItems": required_count}
 
 
 class KeyedDict(RecordShape):
-    """A TypedDict that must have the keys `required`. Keys that it does not name are kept."""
+    """Converts a TypedDict. The `required` keys must be present, and undeclared keys are kept."""
 
     def __init__(self, kind: Any, required: frozenset[str]) -> None:
         super().__init__(kind, declared_annotations(kind))
@@ -241,17 +314,20 @@ class KeyedDict(RecordShape):
         return isinstance(value, dict) and self._required <= value.keys() <= self._fields.keys()
 
     def write(self, value: Any) -> Any:
-        return {key: at(f"[{key!r}]", shape.write, value[key]) for key, shape in self._of(value)}
+        shapes = self._shapes_by_key(value)
+        return {key: convert_part(f"[{key!r}]", shape.write, value[key]) for key, shape in shapes}
 
     def read(self, data: Any) -> Any:
-        return {key: at(f"[{key!r}]", shape.read, data[key]) for key, shape in self._of(data)}
+        shapes = self._shapes_by_key(data)
+        return {key: convert_part(f"[{key!r}]", shape.read, data[key]) for key, shape in shapes}
 
-    def _of(self, table: Any) -> list[tuple[str, Shape]]:
-        if not isinstance(table, dict):
-            raise self.other(table)
-        if missing := self._required - table.keys():
+    def _shapes_by_key(self, mapping: Any) -> list[tuple[str, Shape]]:
+        """Checks that a dict has the required keys, and returns each of its keys with a shape."""
+        if not isinstance(mapping, dict):
+            raise self.wrong_type(mapping)
+        if missing := self._required - mapping.keys():
             raise Mismatch("is missing", f"[{min(missing)!r}]")
-        return [(key, self._fields.get(key, UNTYPED)) for key in table]
+        return [(key, self._fields.get(key, UNTYPED)) for key in mapping]
 
     def _schema(self, fields: dict[str, JsonSchema]) -> JsonSchema:
         return record(fields, sorted(self._required))

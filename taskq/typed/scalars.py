@@ -1,4 +1,8 @@
-"""Shapes of single values: numbers and text, dates, ids, decimals, enumerations, bytes."""
+"""Defines the shapes for single values, such as numbers, strings, dates, enums and bytes.
+
+A shape converts the values of one annotation: `write` returns plain data that JSON or msgpack can
+encode, and `read` rebuilds the value. `shape.py` documents the methods.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,11 @@ from taskq.typed.model_schemas import is_closed
 from taskq.typed.schemas import ACCEPTS, KINDS, Definitions, JsonSchema, any_of, one_of
 from taskq.typed.shape import ClassShape, Mismatch, Shape, kind_of
 
-# ISO 8601, without months and years, which have no fixed length.
+# Matches an ISO 8601 duration. Months and years are excluded, because their length varies.
 _DURATION = re.compile(r"(-?)P(?=.*\d)(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:([\d.]+)S)?)?")
-# Their text always reads as an equal value. That of a subclass may not.
+# These classes always survive a round trip. Their subclasses may not, and are checked.
 _LOSSLESS = frozenset({date, datetime, time, timedelta, Decimal, UUID, bytes})
-# Their names in JSON Schema.
+# The JSON Schema `format` for each class.
 _FORMATS: dict[type, str] = {
     date: "date",
     datetime: "date-time",
@@ -34,12 +38,13 @@ _FORMATS: dict[type, str] = {
 
 
 class Plain(Shape):
-    """None, bool, int, float or str: checked, and left as it is."""
+    """Checks the type of a value that needs no conversion, such as None, a number or a string."""
 
     converts = False
 
     def __init__(self, kind: type) -> None:
         self.title = "None" if kind is type(None) else kind.__name__
+        # The accepted types, with the annotated one last. An int is valid for `float`.
         self._kinds = (int, float) if kind is float else (kind,)
 
     def owns(self, value: Any) -> bool:
@@ -47,7 +52,7 @@ class Plain(Shape):
 
     def read(self, data: Any) -> Any:
         if not isinstance(data, self._kinds):
-            raise self.other(data)
+            raise self.wrong_type(data)
         return data
 
     def write(self, value: Any) -> Any:
@@ -57,11 +62,16 @@ class Plain(Shape):
         return {"type": KINDS[self._kinds[-1]]}
 
     def key_form(self) -> str:
-        return "" if float in self._kinds else "plain"  # JSON does not tell 1 from 1.0
+        if float in self._kinds:
+            return ""  # JSON does not distinguish 1 from 1.0, so the exact data is unpredictable.
+        return "plain"
 
 
 class Derived(Plain):
-    """A subclass of str, int or float. Data that the class refuses or changes arrives as it is."""
+    """Converts a subclass of str, int or float.
+
+    If the subclass's constructor rejects or alters the data, `read` returns the data unconverted.
+    """
 
     converts = True
 
@@ -72,10 +82,10 @@ class Derived(Plain):
 
     def read(self, data: Any) -> Any:
         try:
-            made = None if data is None else self._kind(super().read(data))
+            value = None if data is None else self._kind(super().read(data))
         except (TypeError, ValueError):
             return data
-        return made if made == data else data
+        return value if value == data else data
 
     def write(self, value: Any) -> Any:
         return None if value is None else exact(super().read(value))
@@ -86,58 +96,66 @@ class Derived(Plain):
 
 
 class Scalar(ClassShape):
-    """A class whose values `show` turns into data of one of the types `forms`, and `parse` back."""
+    """Converts the instances of a class with a pair of functions.
+
+    - `kind`: the class.
+    - `serialize`: converts an instance to plain data.
+    - `parse`: converts plain data to an instance.
+    - `data_types`: the types of data that `parse` accepts.
+    """
 
     def __init__(
         self,
         kind: type,
-        show: Callable[[Any], Any],
+        serialize: Callable[[Any], Any],
         parse: Callable[[Any], Any],
-        forms: tuple[type, ...] = (str,),
+        data_types: tuple[type, ...] = (str,),
     ) -> None:
         super().__init__(kind)
-        self._show = show
+        self._serialize = serialize
         self._parse = parse
-        self._forms = forms
+        self._data_types = data_types
 
     def owns(self, value: Any) -> bool:
-        # For Python a datetime is a date. Here it would lose its time.
+        # `datetime` is a subclass of `date`, but writing it as a date would drop the time of day.
         loses_time = self._kind is date and isinstance(value, datetime)
         return isinstance(value, self._kind) and not loses_time
 
     def write(self, value: Any) -> Any:
         if not self.owns(value):
-            return self._show(self.read(exact(value)))
-        data = self._show(value)
+            # The value may be serialized already, like the string of a date. Normalize it.
+            return self._serialize(self.read(exact(value)))
+        data = self._serialize(value)
         if type(value) not in _LOSSLESS:
             judge(list(differences(value, self.read(data))))
         return data
 
     def read(self, data: Any) -> Any:
-        if type(data) not in self._forms:
-            raise self.other(data)
+        if type(data) not in self._data_types:
+            raise self.wrong_type(data)
         try:
             return self._parse(data)
         except (ValueError, TypeError, ArithmeticError):
             raise Mismatch(f"is {kind_of(data)} that is not a valid {self.title}") from None
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        kinds = ["string", "number"] if float in self._forms else "string"
-        return {"type": kinds} | (
-            {"format": _FORMATS[self._kind]} if self._kind in _FORMATS else {}
-        )
+        kinds = ["string", "number"] if float in self._data_types else "string"
+        schema: JsonSchema = {"type": kinds}
+        if self._kind in _FORMATS:
+            schema["format"] = _FORMATS[self._kind]
+        return schema
 
     def key_form(self) -> str:
         return "" if self._kind is Decimal else _FORMATS.get(self._kind, "")
 
 
 class Base64(Scalar):
-    """Bytes in a codec that has none."""
+    """Converts bytes to a base64 string and back, for codecs that do not support bytes."""
 
     def __init__(self, kind: type) -> None:
         super().__init__(
             kind,
-            show=lambda value: base64.b64encode(value).decode(),
+            serialize=lambda value: base64.b64encode(value).decode(),
             parse=lambda text: kind(base64.b64decode(text, validate=True)),
         )
 
@@ -145,7 +163,8 @@ class Base64(Scalar):
         return isinstance(value, bytes | bytearray | memoryview)
 
     def write(self, value: Any) -> Any:
-        if not self.owns(value):  # much text is valid base64 by chance
+        # Do not accept a string as already encoded. Many ordinary strings are valid base64.
+        if not self.owns(value):
             raise Mismatch(f"is {kind_of(value)}, not bytes")
         return super().write(value)
 
@@ -155,65 +174,73 @@ class Base64(Scalar):
 
 
 class LiteralShape(Shape):
-    """A `Literal`. `show` gives the data of each of its values."""
+    """Converts the values of a `Literal`. `serialize` returns the plain data for a value."""
 
-    def __init__(self, values: Sequence[Any], show: Callable[[Any], Any]) -> None:
+    def __init__(self, values: Sequence[Any], serialize: Callable[[Any], Any]) -> None:
         self.title = " or ".join(map(repr, values))
         self.converts = any(isinstance(value, Enum) for value in values)
-        self._pairs = [(show(value), value) for value in values]
-        self._show = show
+        self._pairs = [(serialize(value), value) for value in values]
+        self._serialize = serialize
 
     def write(self, value: Any) -> Any:
-        data = self._show(value)
-        self.read(data)
+        data = self._serialize(value)
+        self.read(data)  # This raises Mismatch if the value is not allowed.
         return data
 
     def read(self, data: Any) -> Any:
-        for form, value in self._pairs:
-            if type(form) is type(data) and form == data:
+        for serialized, value in self._pairs:
+            if type(serialized) is type(data) and serialized == data:
                 return value
         raise Mismatch(f"is not {self.title}")
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        return one_of([form for form, _ in self._pairs])
+        return one_of([serialized for serialized, _ in self._pairs])
 
     def key_form(self) -> str:
         return "plain"
 
 
 class Enumeration(Scalar):
-    """An Enum travels as its value. `show` gives the data of a member."""
+    """Converts an Enum member to its value and back. `serialize` returns a member's plain data."""
 
-    def __init__(self, kind: type[Enum], show: Callable[[Any], Any]) -> None:
-        super().__init__(kind, show, self._member_of, (bytes, *KINDS))
+    def __init__(self, kind: type[Enum], serialize: Callable[[Any], Any]) -> None:
+        super().__init__(kind, serialize, self._member_of, (bytes, *KINDS))
 
     def _member_of(self, data: Any) -> Any:
         try:
             return self._kind(data)
         except ValueError:
-            for member in self._kind:  # its values may be tuples or dates
-                if self._show(member) == data:
+            # Values such as tuples or dates differ from their serialized form.
+            for member in self._kind:
+                if self._serialize(member) == data:
                     return member
             raise
 
     def schema(self, definitions: Definitions) -> JsonSchema:
         if issubclass(self._kind, Flag):
             return {"type": "integer", ACCEPTS: {}}
-        values = one_of(list(map(self._show, self._kind)))
-        values |= {} if is_closed(self._kind) else {ACCEPTS: {}}
+        values = one_of(list(map(self._serialize, self._kind)))
+        if not is_closed(self._kind):
+            values[ACCEPTS] = {}  # The Enum may accept other values, so validation allows anything.
         return definitions.named(self._kind, self.title, lambda: values)
 
     def key_form(self) -> str:
-        kinds = {type(one.value) for one in self._kind} if is_closed(self._kind) else set()
-        return "plain" if kinds == {str} else "integer" if kinds == {int} else ""
+        if not is_closed(self._kind):
+            return ""
+        value_types = {type(member.value) for member in self._kind}
+        if value_types == {str}:
+            return "plain"
+        if value_types == {int}:
+            return "integer"
+        return ""
 
 
 def textual(kind: type) -> Scalar | None:
-    """The shape of a class that has a usual form as text; None for other classes."""
+    """Returns the shape for a class with a standard string form, or None for any other class."""
     if issubclass(kind, date | time):
         return Scalar(kind, kind.isoformat, kind.fromisoformat)
     if issubclass(kind, timedelta):
-        return Scalar(kind, _show_duration, _parse_duration, (str, int, float))
+        return Scalar(kind, _format_duration, _parse_duration, (str, int, float))
     if issubclass(kind, Decimal):
         return Scalar(kind, str, lambda data: kind(str(data)), (str, int, float))
     if issubclass(kind, UUID | PurePath):
@@ -221,22 +248,32 @@ def textual(kind: type) -> Scalar | None:
     return None
 
 
-def _show_duration(value: timedelta) -> str:
+def _format_duration(value: timedelta) -> str:
+    """Formats a duration according to ISO 8601, for example as "P1DT30S"."""
     length = abs(value)
     days = f"{length.days}D" if length.days else ""
     fraction = f".{length.microseconds:06}".rstrip("0") if length.microseconds else ""
-    return f"{'-' if value.days < 0 else ''}P{days}T{length.seconds}{fraction}S"
+    sign = "-" if value.days < 0 else ""
+    return f"{sign}P{days}T{length.seconds}{fraction}S"
 
 
 def _parse_duration(data: str | float) -> timedelta:
+    """Parses an ISO 8601 duration or a number of seconds."""
     if not isinstance(data, str):
         return timedelta(seconds=data)
-    found = _DURATION.fullmatch(data)
-    if found is None:
+    match = _DURATION.fullmatch(data)
+    if match is None:
         raise ValueError(data)
-    days, hours, minutes, seconds = (float(part or 0) for part in found.groups()[1:])
+    sign, *parts = match.groups()
+    days, hours, minutes, seconds = (float(part or 0) for part in parts)
     length = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
-    return -length if found[1] else length
+    return -length if sign else length
 
 
-BY_FORMAT = {name: shape for kind, name in _FORMATS.items() if (shape := textual(kind))}
+def _shapes_by_format() -> dict[str, Scalar]:
+    shapes = {name: textual(kind) for kind, name in _FORMATS.items()}
+    return {name: shape for name, shape in shapes.items() if shape}
+
+
+# The shape for each JSON Schema `format`.
+BY_FORMAT = _shapes_by_format()

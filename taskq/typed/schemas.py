@@ -1,8 +1,9 @@
-"""JSON Schemas of shapes: the keywords that they may have, and their named parts.
+"""Builds and sanitizes the JSON Schemas that describe the arguments and results of tasks.
 
-A schema has two readers. Generators of clients want the usual form of a value. A node that checks a
-call must accept all that a worker can read, which may be more: pydantic takes "5" for an int. Where
-the two differ, the keyword `ACCEPTS` has the wider schema, and a check uses only that.
+A schema has two uses. Client generators need the usual form of a value. A node that validates a
+call must accept everything that a worker can read, which may be more. For example, pydantic accepts
+"5" for an int. Where the two differ, the custom keyword `ACCEPTS` holds the wider schema, and
+validation uses only that schema.
 """
 
 from __future__ import annotations
@@ -15,11 +16,14 @@ from typing import Any
 JsonSchema = dict[str, Any]
 
 ACCEPTS = "x-taskq-accepts"
-# Required fields with a second name: that name, by the first.
+# This custom keyword maps the name of a required field to another name that is also accepted.
 REQUIRED_ALIASES = "x-taskq-required-aliases"
 DEFINITIONS = "#/$defs/"
-# Schemas inside each other. What is deeper accepts anything. A class starts anew, by its `$ref`.
+# A schema that is nested more deeply than this is replaced by `{}`, which accepts anything. The
+# count restarts at each `$ref`.
 DEPTH_MAX = 16
+_NAME_LENGTH_MAX = 100
+# The JSON Schema type for each Python type.
 KINDS = {
     type(None): "null",
     bool: "boolean",
@@ -32,34 +36,44 @@ KINDS = {
 
 
 class Definitions:
-    """The named schemas of one document, which become its `$defs`."""
+    """Collects the named schemas of one document, which become its `$defs`."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, JsonSchema] = {}
         self._names: dict[Hashable, str] = {}
-        # A shape was described whose data is text in JSON, and something else in msgpack.
+        # Whether the document describes a value that is a string in JSON but not in msgpack.
         self.depends_on_codec = False
 
     def named(self, key: Hashable, title: str, make: Callable[[], JsonSchema]) -> JsonSchema:
-        """A reference to the schema of `key`. That is made once, and may refer to itself."""
+        """Returns a `$ref` to the schema that `key` identifies.
+
+        On the first call for a key, `make` builds the schema, and it gets a unique name based on
+        `title`.
+        """
         if key not in self._names:
-            name = re.sub(r"[^A-Za-z0-9]+", "_", title).strip("_")[:100] or "Value"
+            name = re.sub(r"[^A-Za-z0-9]+", "_", title).strip("_")[:_NAME_LENGTH_MAX] or "Value"
             while name in self.by_name:
                 name += f"_{len(self.by_name)}"
-            self._names[key], self.by_name[name] = name, {}
+            # Reserve the name before calling `make`, because the schema may refer to itself.
+            self._names[key] = name
+            self.by_name[name] = {}
             self.by_name[name] = make()
         return {"$ref": DEFINITIONS + self._names[key]}
 
     def adopt(self, owner: Hashable, document: JsonSchema) -> JsonSchema:
-        """The schema that a library has written, whose own `$defs` move here."""
+        """Returns a sanitized copy of a library's schema, and takes over the `$defs` that it uses.
+
+        `owner` identifies the document, to keep its definitions apart from those of other
+        documents.
+        """
         parts = document.get("$defs", {})
 
         def refer(name: str) -> JsonSchema:
             return self.named((owner, name), name, lambda: cleaned(parts.get(name), refer))
 
-        return cleaned(
-            parts.get(document.get("$ref", "").removeprefix(DEFINITIONS), document), refer
-        )
+        # The document may be just a reference to one of its own definitions.
+        root_name = document.get("$ref", "").removeprefix(DEFINITIONS)
+        return cleaned(parts.get(root_name, document), refer)
 
 
 def _same_reference(name: str) -> JsonSchema:
@@ -73,47 +87,56 @@ def cleaned(
     without: str = "",
     depth: int = DEPTH_MAX,
 ) -> JsonSchema:
-    """A copy of any data with only the keywords that taskq knows, each in its valid form. So it has
-    no pattern, default or example, and refers only to `$defs`. `refer` makes those references."""
+    """Returns a copy of an untrusted schema with only the valid keywords that taskq supports.
+
+    Patterns, defaults, examples and references outside `$defs` are dropped.
+
+    - `refer`: returns the reference to use for the name of a definition.
+    - `without`: another keyword to drop.
+    - `depth`: how many levels of nested schemas to keep.
+    """
     if not isinstance(schema, dict) or not depth:
         return {}
 
-    def inner(one: Any) -> JsonSchema:
-        return cleaned(one, refer, without=without, depth=depth - 1)
+    def clean_child(child: Any) -> JsonSchema:
+        return cleaned(child, refer, without=without, depth=depth - 1)
 
-    found: JsonSchema = {}
+    result: JsonSchema = {}
     for keyword, value in schema.items():
-        match "" if keyword == without else keyword, value:
+        kept_keyword = "" if keyword == without else keyword
+        match kept_keyword, value:
             case "$ref", str() if value.startswith(DEFINITIONS):
-                found |= refer(value.removeprefix(DEFINITIONS))
+                result |= refer(value.removeprefix(DEFINITIONS))
             case "properties", dict():
-                found[keyword] = {name: inner(one) for name, one in value.items()}
-            case "anyOf" | "oneOf" | "prefixItems", [_, *_]:
-                found[keyword.replace("one", "any")] = list(map(inner, value))
+                result[keyword] = {name: clean_child(child) for name, child in value.items()}
+            case "anyOf" | "oneOf", [_, *_]:
+                result["anyOf"] = list(map(clean_child, value))
+            case "prefixItems", [_, *_]:
+                result[keyword] = list(map(clean_child, value))
             case "allOf", [only]:
-                found |= inner(only)
+                result |= clean_child(only)
             case "const", _ if is_scalar(value):
-                found["enum"] = [value]
+                result["enum"] = [value]
             case _, dict() if keyword in {"items", "additionalProperties", ACCEPTS} - {without}:
-                found[keyword] = inner(value)
+                result[keyword] = clean_child(value)
             case _ if _is_valid(keyword, value):
-                found[keyword] = value
-    return found
+                result[keyword] = value
+    return result
 
 
 def _is_valid(keyword: str, value: Any) -> bool:
-    """Whether it is a keyword that holds no schema."""
+    """Returns whether a keyword without nested schemas is supported and has a valid value."""
     match keyword, value:
         case "type", str():
             return value in KINDS.values()
         case "type", [_, *_]:
-            return len(value) <= len(KINDS) and all(one in KINDS.values() for one in value)
+            return len(value) <= len(KINDS) and all(name in KINDS.values() for name in value)
         case "enum", [_, *_]:
             return all(map(is_scalar, value))
         case "required", [_, *_]:
-            return all(isinstance(one, str) for one in value)
+            return all(isinstance(name, str) for name in value)
         case _, dict() if keyword == REQUIRED_ALIASES:
-            return all(isinstance(one, str) for one in value.values())
+            return all(isinstance(name, str) for name in value.values())
         case "format" | "description" | "contentEncoding", str():
             return True
         case "minItems" | "maxItems", int():
@@ -122,28 +145,43 @@ def _is_valid(keyword: str, value: Any) -> bool:
 
 
 def is_scalar(value: Any) -> bool:
-    """Whether it is a value of JSON other than an array or an object."""
-    return math.isfinite(value) if type(value) is float else isinstance(value, str | int | None)
+    """Returns whether a value is valid in JSON, and is neither an array nor an object."""
+    if type(value) is float:
+        return math.isfinite(value)
+    return isinstance(value, str | int | None)
 
 
 def one_of(values: list[Any]) -> JsonSchema:
-    """The schema of exactly these values."""
+    """Returns a schema that allows exactly these values, or `{}` if any is not a scalar."""
     if not (values and all(map(is_scalar, values))):
         return {}
-    kinds = {KINDS.get(type(one)) for one in values}
-    return {"enum": values} | ({"type": kinds.pop()} if len(kinds) == 1 else {})
+    schema: JsonSchema = {"enum": values}
+    kinds = {KINDS.get(type(value)) for value in values}
+    if len(kinds) == 1:
+        schema["type"] = kinds.pop()
+    return schema
 
 
 def record(fields: dict[str, JsonSchema], required: list[str]) -> JsonSchema:
-    """The schema of an object, which may have further fields."""
-    return {"type": "object", "properties": fields} | ({"required": required} if required else {})
+    """Returns the schema of an object with these fields. Additional fields are allowed."""
+    schema: JsonSchema = {"type": "object", "properties": fields}
+    if required:
+        schema["required"] = required
+    return schema
 
 
 def any_of(*members: JsonSchema) -> JsonSchema:
-    """The schema of a union."""
-    flat = [one for member in members for one in _alternatives(member)]
-    distinct = [one for place, one in enumerate(flat) if one not in flat[:place]]
-    return {} if {} in flat else distinct[0] if len(distinct) == 1 else {"anyOf": distinct}
+    """Returns the schema of a union. Nested unions are flattened, and duplicates are removed."""
+    distinct = []
+    for member in members:
+        for alternative in _alternatives(member):
+            if alternative not in distinct:
+                distinct.append(alternative)
+    if {} in distinct:
+        return {}  # One member accepts anything, so the union does, too.
+    if len(distinct) == 1:
+        return distinct[0]
+    return {"anyOf": distinct}
 
 
 def _alternatives(schema: JsonSchema) -> list[JsonSchema]:

@@ -1,4 +1,8 @@
-"""A shape: how the values of one annotation become plain data, and come back."""
+"""Defines `Shape`, the base class of this package's converters, and the errors that they raise.
+
+A shape converts the values of one type annotation to plain data and back. Plain data is what JSON
+or msgpack can encode. For example, the shape for `date` writes a date as "2030-01-31".
+"""
 
 from __future__ import annotations
 
@@ -14,14 +18,17 @@ from taskq.typed.schemas import Definitions, JsonSchema
 
 log = logging.getLogger("taskq.client")
 
-# While it is set, messages leave out all that may be a part of a value: the keys of dicts, and what
-# a class has said about it.
+# While this is true, error messages omit anything that could reveal part of a value: dict keys, and
+# the details from a class's validators.
 is_secret: ContextVar[bool] = ContextVar("taskq_is_secret", default=False)
 
 
 class Mismatch(Exception):
-    """A value does not fit its shape. The text is the place and the problem, such as
-    `order.lines[2] is a str, not a Line`. It has no values: arguments may be secret."""
+    """Raised when a value does not match its annotation.
+
+    The message is the `place` (a path within the value) followed by the `problem`. An example is
+    `order.lines[2] is a str, not a Line`. The value itself is omitted, because it may be secret.
+    """
 
     def __init__(self, problem: str, place: str = "") -> None:
         super().__init__(problem)
@@ -30,65 +37,81 @@ class Mismatch(Exception):
 
     def __str__(self) -> str:
         if is_secret.get():
+            # Keep only the first name of the path, and the part of the problem before any colon.
             place = re.sub(r"(?s)[.\[].*", "[...]", self.place)
             return f"{place} {self.problem.partition(': ')[0]}"
         return f"{self.place} {self.problem}"
 
 
 class Changed(Mismatch):
-    """A value would arrive as something else. Such an argument is never sent."""
+    """Raised when serialization would alter a value. Such an argument is never sent."""
 
     def __init__(self, problem: str, remedy: str, place: str = "") -> None:
         super().__init__(f"{problem}; {remedy}", place)
 
 
 class Shape:
-    """The values of one annotation. Both methods raise Mismatch."""
+    """Converts the values of one annotation to plain data and back."""
 
-    # The annotation, for messages.
+    # The name of the annotation in error messages.
     title = "value"
-    # Whether `read` returns something else than it is given.
+    # False if `read` only validates the data, and returns it unchanged.
     converts = True
-    # The keys of the data, if that is a dict of fields. A union tells its members apart by them.
+    # The field names, if the data is a dict of fields. A union uses them to choose a member.
     keys: frozenset[str] | None = None
 
     def owns(self, value: Any) -> bool:
-        """Whether the value is of the annotated class, whatever it holds."""
+        """Returns whether the value has the annotated class. Its contents are not checked."""
         return False
 
     def write(self, value: Any) -> Any:
-        """The plain data of a value. Data that `read` takes is accepted as well."""
+        """Converts a value to plain data. Raises Mismatch if it does not match the annotation.
+
+        A value that is already in its serialized form is accepted, too.
+        """
         raise NotImplementedError
 
     def read(self, data: Any) -> Any:
-        """The value of plain data."""
+        """Converts plain data to a value. Raises Mismatch if it does not match the annotation."""
         raise NotImplementedError
 
     def unchecked(self, value: Any) -> Any:
-        """The data or the fields of a value that it owns, whether or not they can be read again."""
+        """Returns the data or the fields of a value, without checking that they can be read back.
+
+        The value must have the annotated class.
+        """
         return self.write(value)
 
     def member(self) -> Shape | None:
-        """The shape of the members, if the values are lists or the like."""
+        """Returns the shape of the items if the annotation is a collection, or else None."""
         return None
 
-    def other(self, value: Any) -> Mismatch:
-        """The error for a value of another type."""
+    def wrong_type(self, value: Any) -> Mismatch:
+        """Returns the error to raise for a value of the wrong type."""
         return Mismatch(f"is {kind_of(value)}, not {_with_article(self.title)}")
 
     def schema(self, definitions: Definitions) -> JsonSchema:
-        """The JSON Schema of its data. A check by it must accept all that `read` does."""
+        """Returns the JSON Schema of the data. It must allow everything that `read` accepts."""
         return {}
 
     def key_form(self) -> str:
-        """How a program without the annotation gets the data that `write` would give, which goes
-        into a unique key: "plain" as it is, as an "integer", or by a format of JSON Schema. For a
-        list it is that of the members. Empty if there is no way."""
+        """Returns the rule for normalizing this shape's data without access to the annotation.
+
+        A task's unique key, which detects duplicate submits, is computed from the output of
+        `write`. Other programs need the rule to compute the same key. The rules are:
+
+        - "plain": use the data unchanged.
+        - "integer": convert the data to an integer.
+        - A JSON Schema format, such as "date": parse the data and format it again.
+        - "": the output of `write` cannot be reproduced.
+
+        For a list, the rule applies to each item.
+        """
         return ""
 
 
 class ClassShape(Shape):
-    """The objects of one class."""
+    """The base of the shapes that convert the instances of a single class, `kind`."""
 
     def __init__(self, kind: Any) -> None:
         self.title = kind.__name__
@@ -98,13 +121,17 @@ class ClassShape(Shape):
         return type(value) is self._kind
 
     def _refuse_subclass(self, value: Any) -> None:
+        """Raises Changed if a value that failed `owns` is an instance of a subclass."""
         if isinstance(value, self._kind):
             problem = f"is {kind_of(value)}, but would arrive as its base class {self.title}"
             raise Changed(problem, f"name {type(value).__name__} in the annotation")
 
 
-def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
-    """Converts a part of a value. A Mismatch learns the place of that part."""
+def convert_part(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
+    """Converts one part of a larger value, and prepends `place` to the path of any Mismatch.
+
+    A `Placeholder` for a value that is not known yet is returned unchanged.
+    """
     try:
         return convert(value)
     except Mismatch as mismatch:
@@ -115,21 +142,21 @@ def at(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
 
 
 def whole(place: str, convert: Callable[[Any], Any], value: Any) -> Any:
-    """`at` for a value that is not part of another."""
+    """Converts a top-level value, such as an argument. `place` is its name in error messages."""
     try:
-        return at(place, convert, value)
+        return convert_part(place, convert, value)
     except RecursionError:
         raise Mismatch("is nested too deeply, or contains itself", place) from None
 
 
 def unreadable(title: str, error: Exception) -> Changed:
-    """The error for a value whose class raises an exception when it is made again."""
+    """Returns the error for a value whose class raised `error` while the value was rebuilt."""
     problem = f"cannot be rebuilt: {title} raises {type(error).__name__}"
     return Changed(problem, "a validator or __post_init__ must also accept a finished value")
 
 
 def library_of(kind: type) -> str:
-    """The library that writes and checks the objects of a class; "" for none."""
+    """Returns "msgspec" or "pydantic" if that library serializes the class, or else ""."""
     if "msgspec" in sys.modules and hasattr(kind, "__struct_fields__"):
         return "msgspec"
     marks = ("__get_pydantic_core_schema__", "__pydantic_validator__")
@@ -138,7 +165,7 @@ def library_of(kind: type) -> str:
 
 
 def kind_of(value: Any) -> str:
-    """The type of a value in words: "an int"."""
+    """Describes the type of a value for an error message, for example as "an int"."""
     return "None" if value is None else _with_article(type(value).__name__)
 
 

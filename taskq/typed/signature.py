@@ -1,8 +1,11 @@
-"""The shapes of a function's arguments and of its result.
+"""Converts the arguments and the result of a function according to its annotations.
 
-An argument whose annotation needs no conversion, such as `int` or `list[str]`, travels even if it
-does not fit, unless the app is strict: Python enforces no annotations, and programs rely on that.
-A result travels if it can be written at all, because the work is done.
+Each annotation has a shape, which converts values to plain data for JSON or msgpack (`write`) and
+back (`read`). A value that does not match its annotation is normally rejected, with two exceptions:
+
+- If the annotation needs no conversion, like `int` or `list[str]`, the argument is sent anyway,
+  unless the app is strict. Python does not enforce annotations, and programs rely on that.
+- A result is stored whenever it can be serialized at all, because the work is already done.
 """
 
 from __future__ import annotations
@@ -24,19 +27,22 @@ from taskq.typed.untyped import UNTYPED, Unresolved
 from taskq.warning import warn_once
 
 CallArguments = tuple[list[Any], dict[str, Any]]
-# (place, shape, value) to the converted value.
+# Takes an argument's name, shape and value, and returns the converted value.
 Convert = Callable[[str, Shape, Any], Any]
+# A shape that accepts only values that are plain data already.
 _PLAIN_ONLY = Unresolved("")
 
 
 class Types:
-    """The annotations of `function`; None stands for a function in another program.
+    """Holds the signature of a function, and builds a `CallShape` for each codec.
 
-    `strict` enforces plain annotations, too. A `batched` function takes a list with the argument
-    of each task, and returns a list of their results. Annotations are evaluated at the first use:
-    they may name classes that are defined below the function.
+    Annotations are evaluated on first use, because they may name classes that are defined after the
+    function.
 
-    `doubt` names a decorator that may take other arguments than `signature` says.
+    - `function`: the function, or None if it is defined in another program.
+    - `strict`: whether to also enforce annotations that need no conversion.
+    - `batched`: whether the function takes a list with one argument per task, and returns a list of
+      their results.
     """
 
     def __init__(
@@ -47,29 +53,34 @@ class Types:
         self._batched = batched
         self._by_codec: dict[tuple[type, ...], CallShape] = {}
         self.signature: Signature | None = None
+        # The name of a decorator that could not be analyzed. If it is set, the function may take
+        # other arguments than `signature` shows.
         self.doubt = ""
         if function is not None:
-            with contextlib.suppress(ValueError):  # some functions written in C do not tell
+            with contextlib.suppress(ValueError):  # Some functions written in C have no signature.
                 self.signature, self.doubt = callee_of(function)
 
     def shape(self, key_types: tuple[type, ...]) -> CallShape:
-        """The shapes for a codec; see `Shapes`."""
+        """Returns the cached converter for the codec that supports `key_types` as dict keys."""
         if key_types not in self._by_codec:
             self._by_codec[key_types] = self.new_shape(key_types)
         return self._by_codec[key_types]
 
     def new_shape(self, key_types: tuple[type, ...]) -> CallShape:
-        """The same from the annotations as they evaluate now."""
+        """Evaluates the annotations and builds a new converter, bypassing the cache."""
         title = getattr(self._function, "__qualname__", "")
         if self._function is None or self.signature is None:
-            return CallShape(title, key_types, other=ByClass(key_types))
-        # Read anew: since Python 3.14 it holds only those classes that were defined at the time.
+            return CallShape(title, key_types, fallback=ByClass(key_types))
+        # Read the signature again. Since Python 3.14, `self.signature` resolves only the classes
+        # that were already defined when it was read.
         signature = callee_of(self._function).signature
         function = _definition_of(self._function)
-        names = getattr(function, "__globals__", None) or getattr(
-            inspect.getmodule(function), "__dict__", {}
-        )
-        variables = {one.__name__: one for one in getattr(function, "__type_params__", ())}
+        names: dict[str, Any] = getattr(function, "__globals__", {})
+        if not names:
+            names = getattr(inspect.getmodule(function), "__dict__", {})
+        variables = {
+            variable.__name__: variable for variable in getattr(function, "__type_params__", ())
+        }
 
         shapes = Shapes(key_types)
 
@@ -84,7 +95,10 @@ class Types:
         return CallShape(
             title,
             key_types,
-            [(one, shape_of(one.annotation, one.default)) for one in signature.parameters.values()],
+            [
+                (parameter, shape_of(parameter.annotation, parameter.default))
+                for parameter in signature.parameters.values()
+            ],
             shape_of(signature.return_annotation),
             strict=self._strict,
             is_hidden=innermost(self._function) is not inspect.unwrap(self._function),
@@ -92,8 +106,17 @@ class Types:
 
 
 class CallShape:
-    """Converts calls and results. `other` is for arguments that no parameter takes. A function
-    `is_hidden` below a wrapper that does not claim its signature, and so may take other values."""
+    """Converts the arguments and results of one function for one codec.
+
+    - `title`: the function's name in warnings.
+    - `key_types`: the types that the codec supports as dict keys.
+    - `parameters`: each parameter with its shape.
+    - `result`: the shape of the result.
+    - `fallback`: the shape for arguments that match no parameter.
+    - `strict`: whether to also enforce annotations that need no conversion.
+    - `is_hidden`: whether the function is inside a wrapper that does not use `functools.wraps`.
+      Such a wrapper may accept values that the annotations do not allow.
+    """
 
     def __init__(
         self,
@@ -102,7 +125,7 @@ class CallShape:
         parameters: Sequence[tuple[Parameter, Shape]] = (),
         result: Shape = UNTYPED,
         *,
-        other: Shape = UNTYPED,
+        fallback: Shape = UNTYPED,
         strict: bool = False,
         is_hidden: bool = False,
     ) -> None:
@@ -112,7 +135,10 @@ class CallShape:
         self._anything = Anything(key_types)
         self._positional: list[tuple[str, Shape]] = []
         self._named: dict[str, Shape] = {}
-        self._rest, self._rest_named = ("args", other), other
+        # The name and shape of `*args`.
+        self._rest = ("args", fallback)
+        # The shape of `**kwargs`.
+        self._rest_named = fallback
         for parameter, shape in parameters:
             if parameter.kind is Parameter.VAR_POSITIONAL:
                 self._rest = parameter.name, shape
@@ -123,6 +149,7 @@ class CallShape:
                     self._positional.append((parameter.name, shape))
                 if parameter.kind is not Parameter.POSITIONAL_ONLY:
                     self._named[parameter.name] = shape
+        # Whether `read` has anything to convert or check.
         self._reads = strict or any(shape.converts for _, shape in parameters)
         self.parameters = parameters
         self.result = result
@@ -130,7 +157,7 @@ class CallShape:
     def each(
         self, convert: Convert, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> CallArguments:
-        """A call with each of its arguments converted."""
+        """Applies `convert` to each argument, and returns the new `args` and `kwargs`."""
         pairs = zip(self._positional, args, strict=False)
         positional = [convert(name, shape, value) for (name, shape), value in pairs]
         name, shape = self._rest
@@ -142,70 +169,87 @@ class CallShape:
         }
 
     def write(self, place: str, shape: Shape, value: Any) -> Any:
-        """The data of an argument. Raises Mismatch."""
+        """Converts the argument named `place` to plain data. Raises Mismatch if it is rejected."""
         try:
             return whole(place, shape.write, value)
         except Mismatch as mismatch:
             is_hint = self.is_hint(shape)
-            if isinstance(mismatch, Changed) or ((shape.converts or self._strict) and not is_hint):
+            is_enforced = (shape.converts or self._strict) and not is_hint
+            if isinstance(mismatch, Changed) or is_enforced:
                 raise
+            lenient_shape = UNTYPED if is_hint else _PLAIN_ONLY
             try:
-                data = whole(place, (UNTYPED if is_hint else _PLAIN_ONLY).write, value)
+                data = whole(place, lenient_shape.write, value)
             except Mismatch:
                 raise mismatch from None
             self.warn_once(shape, f"argument {mismatch}; it is sent as it is")
             return data
 
     def is_hint(self, shape: Shape) -> bool:
-        """Whether an annotation converts what fits, and refuses nothing."""
+        """Returns whether a shape is only a hint, so that mismatched values pass unconverted."""
         return self._is_hidden or isinstance(shape, Derived)
 
     def warn_once(self, subject: object, text: str) -> None:
-        """Logs the first warning about `subject` of this function."""
+        """Logs a warning, at most once for each `subject` of this function."""
         warn_once(log, f"{self._title}: {text}.", (self, subject))
 
     def converts_later(self, index: int) -> bool:
-        """Whether a positional parameter behind this one has an annotation that converts."""
+        """Returns whether any positional parameter after `index` needs conversion."""
         return any(shape.converts for _, shape in self._positional[index + 1 :])
 
     def read(self, args: list[Any], kwargs: dict[str, Any]) -> CallArguments:
-        """The arguments that the function gets. Raises Mismatch."""
+        """Converts plain data to the function's arguments. Raises Mismatch if any is invalid."""
         return self.each(self._read, args, kwargs) if self._reads else (args, kwargs)
 
     def _read(self, place: str, shape: Shape, data: Any) -> Any:
         try:
-            return whole(place, shape.read, data) if shape.converts or self._strict else data
+            if shape.converts or self._strict:
+                return whole(place, shape.read, data)
+            return data
         except Mismatch:
             if self.is_hint(shape):
                 return data
             raise
 
     def write_result(self, value: Any, flaw: Callable[[Any, str], str]) -> Any:
-        """The data of a result. `flaw` is that of the codec. Raises Mismatch, or what the result's
-        class raises, only if it cannot be written at all."""
+        """Converts a result to plain data.
+
+        `flaw` is the codec's `Codec.flaw`, which describes data that cannot be encoded. A result
+        that does not match the annotation is still converted, and may get a mark that warns its
+        readers (see `misfits.py`).
+
+        If the result cannot be serialized at all, this raises Mismatch or an error from the
+        result's own class.
+        """
         try:
             data = whole("the result", self.result.write, value)
-            if not (problem := flaw(data, "the result")):
+            problem = flaw(data, "the result")
+            if not problem:
                 return data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
             problem = _problem_of_result(error)
         data = whole("the result", self._anything.write, value)
-        if left := flaw(data, ""):
-            place, _, problem = left.partition(" ")
+        if remaining_flaw := flaw(data, ""):
+            # The description is a path such as "[2]", a space, and the problem.
+            place, _, problem = remaining_flaw.partition(" ")
             raise Mismatch(problem, f"the result{place}")
         self.warn_once("the result", f"{problem}. It is stored as plain data")
         return marked(self.result, value, data)
 
     def read_result(self, data: Any) -> Any:
-        """The result. Data that does not fit is returned as it is: another version of the function
-        may have made it."""
-        try:
-            data = (
-                data[1] if is_marked(data) and data[2] & IS_CLOSE else unmarked(self.result, data)
-            )
-        except Changed:
-            self.warn_once("a read", "the annotation would change the result; it is plain data")
-            return data[1]
+        """Converts plain data to the function's result.
+
+        Data that does not match the annotation is returned unconverted, with a warning. Another
+        version of the function may have produced it.
+        """
+        if is_marked(data):
+            _, plain_data, flags = data
+            try:
+                # `IS_CLOSE` means that the annotation gives an acceptable approximation.
+                data = plain_data if flags & IS_CLOSE else unmarked(self.result, data)
+            except Changed:
+                self.warn_once("a read", "the annotation would change the result; it is plain data")
+                return plain_data
         try:
             return whole("the result", self.result.read, data) if self.result.converts else data
         except Exception as error:  # noqa: BLE001 - a class may raise anything
@@ -214,11 +258,12 @@ class CallShape:
 
 
 def _problem_of_result(error: Exception) -> str:
-    is_ours = isinstance(error, Mismatch)
-    return str(error) if is_ours else f"the class of the result raises {type(error).__name__}"
+    if isinstance(error, Mismatch):
+        return str(error)
+    return f"the class of the result raises {type(error).__name__}"
 
 
 def _definition_of(function: Any) -> Any:
-    """The function whose module has the names that the annotations use."""
+    """Unwraps decorators and partials to find the function that declares the annotations."""
     function = innermost(function)
     return _definition_of(function.func) if isinstance(function, functools.partial) else function

@@ -1,4 +1,8 @@
-"""Values without an annotation that says how to make them again. They arrive as plain data."""
+"""Defines the shapes (converters) for values that have no usable annotation.
+
+Without an annotation, the receiver cannot rebuild an object. These values therefore arrive as plain
+data, such as strings, numbers, lists and dicts.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +13,18 @@ from taskq.primitives.exact import exact
 from taskq.typed.difference import field_names
 from taskq.typed.models import model_shape
 from taskq.typed.scalars import textual
-from taskq.typed.shape import Mismatch, Shape, at, kind_of
+from taskq.typed.shape import Mismatch, Shape, convert_part, kind_of
 
 _PLAIN = frozenset({type(None), bool, int, float, str})
 
 
 class Untyped(Shape):
-    """Dates, ids and decimals become text, an Enum its value. What is not known here is left for
-    the codec, which refuses it."""
+    """Converts an unannotated value to plain data.
+
+    Dates, UUIDs and decimals become strings, and an Enum member becomes its value. Dataclasses and
+    models are rejected. Other objects are left unchanged, and the codec rejects them if it cannot
+    encode them.
+    """
 
     converts = False
 
@@ -24,18 +32,25 @@ class Untyped(Shape):
         if type(value) in _PLAIN:
             return value
         if isinstance(value, dict):
-            return {key: at(f"[{key!r:.60}]", self.write, one) for key, one in value.items()}
+            return {
+                key: convert_part(f"[{key!r:.60}]", self.write, item) for key, item in value.items()
+            }
         if isinstance(value, list | tuple):
-            return [at(f"[{index}]", self.write, one) for index, one in enumerate(value)]
+            return [
+                convert_part(f"[{index}]", self.write, item) for index, item in enumerate(value)
+            ]
         return self._write_object(value)
 
     def _write_object(self, value: Any) -> Any:
+        """Converts a value that is not a JSON scalar, dict, list or tuple."""
         if isinstance(value, Enum):
             return self.write(value.value)
         if shape := textual(type(value)):
-            return "NaT" if type(value).__name__ == "NaTType" else shape.write(value)  # of pandas
+            if type(value).__name__ == "NaTType":  # pandas uses this type for a missing datetime.
+                return "NaT"
+            return shape.write(value)
         if isinstance(value, str | int | float):
-            return exact(value)
+            return exact(value)  # This converts a subclass instance to the built-in type.
         if field_names(value) is not None or model_shape(type(value)):
             raise Mismatch(
                 f"is {kind_of(value)}, which is serialized only if an annotation names it"
@@ -50,8 +65,11 @@ class Untyped(Shape):
 
 
 class Unresolved(Untyped):
-    """The annotation cannot be evaluated. Only plain data travels: the function would get text
-    where it expects a date."""
+    """The shape for an annotation that cannot be evaluated. `reason` is the evaluation's error.
+
+    Only plain data is accepted. Otherwise, the function could receive a string where it expects a
+    date.
+    """
 
     def __init__(self, reason: str) -> None:
         self._reason = reason
