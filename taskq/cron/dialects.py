@@ -1,7 +1,7 @@
-"""Translates cron lines of other tools into the form that every version of a node reads.
+"""Translates the cron syntax of other tools, such as Quartz and AWS, into taskq's syntax.
 
-A line that version 0.2.0 accepts is never changed. A line that cannot be translated raises
-ValueError that says what to write.
+The output uses only syntax that every version of taskq understands. A line that version 0.2.0
+accepts is never changed. If a line cannot be translated, a ValueError says what to write instead.
 """
 
 from __future__ import annotations
@@ -17,29 +17,41 @@ from taskq.text.spelling import plain
 
 WEEKDAYS = ("SUNDAY", "MONDAY", "TUESDAY", "WEDNESDAY", "THURSDAY", "FRIDAY", "SATURDAY")
 _MONTHS = (
-    *("JANUARY", "FEBRUARY", "MARCH", "APRIL", "MAY", "JUNE", "JULY"),
-    *("AUGUST", "SEPTEMBER", "OCTOBER", "NOVEMBER", "DECEMBER"),
+    "JANUARY",
+    "FEBRUARY",
+    "MARCH",
+    "APRIL",
+    "MAY",
+    "JUNE",
+    "JULY",
+    "AUGUST",
+    "SEPTEMBER",
+    "OCTOBER",
+    "NOVEMBER",
+    "DECEMBER",
 )
 
 
 class Field(NamedTuple):
-    """A field of an expression: what it counts, its values, and the names of these."""
+    """Describes one field of a cron expression: its unit, its valid values and their names."""
 
     unit: str
     values: range
     names: tuple[str, ...] = ()
 
     def number(self, text: str) -> int | None:
-        """The value of a number or a short name; None if the field has no such value."""
+        """Parses a number or a three-letter name. Returns None if it is invalid for this field."""
         names = [name[:3] for name in self.names]
         if text.upper() in names:
             return self.values[names.index(text.upper())]
         if self.names is WEEKDAYS and text == "7":
-            return 0
-        return int(text) if re.fullmatch("[0-9]+", text) and int(text) in self.values else None
+            return 0  # Both 0 and 7 mean Sunday.
+        if re.fullmatch("[0-9]+", text) and int(text) in self.values:
+            return int(text)
+        return None
 
 
-# An expression of five fields lacks the first.
+# The fields in order. A five-field expression omits the seconds.
 FIELDS = (
     Field("second", range(60)),
     Field("minute", range(60)),
@@ -49,17 +61,25 @@ FIELDS = (
     Field("weekday", range(7), WEEKDAYS),
 )
 
+# Replaces typographic dashes, which appear in text that was copied from documents.
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2014\u2212"), "-")
+# A time zone before the expression, as in "CRON_TZ=Europe/Berlin 0 9 * * *".
 _ZONE_FIRST = re.compile(r"(?:CRON_)?TZ ?= ?(\S+) (.+)", re.IGNORECASE)
+# A time zone after the expression, as in "0 9 * * * UTC".
 _ZONE_LAST = re.compile(r"(.+) (UTC|(?!SAT)[A-Z]{2,3}T|[A-Za-z]{2,}(?:/[A-Za-z][A-Za-z0-9_+-]*)+)")
+# An interval, as in "@every 5m" or "rate(5 minutes)".
 _INTERVAL = re.compile(r"@every (.+)|rate ?\((.+)\)", re.IGNORECASE)
+# A term that needs no translation, such as "*", "5" or "*/15".
 _USUAL = re.compile(r"(\*|[0-9]+)(/[0-9]+)?")
+# A number in the weekday field, unless it is a step ("/2") or a week of the month ("#2").
+_WEEKDAY_NUMBER = "(?<![#/0-9])[0-9]+"
 _AWS = re.compile(r"cron ?\((.+)\)", re.IGNORECASE)
-# systemd's OnCalendar: weekdays, date and time of day.
+# An `OnCalendar` value of systemd, such as "Mon *-*-* 09:00".
 _CALENDAR = re.compile(
     r"(?:(?P<weekday>[A-Za-z]{3}[A-Za-z,.-]*) )?(?:\*-(?P<month>[0-9*,./]+)-(?P<day>[0-9*,./]+) )?"
     r"(?P<hour>[0-9*,./]+):(?P<minute>[0-9*,./]+)(?::00)?"
 )
+# Shorthands such as "@quarterly" that only other tools support.
 _OTHER_WORDS = {
     "minutely": "* * * * *",
     "quarterly": "0 0 1 1,4,7,10 *",
@@ -68,79 +88,108 @@ _OTHER_WORDS = {
 
 
 class CronLine(NamedTuple):
-    """Either `cron` or `every`, a duration as it was written. `timezone` is empty unless the line
-    names one. `quartz_weekday`: a number in it that was read as Quartz does, with 1 for Sunday."""
+    """A translated line. It has either a `cron` expression or an `every` interval."""
 
     cron: str
+    # The interval as the user wrote it, such as "5m".
     every: str
+    # The time zone that the line specifies, or "".
     timezone: str
+    # The lowest weekday number, if the line was read with Quartz's numbering, where 1 is Sunday.
     quartz_weekday: int | None = None
 
     @property
     def every_ms(self) -> int | None:
-        """Raises ValueError."""
+        """The interval in milliseconds, or None. Raises ValueError if `every` is invalid."""
+        if not self.every:
+            return None
         try:
-            return math.ceil(round(parse_duration(self.every) * 1000, 3)) if self.every else None
+            milliseconds = parse_duration(self.every) * 1000
+            # Remove floating-point noise before rounding up.
+            return math.ceil(round(milliseconds, 3))
         except ValueError as error:
             raise ValueError(f"cron: {error}") from None
 
 
 def translate(written: str) -> CronLine:
-    """Raises ValueError. The result may still be invalid: `Expression` tells."""
-    text, zone = " ".join(plain(written).translate(_DASHES).split()), ""
-    if found := _ZONE_FIRST.fullmatch(text):
-        zone, text = plain(found[1]), found[2]
-    elif found := _ZONE_LAST.fullmatch(text):
-        text, zone = found[1], found[2]
-    if found := _INTERVAL.fullmatch(text):
-        return CronLine("", found[1] or found[2], zone)
+    """Translates a cron line as the user wrote it. Raises ValueError if that is impossible.
+
+    The result is not fully validated. `Expression` does that.
+    """
+    text = plain(written).translate(_DASHES)
+    text = " ".join(text.split())
+    zone = ""
+    if match := _ZONE_FIRST.fullmatch(text):
+        zone = plain(match[1])
+        text = match[2]
+    elif match := _ZONE_LAST.fullmatch(text):
+        text, zone = match.groups()
+    if match := _INTERVAL.fullmatch(text):
+        return CronLine(cron="", every=match[1] or match[2], timezone=zone)
     try:
-        return CronLine(_expression(text), "", zone, _quartz_weekday(text) or None)
+        return CronLine(
+            cron=_expression(text),
+            every="",
+            timezone=zone,
+            quartz_weekday=_quartz_weekday(text) or None,
+        )
     except ValueError as error:
         raise ValueError(f"cron: {written!r} {error}") from None
 
 
 def _expression(text: str) -> str:
+    """Translates an expression from which the time zone has been removed."""
     if text.lower() in WORDS:
         return text
     if text[:1] == "@" and text[1:].lower() in _OTHER_WORDS:
         return _OTHER_WORDS[text[1:].lower()]
     aws = _AWS.fullmatch(text)
     fields = (aws[1] if aws else text).split()
-    if len(fields) < 5 and (advice := _advice(text)):
-        raise ValueError(advice)
-    # AWS has no second and ends with the year, so its ? stands where Quartz cannot have one.
+    if len(fields) < 5:
+        advice = _advice(text)
+        if advice:
+            raise ValueError(advice)
+    # Both AWS and Quartz have six-field lines, and allow "?" only for the day or the weekday. AWS
+    # starts with the minute and ends with the year, so a "?" at index 2 or 4 identifies AWS.
     if len(fields) == 6 and (aws or "?" in (fields[2], fields[4])):
         fields = _without_year(fields)
         fields[-1] = _from_sunday_as_1(fields[-1])
     elif len(fields) == 7:
         fields = _without_year(fields)
-        if _quartz_weekday(text) != 0:  # Quartz has no weekday 0, so such a line counts as cron
+        # Seven fields mean Quartz. But Quartz has no weekday 0, so a 0 implies cron's numbering.
+        if _quartz_weekday(text) != 0:
             fields[5] = _from_sunday_as_1(fields[5])
-            # FRIL is stored as 5L, which among six fields would get a warning about Quartz.
+            # "FRIL" (the last Friday) is stored as "5L". A weekday number in a six-field line
+            # causes a warning about Quartz, so drop the seconds field if it is redundant.
             if len(fields) == 6 and fields[0] == "0" and fields[5].upper().endswith("L"):
                 del fields[0]
     if len(fields) > 6:
         raise ValueError("has too many fields. Write only the times, without a user or a command")
     if len(fields) < 5:
         return text
-    if any(one.endswith(",") or one.startswith(",") for one in fields):
+    if any(field.endswith(",") or field.startswith(",") for field in fields):
         raise ValueError("has a space in a list. Remove the space beside the comma")
     if len(fields) == 6 and _ends_with_second(fields):
-        _without_year(fields)
+        _without_year(fields)  # This raises a more specific error if the last field is a year.
         moved = " ".join([fields[5], *fields[:5]])
         raise ValueError(f"does not end with a weekday. The second comes first: {moved!r}")
-    pairs = zip(FIELDS[-len(fields) :], fields, strict=True)
-    return " ".join(",".join(_term(field, one) for one in text.split(",")) for field, text in pairs)
+    translated = []
+    for field, field_text in zip(FIELDS[-len(fields) :], fields, strict=True):
+        terms = [_term(field, term) for term in field_text.split(",")]
+        translated.append(",".join(terms))
+    return " ".join(translated)
 
 
 def _ends_with_second(fields: list[str]) -> bool:
-    numbers = re.findall("(?<![#/0-9])[0-9]+", fields[5])
-    return any(int(one) > 7 for one in numbers) or fields[4][:3].upper() in map(_short, range(7))
+    """Returns whether a six-field line seems to have its seconds last, after the weekday."""
+    numbers = re.findall(_WEEKDAY_NUMBER, fields[5])
+    last_is_not_weekday = any(int(number) > 7 for number in numbers)
+    fifth_is_weekday = fields[4][:3].upper() in map(_short, range(7))
+    return last_is_not_weekday or fifth_is_weekday
 
 
 def _advice(text: str) -> str:
-    """What to write in place of something that has no fields."""
+    """Suggests a replacement for text that is not a cron expression, or returns ""."""
     word = text.lower()
     if word == "@reboot":
         return "is not a time. Use @app.on_process_start, or submit the task when you deploy"
@@ -150,11 +199,14 @@ def _advice(text: str) -> str:
         return f"is not an expression. Write '@{word}'"
     if word.startswith("at("):
         return "is a single date. Submit the task with at= instead of a schedule"
-    if found := _CALENDAR.fullmatch(text):
-        parts = (found[name] or "*" for name in ("minute", "hour", "day", "month", "weekday"))
+    if match := _CALENDAR.fullmatch(text):
+        parts = (match[name] or "*" for name in ("minute", "hour", "day", "month", "weekday"))
         line = re.sub(r"\b0([0-9])", r"\1", " ".join(parts)).replace("..", "-").upper()
-        if not (found["weekday"] and (found["day"] or "*") != "*"):
+        # systemd requires both the day and the weekday to match, whereas cron accepts either.
+        has_day_and_weekday = match["weekday"] and match["day"] not in (None, "*")
+        if not has_day_and_weekday:
             return f"is a calendar event, as in systemd. Write {line!r}"
+    # A duration may follow "every", or an ISO 8601 repetition prefix such as "R5/".
     if repeated := re.fullmatch(r"(?:every |r[0-9]*/(?:.*/)?)?(.+)", text, re.IGNORECASE):
         with suppress(ValueError):
             parse_duration_ms(repeated[1])
@@ -163,7 +215,7 @@ def _advice(text: str) -> str:
 
 
 def _without_year(fields: list[str]) -> list[str]:
-    """A last field that is not a year stays."""
+    """Removes the last field if it is a wildcard. Raises ValueError if it is a specific year."""
     if fields[-1] in ("*", "?"):
         return fields[:-1]
     if re.match("[0-9]{4}", fields[-1]):
@@ -172,23 +224,30 @@ def _without_year(fields: list[str]) -> list[str]:
 
 
 def _from_sunday_as_1(weekdays: str) -> str:
-    """AWS and Quartz count weekdays from 1 for Sunday."""
+    """Translates a weekday field of AWS or Quartz, where 1 is Sunday, into weekday names."""
+    # Replace a name before a step by its number: "MON/2" becomes "2/2".
     for day in range(7):
         weekdays = re.sub(rf"(?i)(?<![^,]){_short(day)}(?=/)", str(day + 1), weekdays)
-    # Their steps end on Saturday, and those of cron on the Sunday after it.
+    # Expand steps into lists: "2/2" becomes "2,4,6". A step in cron could also reach Sunday.
     weekdays = re.sub(
         r"(?<![^,])([1-7])/([1-9][0-9]*)",
-        lambda one: ",".join(map(str, range(int(one[1]), 8, int(one[2])))),
+        lambda match: ",".join(map(str, range(int(match[1]), 8, int(match[2])))),
         weekdays,
     )
-    named = re.sub(r"(?<![#/0-9])0?[1-7](?![0-9])", lambda one: _short(int(one[0]) - 1), weekdays)
+    # Replace numbers by names: "2,4,6" becomes "MON,WED,FRI". A lone "L" is the week's last day.
+    named = re.sub(
+        r"(?<![#/0-9])0?[1-7](?![0-9])", lambda match: _short(int(match[0]) - 1), weekdays
+    )
     return "SAT" if named.upper() == "L" else named
 
 
 def _quartz_weekday(text: str) -> int | None:
-    """The lowest number among the weekdays of a line of seven fields."""
-    fields = (aws[1] if (aws := _AWS.fullmatch(text)) else text).split()
-    numbers = re.findall("(?<![#/0-9])[0-9]+", fields[5]) if len(fields) == 7 else []
+    """Returns the lowest weekday number in a seven-field line, or None if there is none."""
+    aws = _AWS.fullmatch(text)
+    fields = (aws[1] if aws else text).split()
+    if len(fields) != 7:
+        return None
+    numbers = re.findall(_WEEKDAY_NUMBER, fields[5])
     return min(map(int, numbers), default=None)
 
 
@@ -197,6 +256,7 @@ def _short(weekday: int) -> str:
 
 
 def _term(field: Field, term: str) -> str:
+    """Translates one of the comma-separated terms of a field."""
     if _USUAL.fullmatch(term):
         return term
     if term == "?" and field.unit in ("day", "weekday"):
@@ -211,28 +271,40 @@ def _term(field: Field, term: str) -> str:
     if field.unit == "weekday" and term.upper() == "L":
         raise ValueError("has L without a weekday. Write SAT, or 5L for the last Friday of a month")
     term = re.sub("[A-Za-z]{4,}", lambda word: _name(field, word[0]), term)
-    return _forwards(field, "*" + term if term.startswith("/") else term)
+    if term.startswith("/"):
+        term = "*" + term
+    return _unwrap_range(field, term)
 
 
 def _name(field: Field, word: str) -> str:
-    """MON for Monday, and 5L for FRIL."""
+    """Shortens a name: "MONDAY" becomes "MON", and "FRIL" (the last Friday) becomes "5L"."""
     if field.unit == "weekday" and word[3:].upper() == "L" and field.number(word[:3]) is not None:
         return f"{field.number(word[:3])}L"
     return word[:3] if any(name.startswith(word.upper()) for name in field.names) else word
 
 
-def _forwards(field: Field, term: str) -> str:
-    """A range that goes past the end of its field, such as FRI-MON or 22-2, as a list."""
-    found = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]*))?", term)
-    first, last = (field.number(found[1]), field.number(found[2])) if found else (None, None)
-    if found is None or first is None or last is None:
+def _unwrap_range(field: Field, term: str) -> str:
+    """Rewrites a range that wraps around, such as "FRI-MON" or "22-2", as a list."""
+    match = re.fullmatch(r"(\w+)-(\w+)(?:/([1-9][0-9]*))?", term)
+    if match is None:
         return term
-    if field.unit == "weekday" and "7" in (found[1], found[2]):  # Sunday, at either end
-        return term if found[2] == "7" else f"0{term[1:]}"
+    first_text, last_text, step_text = match.groups()
+    first = field.number(first_text)
+    last = field.number(last_text)
+    if first is None or last is None:
+        return term
+    is_weekday = field.unit == "weekday"
+    # Sunday may be 7 at the end of a range, but must be 0 at the start.
+    if is_weekday and last_text == "7":
+        return term
+    if is_weekday and first_text == "7":
+        return f"0{term[1:]}"
     if first <= last:
         return term
-    if field.unit != "weekday" and not found[3]:
+    if not is_weekday and not step_text:
         return f"{first}-{field.values[-1]},{field.values[0]}-{last}"
-    chosen = [*range(first, field.values.stop), *range(field.values.start, last + 1)]
-    named = field.unit == "weekday" and found[1].isalpha()
-    return ",".join(_short(one) if named else str(one) for one in chosen[:: int(found[3] or 1)])
+    step = int(step_text or 1)
+    values = [*range(first, field.values.stop), *range(field.values.start, last + 1)]
+    if is_weekday and first_text.isalpha():
+        return ",".join(map(_short, values[::step]))
+    return ",".join(map(str, values[::step]))

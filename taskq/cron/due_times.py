@@ -1,11 +1,15 @@
-"""When a schedule is due. Times are Unix time in milliseconds.
+"""Calculates when a schedule is due.
 
-The answers depend on this machine's tables of time zones. So `apply` never asks: the leader does,
-and writes the answers into the log.
+`Timing` uses Unix time in milliseconds. The private functions use Unix time in seconds, and naive
+datetimes for local times.
 
-When clocks change, the rules are those of Debian's cron. An expression with a fixed minute and
-hour is due once: right after a skipped hour, and in the first pass of a repeated one. Any other is
-due whenever a clock shows a matching time. `cron/expression.py` finds the matches in the calendar.
+The results depend on the time zone database, which may differ between nodes. The replicated state
+machine therefore never calculates them while applying an entry. The leader calculates them and
+writes them into the log.
+
+Daylight saving time follows the rules of Debian's cron. An expression with a fixed hour and minute
+is due exactly once. If its time is skipped, it is due right after the change. If its time repeats,
+it is due at the first occurrence. Any other expression is due whenever the local time matches.
 """
 
 from __future__ import annotations
@@ -20,31 +24,43 @@ from typing import NamedTuple
 from taskq.cron.expression import Effort, Expression, expression_of
 from taskq.limits import WALL_MS_MAX
 
-# A search gives up after this many years. The rarest date, February 29 on a given weekday, comes
-# back after at most 40.
+# A search gives up after this many years. The rarest date is February 29 on a given weekday, which
+# recurs within 40 years.
 SEARCH_YEARS = 50
-# The steps of an `Effort` for looking up a match in a zone, and for finding a change of its clocks.
-_MATCH_STEPS, _CHANGE_STEPS = 6, 25
-# Not "localtime" and its like: those files differ from node to node.
+# The cost, in `Effort` steps, of converting a local time to Unix time.
+_MATCH_STEPS = 6
+# The cost, in `Effort` steps, of finding the moment of a clock change.
+_CHANGE_STEPS = 25
+# This pattern excludes names such as "localtime", whose meaning differs between nodes.
 _ZONE_NAME = r"[A-Z][A-Za-z0-9_+-]*(/[A-Z][A-Za-z0-9_+-]*)*"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _SECOND = timedelta(seconds=1)
 
 
 class Timing(NamedTuple):
-    """Either `cron` in `timezone`, or every `every_ms` before and after `anchor`. `start` and `end`
-    are both included. Methods raise ValueError if `check_cron` does."""
+    """The timing of a schedule: either a cron expression or a fixed interval.
 
+    The methods raise ValueError if the expression or the time zone is invalid. Those that take an
+    `effort` add their work to that counter.
+    """
+
+    # The cron expression, or "" for an interval.
     cron: str
+    # The interval, or None for a cron expression.
     every_ms: int | None
+    # The time zone in which `cron` is interpreted.
     timezone: str
+    # The earliest and latest allowed due times, both inclusive.
     start: int | None
     end: int | None
+    # An interval schedule is due at this time, plus or minus any multiple of `every_ms`.
     anchor: int
 
     def following(self, after: int, effort: Effort | None = None) -> int:
-        """The first due time after a moment; 0 if there is none. The work is added to `effort`."""
-        after, end = max(after, (self.start or 1) - 1), self.end or WALL_MS_MAX
+        """Returns the first due time later than `after`, or 0 if there is none."""
+        start = self.start or 1
+        end = self.end or WALL_MS_MAX
+        after = max(after, start - 1)
         if after >= end:
             return 0
         if self.every_ms is None:
@@ -53,17 +69,21 @@ class Timing(NamedTuple):
             if effort is not None:
                 effort.steps += steps
         else:
-            due = after + self.every_ms - (after - self.anchor) % self.every_ms
+            previous_due = after - (after - self.anchor) % self.every_ms
+            due = previous_due + self.every_ms
         return due if due <= end else 0
 
     def times(self, first: int, effort: Effort | None = None) -> Iterator[int]:
-        """The due time `first` and all after it; none for 0."""
+        """Yields the due time `first` and all later ones. Yields nothing if `first` is 0."""
         while first:
             yield first
             first = self.following(first, effort)
 
     def latest(self, first: int, until: int, effort: Effort | None = None) -> int:
-        """The last due time that is not after `until`. `first` is one such due time."""
+        """Returns the last due time at or before `until`, using a binary search.
+
+        `first` is a known due time at or before `until`.
+        """
         while first < until:
             middle = (first + until) // 2
             due = self.following(middle, effort)
@@ -74,11 +94,14 @@ class Timing(NamedTuple):
         return first
 
     def why_never(self, now: int, effort: Effort | None = None) -> str:
-        """Why the timing has no due time, whenever it is put; empty if it has one, or had one
-        before its `end`."""
+        """Returns an error message if the schedule can never be due, or else "".
+
+        A schedule whose `end` has merely passed is not an error.
+        """
         first = max(self.start or 1, now) - 1
         if self.start and self.end and self.following(self.start - 1, effort):
             return ""
+        # Find the cause by searching without the end, and then also without the time zone.
         if not self._replace(end=None).following(first, effort):
             if not self._replace(timezone="UTC", end=None).following(first):
                 return f"cron: {self.cron!r} matches no date"
@@ -91,23 +114,28 @@ class Timing(NamedTuple):
         return ""
 
     def offset_ms(self, moment: int) -> int:
-        """How far the zone is ahead of UTC at a moment; 0 unless due times are fixed times of
-        day."""
+        """Returns the time zone's UTC offset at `moment`.
+
+        Returns 0 unless the schedule has a cron expression with a fixed hour and minute.
+        """
         if self.timezone == "UTC" or not self.cron or not expression_of(self.cron).is_fixed:
             return 0
         return _offset(moment // 1000, zone_of(self.timezone)) * 1000
 
 
 def check_cron(cron: str, timezone: str) -> None:
-    """Raises ValueError that names what is invalid. `cron` may be empty."""
+    """Raises ValueError if the expression or the time zone is invalid. `cron` may be empty."""
     zone_of(timezone)
-    if cron and not _next_match(cron, "UTC", 0)[0]:
+    if not cron:
+        return
+    first_match, _ = _next_match(cron, "UTC", 0)
+    if not first_match:
         raise ValueError(f"cron: {cron!r} matches no date")
 
 
 @lru_cache(maxsize=1024)
 def zone_of(name: str) -> tzinfo:
-    """The time zone of an IANA name. Raises ValueError."""
+    """Returns the time zone with this IANA name. Raises ValueError if the name is unknown."""
     if name == "UTC":
         return UTC
     from zoneinfo import ZoneInfo
@@ -124,69 +152,87 @@ def zone_of(name: str) -> tzinfo:
         raise unknown from None
 
 
-# Thousands of schedules may have the same expression, and are then due together.
+# The cache matters because thousands of schedules may share an expression and be due together.
 @lru_cache(maxsize=8192)
 def _next_match(cron: str, timezone: str, after: int) -> tuple[int, int]:
-    """As `Timing.following`, with the steps that it took. From here on times are in seconds."""
-    zone, expression, effort = zone_of(timezone), expression_of(cron), Effort()
-    effort.steps = len(cron) // 2  # it may have to be read again
+    """Returns the first due time later than `after` (0 if none), and the search's cost in steps."""
+    zone = zone_of(timezone)
+    expression = expression_of(cron)
+    effort = Effort()
+    effort.steps = len(cron) // 2  # This is the cost of parsing, in case it was not cached.
     try:
-        shown = _shown(after, zone)
-        starts = [shown]
-        _, again = _moments(shown, zone)
-        if again > after and not expression.is_fixed:
-            effort.steps += _CHANGE_STEPS  # the clock is about to go back
-            starts.append(_shown(_change_between(after, again, zone), zone) - _SECOND)
-        found = [_first_match(expression, zone, start, after, effort) for start in starts]
-    except OverflowError:  # the year 9999 has ended
-        found = []
-    return min(filter(None, found), default=0), effort.steps
+        local = _local_time(after, zone)
+        starts = [local]
+        _, last_occurrence = _occurrences(local, zone)
+        if last_occurrence > after and not expression.is_fixed:
+            # The clocks are about to go back, so also search from the start of the repeated hour.
+            effort.steps += _CHANGE_STEPS
+            change = _change_between(after, last_occurrence, zone)
+            starts.append(_local_time(change, zone) - _SECOND)
+        matches = [_first_match(expression, zone, start, after, effort) for start in starts]
+    except OverflowError:  # The search went past the year 9999.
+        matches = []
+    return min(filter(None, matches), default=0), effort.steps
 
 
 def _first_match(
-    expression: Expression, zone: tzinfo, shown: datetime, after: int, effort: Effort
+    expression: Expression, zone: tzinfo, local: datetime, after: int, effort: Effort
 ) -> int:
-    """The first moment after `after` of a match that is later on the clock than `shown`, or 0."""
-    last_year = min(shown.year + SEARCH_YEARS, MAXYEAR)
-    while match := expression.following(shown, last_year, effort):
+    """Returns the first due time later than `after`, or 0 if there is none.
+
+    The search covers the local times that follow `local`.
+    """
+    last_year = min(local.year + SEARCH_YEARS, MAXYEAR)
+    while match := expression.following(local, last_year, effort):
         effort.steps += _MATCH_STEPS
-        shown = match
-        first, again = _moments(match, zone)
-        if first > again:
+        local = match
+        first, last = _occurrences(match, zone)
+        is_skipped = first > last
+        is_repeated = first < last
+        if is_skipped:
             effort.steps += _CHANGE_STEPS
-            change = _change_between(again, first, zone)
+            change = _change_between(last, first, zone)
             if expression.is_fixed:
                 return change
-            shown = _shown(change, zone) - _SECOND
+            local = _local_time(change, zone) - _SECOND
         elif first > after:
             return first
-        elif not expression.is_fixed and again > after:
-            return again
-        elif first < again and expression.is_fixed:
-            # The second pass of a repeated hour: all its matches were due in the first.
+        elif not expression.is_fixed and last > after:
+            return last
+        elif is_repeated and expression.is_fixed:
+            # Skip the rest of the repeated hour. Its matches were due at their first occurrence.
             effort.steps += _CHANGE_STEPS
-            shown = _shown(_change_between(first, again, zone) + again - first, zone) - _SECOND
+            end_of_repeat = _change_between(first, last, zone) + (last - first)
+            local = _local_time(end_of_repeat, zone) - _SECOND
     return 0
 
 
-def _shown(moment: int, zone: tzinfo) -> datetime:
-    """What a clock in the zone shows."""
+def _local_time(moment: int, zone: tzinfo) -> datetime:
+    """Converts Unix time to a naive local time."""
     return (_EPOCH + moment * _SECOND).astimezone(zone).replace(tzinfo=None)
 
 
 @lru_cache(maxsize=1024)
 def _offset(moment: int, zone: tzinfo) -> int:
-    return (_shown(moment, zone).replace(tzinfo=UTC) - _EPOCH) // _SECOND - moment
+    """Returns the zone's UTC offset at `moment`, in seconds."""
+    return (_local_time(moment, zone).replace(tzinfo=UTC) - _EPOCH) // _SECOND - moment
 
 
-def _moments(shown: datetime, zone: tzinfo) -> tuple[int, int]:
-    """When a clock shows this first, and last. For a skipped time the first is the greater (PEP
-    495)."""
-    first, again = (shown.replace(tzinfo=zone, fold=fold) - _EPOCH for fold in (0, 1))
-    return first // _SECOND, again // _SECOND
+def _occurrences(local: datetime, zone: tzinfo) -> tuple[int, int]:
+    """Returns the Unix times of the first and the last occurrence of a local time.
+
+    Normally the two are equal. If a clock change skips the local time, the first value is greater
+    than the last (see PEP 495).
+    """
+    first = local.replace(tzinfo=zone, fold=0) - _EPOCH
+    last = local.replace(tzinfo=zone, fold=1) - _EPOCH
+    return first // _SECOND, last // _SECOND
 
 
 def _change_between(before: int, after: int, zone: tzinfo) -> int:
-    """The moment at which the clock was changed."""
-    moments, offset = range(before, after + 1), _offset(after, zone)
-    return moments[bisect_left(moments, True, key=lambda one: _offset(one, zone) == offset)]
+    """Returns the moment between `before` and `after` at which the zone's UTC offset changes."""
+    moments = range(before, after + 1)
+    new_offset = _offset(after, zone)
+    # This binary search finds the first moment that has the new offset.
+    index = bisect_left(moments, True, key=lambda moment: _offset(moment, zone) == new_offset)
+    return moments[index]

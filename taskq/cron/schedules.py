@@ -1,5 +1,7 @@
-"""Reads the timing of a `PutSchedule`, in the same way for clients and for the leader, and warns of
-timings that are valid, but most likely do not mean what their author wanted.
+"""Interprets the timing in a `PutSchedule`, the command that creates or updates a schedule.
+
+Clients and the leader both use this module, so that they agree. It also produces warnings for
+timings that are valid, but probably do not mean what the user intended.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from taskq.registry import MESSAGE_OF
 from taskq.text.duration import duration_text, duration_warning
 
 _HOUR_MS = 3_600_000
-# For each field: the period in which it starts again, and the unit of a duration.
+# For each cron field: the period after which its count restarts, and its suffix in a duration.
 _PERIODS = {
     "second": ("minute", "s"),
     "minute": ("hour", "m"),
@@ -26,7 +28,11 @@ _PERIODS = {
 
 
 def canonical(put: PutSchedule) -> PutSchedule:
-    """The schedule with its cron line translated. Raises ValueError."""
+    """Returns the command with its cron line translated from another tool's syntax to taskq's.
+
+    Raises ValueError if the line cannot be translated, or conflicts with the command's other
+    fields.
+    """
     line = translate(put.cron)
     if line.cron.split() == put.cron.split():
         return put
@@ -40,26 +46,25 @@ def canonical(put: PutSchedule) -> PutSchedule:
             " them"
         )
         raise ValueError(f"timezone: {text}")
-    translated: PutSchedule = MESSAGE_OF[PutSchedule].parse(
-        list(
-            put._replace(
-                cron=line.cron,
-                every_ms=line.every_ms if line.every else put.every_ms,
-                timezone=put.timezone if put.timezone != "UTC" else line.timezone or "UTC",
-            )
-        )
-    )
-    return translated
+    every_ms = line.every_ms if line.every else put.every_ms
+    timezone = put.timezone
+    if timezone == "UTC" and line.timezone:
+        timezone = line.timezone
+    translated = put._replace(cron=line.cron, every_ms=every_ms, timezone=timezone)
+    validated: PutSchedule = MESSAGE_OF[PutSchedule].parse(list(translated))
+    return validated
 
 
 def timing_of(put: PutSchedule, now: int) -> Timing:
-    """When a schedule is due that is put now for the first time."""
-    anchor = 0 if put.cron else put.start_wall_ms or now
+    """Returns the timing of a new schedule that is created at `now`, in Unix milliseconds."""
+    # Intervals are counted from the anchor. A cron expression does not need one.
+    start = put.start_wall_ms or now
+    anchor = 0 if put.cron else start
     return Timing(put.cron, put.every_ms, put.timezone, put.start_wall_ms, put.end_wall_ms, anchor)
 
 
 def timing_warnings(timing: Timing) -> list[str]:
-    """What a timing means, if that is probably not what was wanted. Reads no time zone data."""
+    """Returns warnings about likely mistakes in a timing. No time zone data is loaded."""
     if timing.every_ms is None:
         return list(cron_warnings(timing.cron))
     has_dates = bool(timing.start or timing.end)
@@ -67,38 +72,53 @@ def timing_warnings(timing: Timing) -> list[str]:
 
 
 def put_warnings(written: PutSchedule) -> list[str]:
-    """The same for a valid schedule as it was written."""
+    """Returns the warnings for a valid command whose cron line has not been translated yet."""
     line = translate(written.cron)
-    found = [duration_warning(line.every)]
+    warnings = []
+    if warning := duration_warning(line.every):
+        warnings.append(warning)
     if line.quartz_weekday:
-        found.append(_quartz_warning(line.quartz_weekday))
-    return [*filter(None, found), *timing_warnings(timing_of(canonical(written), 0))]
+        warnings.append(_quartz_warning(line.quartz_weekday))
+    timing = timing_of(canonical(written), now=0)
+    return warnings + timing_warnings(timing)
 
 
 def cron_warnings(cron: str) -> Iterator[str]:
-    """For an expression as it is stored."""
+    """Yields the warnings for a cron expression that is already in taskq's syntax."""
     texts = cron.split()
     if len(texts) not in (5, 6):
         return
     for field, text in zip(FIELDS[-len(texts) :], texts, strict=True):
         if warning := _step_warning(field, text):
             yield warning
-    if len(texts) == 6 and (number := re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[5])):
-        yield _six_fields_warning(texts, int(number[0]))
+    if len(texts) == 6:
+        # Look for a number in the weekday field, except in forms such as "MON#2" and "MON/2".
+        number = re.search(r"(?<![#0-9])(?<![A-Za-z]/)[0-9]+", texts[5])
+        if number:
+            yield _six_fields_warning(texts, int(number[0]))
 
 
 def _step_warning(field: Field, text: str) -> str:
-    """A step that does not fit twice into its field gives one or two values in each period."""
-    found = re.fullmatch(r"(?:\*|([0-9]+)(?:-([0-9]+))?)/([0-9]+)", text)
-    if found is None:
+    """Returns a warning if a step is too large for its field, or else "".
+
+    For example, "*/45" in the minute field means minutes 0 and 45, not every 45 minutes.
+    """
+    match = re.fullmatch(r"(?:\*|([0-9]+)(?:-([0-9]+))?)/([0-9]+)", text)
+    if match is None:
         return ""
-    step, size = int(found[3]), len(field.values)
-    # */60 is once an hour, as it says. Months differ in length, and weekdays are named by steps.
+    range_start, range_end, step_text = match.groups()
+    step = int(step_text)
+    size = len(field.values)
+    # "*/60" really is every 60 minutes. But "*/31" is not every 31 days, because months vary.
     is_exact = step == size and field.unit != "day"
-    if is_exact or step <= (size if field.unit == "weekday" or found[2] else size // 2):
+    # With weekdays or an explicit range, a large step is a deliberate way to select values.
+    selects_values = field.unit == "weekday" or range_end is not None
+    step_max = size if selects_values else size // 2
+    if is_exact or step <= step_max:
         return ""
-    first = int(found[1] or field.values.start)
-    values = " and ".join(map(str, range(first, max(field.values.stop, first + 1), step)))
+    first = int(range_start or field.values.start)
+    later_values = range(first + step, field.values.stop, step)
+    values = " and ".join(map(str, [first, *later_values]))
     period, unit = _PERIODS[field.unit]
     counted = "day" if field.unit == "weekday" else field.unit
     remedy = f" For that, write every='{step}{unit}' instead of cron." if unit else ""
@@ -109,17 +129,23 @@ def _step_warning(field: Field, text: str) -> str:
 
 
 def _six_fields_warning(texts: list[str], number: int) -> str:
-    means = "With six fields, the first is the second and the last is the weekday"
+    """Returns the warning for a six-field expression with `number` in its weekday field."""
+    note = "With six fields, the first is the second and the last is the weekday"
     if 1 <= number <= 7 and "*" not in texts[5]:
-        ours, quartz = WEEKDAYS[number % 7].title(), WEEKDAYS[number - 1].title()
-        means += f": {number} is {ours}, not {quartz} as in Quartz"
+        ours = WEEKDAYS[number % 7].title()
+        quartz = WEEKDAYS[number - 1].title()
+        note += f": {number} is {ours}, not {quartz} as in Quartz"
     moved = " ".join([texts[5], *texts[:5]])
-    return f"{means}. Write weekdays as names, such as MON. If {texts[5]} is a second: {moved!r}."
+    return f"{note}. Write weekdays as names, such as MON. If {texts[5]} is a second: {moved!r}."
 
 
 def _quartz_warning(number: int) -> str:
-    """For a line of seven fields with this weekday. It may move a schedule that is stored."""
-    quartz, cron = WEEKDAYS[(number - 1) % 7].title(), WEEKDAYS[number % 7].title()
+    """Returns the warning for a seven-field expression with `number` in its weekday field.
+
+    Version 0.3.0 read the number differently, so an existing schedule may move to another day.
+    """
+    quartz = WEEKDAYS[(number - 1) % 7].title()
+    cron = WEEKDAYS[number % 7].title()
     return (
         f"With seven fields, weekdays count as in Quartz: {number} is {quartz}, not {cron} as in"
         " cron and taskq 0.3.0. Write weekdays as names, such as MON or FRIL."
@@ -127,8 +153,12 @@ def _quartz_warning(number: int) -> str:
 
 
 def _interval_warnings(every_ms: int, timezone: str, *, has_dates: bool) -> Iterator[str]:
-    """`has_dates`: the schedule has a start or an end, which are shown in its time zone. With an
-    interval that divides an hour, that is a reason to give one."""
+    """Yields a warning if an interval schedule has a time zone, which intervals ignore.
+
+    `has_dates` is true if the schedule has a start or an end. The time zone is then useful for
+    displaying those dates. In that case, an interval that divides an hour evenly gets no warning,
+    because clock changes do not affect it.
+    """
     if timezone != "UTC" and not (has_dates and _HOUR_MS % every_ms == 0):
         yield (
             f"every means exactly {duration_text(every_ms / 1000)} between runs and ignores the"
