@@ -1,5 +1,5 @@
-"""Spans and metrics of OpenTelemetry for submits, claims, runs and outcomes.
+"""Records OpenTelemetry spans and metrics when tasks are submitted, claimed, run and finished.
 
-`points.py` is what the client and the worker call. It loads `recording.py`, and with that
-`opentelemetry`, only if the program has configured a tracer provider.
+The client and the worker call the functions in `points.py`. Those functions import `recording.py`
+and the `opentelemetry` library only if the program has configured a tracer provider.
 """

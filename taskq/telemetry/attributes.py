@@ -1,5 +1,7 @@
-"""The names and values of attributes, after OpenTelemetry's conventions for messaging. Long texts
-are cut here."""
+"""Defines the attribute names of spans and metrics, and formats their values.
+
+The names follow OpenTelemetry's semantic conventions for messaging. Long values are truncated.
+"""
 
 from __future__ import annotations
 
@@ -24,54 +26,60 @@ STEP_NAME = "messaging.taskq.step.name"
 WAITS_FOR = "messaging.taskq.workflow.waits_for"
 REFUSED_COUNT = "messaging.taskq.batch.refused_count"
 
-# Characters that a value may have.
+# The maximum length of an attribute value, in characters.
 TEXT_LENGTH_MAX = 250
-# Of a traceback: the end of it says where.
+# The maximum length of a traceback. Its end is kept, because that shows where the error occurred.
 TRACEBACK_LENGTH_MAX = 4_000
-# What OpenTelemetry's conventions have for an error without a type.
+# The conventional `error.type` for an error whose type is unknown.
 OTHER_ERROR = "_OTHER"
 
-# The type at the beginning of an error text, before its message: see
-# `taskq/functions/failure.py`.
+# Matches the exception type at the start of a task's error text, as in "ValueError: bad input".
+# `taskq/functions/failure.py` writes these texts.
 _TYPE = re.compile(r"([^\W\d][\w.<>]*)(?=:|\n|$| \()")
 
 
 def operation(name: str, queue: str | None) -> dict[str, str]:
-    """What spans and metrics of an operation have. `queue`: None for several."""
-    found = {SYSTEM: "taskq", OPERATION_NAME: name, OPERATION_TYPE: name}
+    """Returns the attributes that an operation's spans and metrics share.
+
+    `queue` is None if the operation involves several queues.
+    """
+    attributes = {SYSTEM: "taskq", OPERATION_NAME: name, OPERATION_TYPE: name}
     if queue is not None:
-        found[DESTINATION] = cut(queue)
-    return found
+        attributes[DESTINATION] = cut(queue)
+    return attributes
 
 
 def span_name(name: str, queue: str | None) -> str:
-    """The name of an operation's span."""
+    """Returns the name of an operation's span, such as "send emails"."""
     return name if queue is None else f"{name} {cut(queue)}"
 
 
 def only(queues: Iterable[str]) -> str | None:
-    """The queue if there is only one."""
-    found = set(queues)
-    return found.pop() if len(found) == 1 else None
+    """Returns the queue's name if all the names are the same, or else None."""
+    distinct = set(queues)
+    return distinct.pop() if len(distinct) == 1 else None
 
 
 def message_id(task_id: bytes) -> str:
-    """A task's id as the command line shows it."""
+    """Formats a task id as a UUID string, as the command line does."""
     return str(UUID(bytes=task_id))
 
 
 def cut(text: str, length_max: int = TEXT_LENGTH_MAX) -> str:
-    """The beginning of a text."""
+    """Truncates a string to `length_max` characters, keeping its beginning."""
     return text if len(text) <= length_max else text[: length_max - 3] + "..."
 
 
 def cut_front(text: str, length_max: int) -> str:
-    """The end of a text."""
-    return text if len(text) <= length_max else "..." + text[3 - length_max :]
+    """Truncates a string to `length_max` characters, keeping its end."""
+    if len(text) <= length_max:
+        return text
+    kept_length = length_max - len("...")
+    return "..." + text[-kept_length:]
 
 
 def type_of(error: BaseException) -> str:
-    """`error.type` of an exception: the code of a refusal, else the name of the class."""
+    """Returns the `error.type`: the code of a refused request, or else the class name."""
     if isinstance(error, RequestRefused):
         return cut(str(error.code))
     kind = type(error)
@@ -80,6 +88,6 @@ def type_of(error: BaseException) -> str:
 
 
 def type_in(error_text: str) -> str:
-    """`error.type` of a failed run, from its error text."""
-    found = _TYPE.match(error_text)
-    return OTHER_ERROR if found is None else cut(found[1])
+    """Extracts the `error.type` from the error text of a failed task."""
+    match = _TYPE.match(error_text)
+    return OTHER_ERROR if match is None else cut(match[1])

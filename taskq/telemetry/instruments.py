@@ -1,5 +1,8 @@
-"""The metrics, after OpenTelemetry's conventions for messaging. Without a meter provider they
-record nothing."""
+"""Defines and records taskq's OpenTelemetry metrics.
+
+The metrics follow the semantic conventions for messaging. Nothing is recorded unless the program
+has configured a meter provider.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from opentelemetry import metrics
 from taskq.telemetry import attributes
 from taskq.telemetry.spans import SCOPE
 
-# Seconds, as the conventions have them.
+# The histogram bucket boundaries that the conventions recommend, in seconds.
 _BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0)
 
 _meter = metrics.get_meter(*SCOPE)
@@ -37,36 +40,40 @@ _outbox_rows = _meter.create_gauge("taskq.outbox.rows", "{row}", "Rows in the ta
 _outbox_oldest = _meter.create_gauge("taskq.outbox.oldest", "s", "Age of the first row.")
 
 
-def _of(name: str, queue: str | None, error_type: str | None) -> dict[str, str]:
-    found = attributes.operation(name, queue)
+def _labels(name: str, queue: str | None, error_type: str | None) -> dict[str, str]:
+    labels = attributes.operation(name, queue)
     if error_type is not None:
-        found[attributes.ERROR_TYPE] = error_type
-    return found
+        labels[attributes.ERROR_TYPE] = error_type
+    return labels
 
 
 def measure(name: str, queue: str | None, secs: float, error_type: str | None = None) -> None:
-    """An operation has ended after so many seconds."""
-    _operations.record(secs, _of(name, queue, error_type))
+    """Records the duration of the client operation `name`, such as "send"."""
+    _operations.record(secs, _labels(name, queue, error_type))
 
 
 def measure_run(queue: str, secs: float, error_type: str | None) -> None:
-    """A run has ended after so many seconds."""
-    _runs.record(secs, _of("process", queue, error_type))
+    """Records how long a task's function ran."""
+    _runs.record(secs, _labels("process", queue, error_type))
 
 
 def count_sent(queue: str, count: int, error_type: str | None = None) -> None:
-    """So many tasks were submitted to a queue, or refused."""
-    _sent.add(count, _of("send", queue, error_type))
+    """Counts tasks that were submitted to a queue. `error_type` is set if the submit failed."""
+    _sent.add(count, _labels("send", queue, error_type))
 
 
 def measure_outbox(database: str, counts: Mapping[str, tuple[int, float]] | None) -> None:
-    """For each state of an outbox's rows, how many there are and the age of the first."""
-    _outbox_up.set(int(counts is not None), {"database": database})
+    """Records the state of an outbox, a database table of submits that are waiting to be sent.
+
+    `counts` maps each row state to the number of rows and the age of the oldest, in seconds. It is
+    None if the table cannot be read.
+    """
+    _outbox_up.set(0 if counts is None else 1, {"database": database})
     for state, (count, secs) in (counts or {}).items():
         _outbox_rows.set(count, {"database": database, "state": state})
         _outbox_oldest.set(secs, {"database": database, "state": state})
 
 
 def count_consumed(queue: str, count: int) -> None:
-    """So many tasks of a queue were claimed."""
-    _consumed.add(count, _of("receive", queue, None))
+    """Counts tasks that a worker has claimed from a queue."""
+    _consumed.add(count, _labels("receive", queue, None))

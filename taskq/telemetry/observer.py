@@ -1,5 +1,12 @@
-"""Observers of operations, and the guard that keeps their errors away from the work that they
-describe. A sampler or a span processor is code of the program, and may fail."""
+"""Defines observers, the context managers that record telemetry for one operation.
+
+    with observer as observe:
+        return observe(do_the_work())
+
+The base classes here record nothing, and are used while telemetry is off. `recording.py` has the
+real observers. Those call the program's own samplers and span processors, which may raise
+exceptions. `Guarded` wraps them, so that a telemetry error never fails the operation.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +19,12 @@ from uuid import UUID
 Value = TypeVar("Value")
 
 _log = logging.getLogger("taskq.telemetry")
-# The first error has its traceback in the log; one for each task would fill it.
+# Whether a telemetry error has been logged. Later errors are dropped, to avoid flooding the log.
 _logged = False
 
 
 class ObservedRun(Protocol):
-    """What a span says of a run. `TaskContext` has it."""
+    """The details of a running task that its span needs. `TaskContext` implements this protocol."""
 
     queue: str
     name: str
@@ -29,7 +36,7 @@ class ObservedRun(Protocol):
 
 
 class RunOutcome(Protocol):
-    """How a run has ended."""
+    """Tells whether a task's function succeeded, and gives the error text if it failed."""
 
     @property
     def ok(self) -> bool: ...
@@ -38,7 +45,7 @@ class RunOutcome(Protocol):
 
 
 class Observer:
-    """An operation under way that nobody observes. Called with its outcome, it returns that."""
+    """The base class of observers. It records nothing."""
 
     __slots__ = ()
 
@@ -46,15 +53,18 @@ class Observer:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        """The operation has ended, with an error or without."""
+        """Finishes the observation. `error` is the exception that the operation raised, if any."""
 
     def __call__(self, value: Value) -> Value:
-        """Takes the outcome."""
+        """Receives the operation's result, and returns it unchanged."""
         return value
 
 
 class SendObserver(Observer):
-    """A submit that nobody observes. `commands` are what is to be sent."""
+    """The base class of the observers for submitting tasks. It records nothing.
+
+    The caller must send the observer's `commands`, because a subclass adds trace headers to them.
+    """
 
     __slots__ = ("commands",)
 
@@ -67,11 +77,11 @@ class SendObserver(Observer):
 
 @contextmanager
 def harmless() -> Iterator[None]:
-    """Logs the first error of all such blocks, and raises none."""
-    global _logged  # noqa: PLW0603 - one for the process is its purpose
+    """Suppresses exceptions from telemetry code. The first one in the process is logged."""
+    global _logged  # noqa: PLW0603 - the flag is meant to be process-wide
     try:
         yield
-    except Exception:  # noqa: BLE001 - no task may fail for its span
+    except Exception:  # noqa: BLE001 - telemetry must never fail a task
         if not _logged:
             _logged = True
             _log.exception(
@@ -80,7 +90,10 @@ def harmless() -> Iterator[None]:
 
 
 class Guarded(Observer):
-    """An operation that is observed by what `make` returns, until that fails."""
+    """Wraps the observer that `make` creates, and suppresses its exceptions.
+
+    If the observer cannot be created or entered, it is not used any further.
+    """
 
     __slots__ = ("inner",)
 
@@ -90,7 +103,8 @@ class Guarded(Observer):
             self.inner = make()
 
     def __enter__(self) -> Guarded:
-        inner, self.inner = self.inner, None
+        inner = self.inner
+        self.inner = None  # It is restored only if entering succeeds.
         if inner is not None:
             with harmless():
                 inner.__enter__()
@@ -110,7 +124,10 @@ class Guarded(Observer):
 
 
 class GuardedSend(SendObserver):
-    """The same for a submit. If it fails, the commands are sent as they were."""
+    """Wraps a `SendObserver` and suppresses its exceptions.
+
+    If the observer fails, the original commands are sent, without trace headers.
+    """
 
     __slots__ = ("_guarded",)
 

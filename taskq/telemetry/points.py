@@ -1,9 +1,13 @@
-"""The points at which the client and the worker tell what they do.
+"""Provides the instrumentation points that the client and the worker call.
 
-    with sending([command], client_id) as sent: await send(sent.commands[0])
-    with running(run) as observed: return observed(outcome)
+Functions such as `sending` and `running` return an observer, which is a context manager that wraps
+an operation. Calling the observer records the operation's result, and returns that result:
 
-Each costs one look at `sys.modules` until a program configures a tracer provider.
+    with running(run) as observe:
+        return observe(call_the_task())
+
+Until the program configures a tracer provider, nothing is recorded, and each point costs about one
+lookup in `sys.modules`.
 """
 
 from __future__ import annotations
@@ -26,35 +30,44 @@ from taskq.telemetry.observer import (
 )
 
 _UNOBSERVED = Observer()
+_MISSING = object()
 
 
 def is_configured() -> bool:
-    """Whether the program has configured a tracer provider."""
+    """Returns whether the program has configured an OpenTelemetry tracer provider."""
     trace = sys.modules.get("opentelemetry.trace")
     if trace is None:
         return False
-    # The public function looks at the environment each time, which takes ten times as long.
-    provider = getattr(trace, "_TRACER_PROVIDER", trace)
-    return provider is not None and (provider is not trace or _has_provider(trace))
+    # Read the library's private variable. Its public function checks the environment on each
+    # call, which takes ten times as long.
+    provider = getattr(trace, "_TRACER_PROVIDER", _MISSING)
+    if provider is _MISSING:
+        return _has_provider(trace)
+    return provider is not None
 
 
 def _has_provider(trace: ModuleType) -> bool:
-    """The same by public names, for a version of the library without that variable."""
-    # Missing, too, while another thread still imports the module.
-    get = getattr(trace, "get_tracer_provider", None)
-    return get is not None and not isinstance(get(), trace.ProxyTracerProvider)
+    """Checks for a provider through the public API, in case `_TRACER_PROVIDER` does not exist."""
+    # The function may be missing while another thread is still importing the module.
+    get_provider = getattr(trace, "get_tracer_provider", None)
+    return get_provider is not None and not isinstance(get_provider(), trace.ProxyTracerProvider)
 
 
 def _recording() -> Any:
-    """Imports OpenTelemetry, which the program has imported already."""
+    """Returns the `recording` module. It is imported lazily, because it needs OpenTelemetry."""
     from taskq.telemetry import recording
 
     return recording
 
 
 def sending(commands: list[Any], client_id: str, *, of_children: bool = False) -> SendObserver:
-    """Tasks are submitted: a `SubmitTask` for each, or the error that keeps it out. Send `commands`
-    of what this returns: their headers have the context. `of_children`: a workflow makes them."""
+    """Returns an observer for submitting tasks.
+
+    `commands` has a submit command for each task, or an error if the task cannot be sent.
+    `of_children` is true if a workflow submits the tasks.
+
+    The caller must send the observer's `commands`, whose headers include the trace context.
+    """
     if not is_configured():
         return SendObserver(commands)
 
@@ -64,7 +77,7 @@ def sending(commands: list[Any], client_id: str, *, of_children: bool = False) -
 
 
 def traced(command: Value) -> Value:
-    """A submit that is sent later: its headers get the context of the caller's span now."""
+    """Adds the current span's context to the headers of a submit that will be sent later."""
     if is_configured():
         with harmless():
             command = _recording().in_current_span(command)
@@ -72,7 +85,7 @@ def traced(command: Value) -> Value:
 
 
 def receiving(queues: Sequence[str], client_id: str) -> Observer:
-    """Tasks are claimed. The outcome is the list of them."""
+    """Returns an observer for claiming tasks. Call it with the list of claimed tasks."""
     if not is_configured():
         return _UNOBSERVED
 
@@ -80,7 +93,10 @@ def receiving(queues: Sequence[str], client_id: str) -> Observer:
 
 
 def running(run: ObservedRun | None, is_workflow: bool = False) -> Observer:
-    """The function of a task is called, None outside of a worker. The outcome is a `RunOutcome`."""
+    """Returns an observer for running a task's function. Call it with the `RunOutcome`.
+
+    `run` is None if the function runs outside a worker. Nothing is recorded in that case.
+    """
     if run is None or not is_configured():
         return _UNOBSERVED
 
@@ -88,7 +104,7 @@ def running(run: ObservedRun | None, is_workflow: bool = False) -> Observer:
 
 
 def stepping(task: ObservedRun, name: str) -> Observer:
-    """The function of a step is called. A step that has its result already does not come here."""
+    """Returns an observer for running a workflow step. Replaying a stored step is not observed."""
     if not is_configured():
         return _UNOBSERVED
 
@@ -96,43 +112,49 @@ def stepping(task: ObservedRun, name: str) -> Observer:
 
 
 def waited(task: ObservedRun, note: str, began_ms: int, ended_ms: int) -> None:
-    """A workflow runs again after it was suspended for `note`. The times are the cluster's."""
+    """Records the period for which a workflow was suspended, once it has resumed.
+
+    `note` describes what the workflow waited for. The times come from the cluster's clock.
+    """
     if is_configured():
         with harmless():
             _recording().record_wait(task, note, began_ms, ended_ms)
 
 
 def run_ended(task: ClaimedTask, ended: RunOutcome, secs: float) -> None:
-    """The worker has the outcome of a run, from whichever process."""
+    """Records the duration of a run. The worker calls this even if a pool process ran the task."""
     if is_configured():
         with harmless():
             _recording().measure_run(task, ended, secs)
 
 
 def process_died(task: ClaimedTask, reason: str, secs: float) -> None:
-    """A pool process died while it ran a task, and can no longer tell of it."""
+    """Records a failed span on behalf of a pool process that died while running the task."""
     if is_configured():
         with harmless():
             _recording().record_dead_run(task, reason, secs)
 
 
 def flush() -> None:
-    """The process exits without Python's exit handlers, which would export its last spans."""
+    """Exports pending telemetry. Call this before an exit that skips Python's exit handlers."""
     if is_configured():
         with harmless():
             _recording().flush()
 
 
 def outbox_counted(database: str, counts: Mapping[str, tuple[int, float]] | None) -> None:
-    """A relay has counted its rows: for each state how many, and the age of the first. None if it
-    cannot read its table."""
+    """Records the state of an outbox, a database table of submits that are waiting to be sent.
+
+    `counts` maps each row state to the number of rows and the age of the oldest, in seconds. It is
+    None if the table cannot be read.
+    """
     if is_configured():
         with harmless():
             _recording().instruments.measure_outbox(database, counts)
 
 
 def settling(tasks: Iterable[ClaimedTask], client_id: str) -> Observer:
-    """The outcomes of these tasks are reported. The outcome of that is the list of answers."""
+    """Returns an observer for reporting task outcomes. Call it with the cluster's replies."""
     if not is_configured():
         return _UNOBSERVED
 

@@ -1,6 +1,14 @@
-"""The spans of submits, claims, runs, steps and outcomes. `points.py` says when each is made.
+"""Records the OpenTelemetry spans and metrics for taskq's operations.
 
-Imported only after the program has configured a tracer provider.
+Each `Recorded...` class is an observer: a context manager that wraps one operation, and is called
+with the operation's result. The spans use OpenTelemetry's names for messaging operations:
+
+- "send": a client submits tasks.
+- "receive": a worker claims tasks.
+- "process": a worker runs a task's function.
+- "settle": a worker reports the outcomes of tasks.
+
+`points.py` imports this module only after the program has configured a tracer provider.
 """
 
 from __future__ import annotations
@@ -29,25 +37,30 @@ from taskq.telemetry.trace_context import IN_TRACE, Outgoing, carrying, with_con
 
 Member = TypeVar("Member")
 
-# `error.type` of a run whose process died.
+# The `error.type` of a run whose process died.
 PROCESS_DIED = "process_died"
+_NS_PER_MS = 1_000_000
 
 
 def in_current_span(command: Any) -> Any:
-    """A submit with the context of the caller's span."""
+    """Returns a submit command with the current span's context added to its headers."""
     return carrying(command, spans.headers_of(trace.get_current_span()))
 
 
 def flush() -> None:
     """Exports the spans and measurements that the providers still hold."""
     for provider in (trace.get_tracer_provider(), metrics.get_meter_provider()):
-        if hasattr(provider, "force_flush"):  # those of the SDK have it
+        if hasattr(provider, "force_flush"):  # Only the SDK's providers have this method.
             provider.force_flush()
 
 
 class RecordedSend(SendObserver):
-    """One span for each call, however many tasks it submits. All of them carry its context, except
-    those that already have one. Called with the answers to a batch: for each an id or an error."""
+    """Records one "send" span for a call that submits any number of tasks.
+
+    The span's context is added to the headers of each task. If a task already has a trace context,
+    the span links to that context instead. For a batch, call the observer with a task id or an
+    error for each command.
+    """
 
     __slots__ = ("_answers", "_began", "_client_id", "_of_children", "_queue", "_span")
 
@@ -60,42 +73,47 @@ class RecordedSend(SendObserver):
         self._queue = attributes.only(task.queue for task in tasks)
 
     def _tasks(self) -> list[Outgoing]:
-        return [one for one in self.commands if isinstance(one, Outgoing)]
+        return [command for command in self.commands if isinstance(command, Outgoing)]
 
     def __enter__(self) -> RecordedSend:
         tasks = self._tasks()
         self._began = time.perf_counter()
         self._span = self._begin(tasks)
-        carried = spans.headers_of(self._span)
-        add = within_context if self._of_children else with_context
-        self.commands = [
-            one._replace(headers=add(one.headers, carried)) if isinstance(one, Outgoing) else one
-            for one in self.commands
-        ]
+        trace_headers = spans.headers_of(self._span)
+        add_context = within_context if self._of_children else with_context
+        traced_commands = []
+        for command in self.commands:
+            if isinstance(command, Outgoing):
+                command = command._replace(headers=add_context(command.headers, trace_headers))
+            traced_commands.append(command)
+        self.commands = traced_commands
         return self
 
     def _begin(self, tasks: list[Outgoing]) -> Span:
-        more: dict[str, AttributeValue] = {attributes.CLIENT_ID: attributes.cut(self._client_id)}
+        span_attributes: dict[str, AttributeValue] = {
+            attributes.CLIENT_ID: attributes.cut(self._client_id)
+        }
         if len(self.commands) == 1 and tasks:
-            more |= _about(tasks[0])
+            span_attributes |= _task_attributes(tasks[0])
         else:
-            more[attributes.MESSAGE_COUNT] = len(self.commands)
+            span_attributes[attributes.MESSAGE_COUNT] = len(self.commands)
         links: list[Link] = []
         for task in tasks:
             if task.headers and len(links) < spans.LINK_COUNT_MAX:
-                links += spans.link_to(task.headers, _about(task))
-        return spans.begin("send", self._queue, SpanKind.PRODUCER, more, links)
+                links += spans.link_to(task.headers, _task_attributes(task))
+        return spans.begin("send", self._queue, SpanKind.PRODUCER, span_attributes, links)
 
     def __call__(self, value: Value) -> Value:
         self._answers = cast("Sequence[object]", value)
         return value
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        refused = [one for one in self._answers if isinstance(one, TaskqError)]
-        first = error or next(iter(refused), None)
-        error_type = None if first is None else attributes.type_of(first)
-        if first is not None and error_type is not None:
-            spans.fail(self._span, error_type, str(first))
+        refused = [answer for answer in self._answers if isinstance(answer, TaskqError)]
+        first_error = error or next(iter(refused), None)
+        error_type = None
+        if first_error is not None:
+            error_type = attributes.type_of(first_error)
+            spans.fail(self._span, error_type, str(first_error))
         if refused:
             self._span.set_attribute(attributes.REFUSED_COUNT, len(refused))
         self._span.end()
@@ -104,6 +122,7 @@ class RecordedSend(SendObserver):
         self._count(error)
 
     def _count(self, error: BaseException | None) -> None:
+        """Counts the submitted tasks by queue and error type."""
         counts: Counter[tuple[str, str | None]] = Counter()
         answers = self._answers or [error] * len(self.commands)
         for command, answer in zip(self.commands, answers, strict=True):
@@ -116,18 +135,20 @@ class RecordedSend(SendObserver):
             instruments.count_sent(queue, count, error_type)
 
 
-def _about(task: Outgoing) -> dict[str, AttributeValue]:
-    found: dict[str, AttributeValue] = {}
+def _task_attributes(task: Outgoing) -> dict[str, AttributeValue]:
+    span_attributes: dict[str, AttributeValue] = {}
     if task.id is not None:
-        found[attributes.MESSAGE_ID] = attributes.message_id(task.id)
+        span_attributes[attributes.MESSAGE_ID] = attributes.message_id(task.id)
     if task.name:
-        found[attributes.TASK_NAME] = attributes.cut(task.name)
-    return found
+        span_attributes[attributes.TASK_NAME] = attributes.cut(task.name)
+    return span_attributes
 
 
 class RecordedReceipt(Observer):
-    """One span for each queue from which a claim has brought tasks, linked to the submit of each. A
-    claim that brings nothing leaves no span."""
+    """Records a "receive" span for each queue from which a claim returned tasks.
+
+    The span links to the submit of each task. A claim that returns no tasks has no span.
+    """
 
     __slots__ = ("_began_ns", "_client_id", "_queues", "_tasks")
 
@@ -153,31 +174,30 @@ class RecordedReceipt(Observer):
             instruments.count_consumed(queue, len(tasks))
 
     def _record(self, queue: str, tasks: list[ClaimedTask]) -> None:
+        """Records the tasks of one queue, in several spans if they exceed the limit on links."""
         for start in range(0, len(tasks), spans.LINK_COUNT_MAX):
-            some = tasks[start : start + spans.LINK_COUNT_MAX]
-            links = [
-                link
-                for task in some
-                for link in spans.link_to(
-                    task.headers, {attributes.MESSAGE_ID: attributes.message_id(task.task_id)}
-                )
-            ]
-            more: dict[str, AttributeValue] = {
+            chunk = tasks[start : start + spans.LINK_COUNT_MAX]
+            links: list[Link] = []
+            for task in chunk:
+                message_id = attributes.message_id(task.task_id)
+                links += spans.link_to(task.headers, {attributes.MESSAGE_ID: message_id})
+            span_attributes: dict[str, AttributeValue] = {
                 attributes.CLIENT_ID: self._client_id,
-                attributes.MESSAGE_COUNT: len(some),
+                attributes.MESSAGE_COUNT: len(chunk),
             }
             spans.begin(
                 "receive",
                 queue,
                 SpanKind.CLIENT,
-                more,
+                span_attributes,
                 links,
                 parent=Context(),
                 start_ns=self._began_ns,
             ).end()
 
     def _fail(self, error: BaseException, secs: float) -> None:
-        queue, error_type = attributes.only(self._queues), attributes.type_of(error)
+        queue = attributes.only(self._queues)
+        error_type = attributes.type_of(error)
         span = spans.begin(
             "receive",
             queue,
@@ -192,23 +212,27 @@ class RecordedReceipt(Observer):
 
 
 class _Settled(NamedTuple):
+    """A task whose outcome was reported, with the reply: the task's new state, or an error."""
+
     task: ClaimedTask
     answer: TaskState | BaseException
 
     def link(self) -> list[Link]:
-        more: dict[str, AttributeValue] = {
+        span_attributes: dict[str, AttributeValue] = {
             attributes.MESSAGE_ID: attributes.message_id(self.task.task_id)
         }
         if isinstance(self.answer, BaseException):
-            more[attributes.ERROR_TYPE] = attributes.type_of(self.answer)
+            span_attributes[attributes.ERROR_TYPE] = attributes.type_of(self.answer)
         else:
-            more[attributes.TASK_STATE] = self.answer.name.lower()
-        return spans.link_to(self.task.headers, more)
+            span_attributes[attributes.TASK_STATE] = self.answer.name.lower()
+        return spans.link_to(self.task.headers, span_attributes)
 
 
 class RecordedSettlement(Observer):
-    """One span for each queue among the outcomes, linked to the submit of each task. The link says
-    which state the task has now."""
+    """Records a "settle" span for each queue when a worker reports the outcomes of tasks.
+
+    The span links to the submit of each task. Each link has the task's new state as an attribute.
+    """
 
     __slots__ = ("_answers", "_began_ns", "_client_id", "_tasks")
 
@@ -226,32 +250,34 @@ class RecordedSettlement(Observer):
         secs = (time.time_ns() - self._began_ns) / 1e9
         answers = self._answers if error is None else [error] * len(self._tasks)
         settled = [_Settled(*pair) for pair in zip(self._tasks, answers, strict=True)]
-        for queue, some in _by_queue(settled, lambda one: one.task.queue):
-            errors = [one.answer for one in some if isinstance(one.answer, BaseException)]
+        for queue, reports in _by_queue(settled, lambda report: report.task.queue):
+            errors = [
+                report.answer for report in reports if isinstance(report.answer, BaseException)
+            ]
             error_type = attributes.type_of(errors[0]) if errors else None
             instruments.measure("settle", queue, secs, error_type)
-            for start in range(0, len(some), spans.LINK_COUNT_MAX):
-                self._record(queue, some[start : start + spans.LINK_COUNT_MAX])
+            for start in range(0, len(reports), spans.LINK_COUNT_MAX):
+                self._record(queue, reports[start : start + spans.LINK_COUNT_MAX])
 
     def _record(self, queue: str, settled: list[_Settled]) -> None:
-        links = [link for one in settled for link in one.link()]
-        more: dict[str, AttributeValue] = {attributes.CLIENT_ID: self._client_id}
+        links = [link for report in settled for link in report.link()]
+        span_attributes: dict[str, AttributeValue] = {attributes.CLIENT_ID: self._client_id}
         if len(settled) == 1:
-            more[attributes.MESSAGE_ID] = attributes.message_id(settled[0].task.task_id)
+            span_attributes[attributes.MESSAGE_ID] = attributes.message_id(settled[0].task.task_id)
         else:
-            more[attributes.MESSAGE_COUNT] = len(settled)
+            span_attributes[attributes.MESSAGE_COUNT] = len(settled)
         span = spans.begin(
             "settle",
             queue,
             SpanKind.CLIENT,
-            more,
+            span_attributes,
             links,
             parent=Context(),
             start_ns=self._began_ns,
         )
-        for one in settled:
-            if isinstance(one.answer, BaseException):
-                spans.fail(span, attributes.type_of(one.answer), str(one.answer))
+        for report in settled:
+            if isinstance(report.answer, BaseException):
+                spans.fail(span, attributes.type_of(report.answer), str(report.answer))
                 break
         span.end()
 
@@ -259,19 +285,19 @@ class RecordedSettlement(Observer):
 def _by_queue(
     members: Iterable[Member], queue_of: Callable[[Member], str]
 ) -> Iterable[tuple[str, list[Member]]]:
-    """The members of each queue, in order."""
-    found: dict[str, list[Member]] = {}
+    """Groups items by queue, preserving their order."""
+    groups: dict[str, list[Member]] = {}
     for member in members:
-        found.setdefault(queue_of(member), []).append(member)
-    return found.items()
+        groups.setdefault(queue_of(member), []).append(member)
+    return groups.items()
 
 
 class RecordedRun(Observer):
-    """The span of a run, and the parent of what its function does.
+    """Records the "process" span for one run of a task, and makes it the current span.
 
-    It begins a trace of its own, and is linked to the submit. As the submit's child, a retry on the
-    next day would make a trace that lasts a day. The runs of a workflow and of its children are the
-    exception: one trace is to show all of it.
+    The span normally starts a new trace, with a link to the submit. If it were a child of the
+    submit, a retry on the next day would stretch the trace over a whole day. A workflow and its
+    child tasks are the exception: all their runs share one trace.
     """
 
     __slots__ = ("_process", "_span", "_token")
@@ -283,8 +309,8 @@ class RecordedRun(Observer):
         )
 
     def __enter__(self) -> RecordedRun:
-        within = trace.set_span_in_context(self._span)
-        self._token: Token[Context] = contexts.attach(within)
+        context = trace.set_span_in_context(self._span)
+        self._token: Token[Context] = contexts.attach(context)
         return self
 
     def __call__(self, value: Value) -> Value:
@@ -295,7 +321,7 @@ class RecordedRun(Observer):
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         contexts.detach(self._token)
-        # A function may fork; the span is the parent's.
+        # The function may have forked. Only the original process ends the span.
         if os.getpid() == self._process:
             if error is not None:
                 spans.fail_with(self._span, attributes.type_of(error), str(error), str(error))
@@ -311,23 +337,31 @@ def _begin_run(
     is_workflow: bool,
     start_ns: int | None = None,
 ) -> Span:
-    more: dict[str, AttributeValue] = {
+    span_attributes: dict[str, AttributeValue] = {
         attributes.MESSAGE_ID: attributes.message_id(task_id),
         attributes.TASK_ATTEMPT: attempt,
     }
     if name:
-        more[attributes.TASK_NAME] = attributes.cut(name)
+        span_attributes[attributes.TASK_NAME] = attributes.cut(name)
     if is_workflow or IN_TRACE in headers:
-        parent, links = spans.within_workflow(task_id, headers), []
+        parent = spans.within_workflow(task_id, headers)
+        links = []
     else:
-        parent, links = Context(), spans.link_to(headers, {})
+        parent = Context()  # An empty context starts a new trace.
+        links = spans.link_to(headers, {})
     return spans.begin(
-        "process", queue, SpanKind.CONSUMER, more, links, parent=parent, start_ns=start_ns
+        "process",
+        queue,
+        SpanKind.CONSUMER,
+        span_attributes,
+        links,
+        parent=parent,
+        start_ns=start_ns,
     )
 
 
 def record_dead_run(task: ClaimedTask, reason: str, secs: float) -> None:
-    """The span of a run whose process has died."""
+    """Records a failed span for a run whose process died after `secs` seconds."""
     start_ns = time.time_ns() - int(secs * 1e9)
     is_workflow = RESUMED_HEADER in task.headers
     span = _begin_run(
@@ -344,13 +378,13 @@ def measure_run(task: ClaimedTask, ended: RunOutcome, secs: float) -> None:
 
 
 class RecordedStep(Observer):
-    """The span of a step whose function is called, and the parent of what that does."""
+    """Records the span for a workflow step, and makes it the current span."""
 
     __slots__ = ("_span", "_token")
 
     def __init__(self, task: ObservedRun, name: str) -> None:
-        more = {**_about_run(task), attributes.STEP_NAME: attributes.cut(name)}
-        self._span = spans.begin_inner(f"step {name}", more)
+        span_attributes = {**_run_attributes(task), attributes.STEP_NAME: attributes.cut(name)}
+        self._span = spans.begin_inner(f"step {name}", span_attributes)
 
     def __enter__(self) -> RecordedStep:
         self._token: Token[Context] = contexts.attach(trace.set_span_in_context(self._span))
@@ -365,14 +399,14 @@ class RecordedStep(Observer):
 
 
 def record_wait(task: ObservedRun, note: str, began_ms: int, ended_ms: int) -> None:
-    """The span of the time for which a workflow was suspended."""
-    more = {**_about_run(task), attributes.WAITS_FOR: attributes.cut(note)}
+    """Records a span for the time that a workflow was suspended. `note` says what it waited for."""
+    span_attributes = {**_run_attributes(task), attributes.WAITS_FOR: attributes.cut(note)}
     parent = spans.within_workflow(task.id.bytes, task.headers)
-    span = spans.begin_inner(f"wait for {note}", more, parent, began_ms * 1_000_000)
-    span.end(max(began_ms, ended_ms) * 1_000_000)
+    span = spans.begin_inner(f"wait for {note}", span_attributes, parent, began_ms * _NS_PER_MS)
+    span.end(max(began_ms, ended_ms) * _NS_PER_MS)
 
 
-def _about_run(task: ObservedRun) -> dict[str, str]:
+def _run_attributes(task: ObservedRun) -> dict[str, str]:
     return {
         attributes.SYSTEM: "taskq",
         attributes.MESSAGE_ID: str(task.id),

@@ -1,6 +1,7 @@
-"""Begins and ends spans, and carries their context in the headers of tasks.
+"""Starts OpenTelemetry spans, and propagates their context through the headers of tasks.
 
-Imported only after the program has configured a tracer provider, as are all that import it.
+This module needs the optional `opentelemetry` library. It is imported only after the program has
+configured a tracer provider.
 """
 
 from __future__ import annotations
@@ -31,16 +32,17 @@ from taskq.telemetry.trace_context import TRACEPARENT
 def _version() -> str:
     try:
         return metadata.version("taskq-cluster")
-    except metadata.PackageNotFoundError:  # run from its sources
+    except metadata.PackageNotFoundError:  # taskq is running from a source checkout.
         return ""
 
 
+# The name and version of the instrumentation scope.
 SCOPE = "taskq", _version()
 _tracer = trace.get_tracer(*SCOPE)
-# Only the trace context: baggage may be large or private, and headers go onto the nodes' disks.
+# Baggage is not propagated. It may be large or private, and nodes store task headers on disk.
 _propagator = TraceContextTextMapPropagator()
 
-# Links of one span: SDKs drop what exceeds this number.
+# The maximum number of links per span. OpenTelemetry's SDKs drop any links beyond this number.
 LINK_COUNT_MAX = 128
 
 
@@ -48,18 +50,18 @@ def begin(
     name: str,
     queue: str | None,
     kind: SpanKind,
-    more: Mapping[str, AttributeValue],
+    extra_attributes: Mapping[str, AttributeValue],
     links: Sequence[Link] = (),
     *,
     parent: Context | None = None,
     start_ns: int | None = None,
 ) -> Span:
-    """The span of an operation. `parent`: default the context of the caller."""
+    """Starts the span for a messaging operation. `parent` defaults to the current context."""
     return _tracer.start_span(
         attributes.span_name(name, queue),
         context=parent,
         kind=kind,
-        attributes={**attributes.operation(name, queue), **more},
+        attributes={**attributes.operation(name, queue), **extra_attributes},
         links=links,
         start_time=start_ns,
     )
@@ -67,22 +69,29 @@ def begin(
 
 def begin_inner(
     name: str,
-    more: Mapping[str, AttributeValue],
+    extra_attributes: Mapping[str, AttributeValue],
     parent: Context | None = None,
     start_ns: int | None = None,
 ) -> Span:
-    """A span that is no operation of messaging."""
-    return _tracer.start_span(attributes.cut(name), parent, attributes=more, start_time=start_ns)
+    """Starts an internal span, such as that of a workflow step, without messaging attributes."""
+    return _tracer.start_span(
+        attributes.cut(name), parent, attributes=extra_attributes, start_time=start_ns
+    )
 
 
 def within_workflow(task_id: bytes, headers: Mapping[str, str]) -> Context:
-    """The parent of all runs and waits of a workflow: its submit. If that had no context, one is
-    made of the task's id, so that it is the same in every worker."""
+    """Returns the parent context for all the spans of a workflow's runs and waits.
+
+    Normally this is the context in which the workflow was submitted. If the submit was not traced,
+    a context is derived from the task id, so that every worker uses the same trace.
+    """
     parent = context_in(headers)
     if parent is None:
         digest = sha256(task_id).digest()
-        trace_id, span_id = int.from_bytes(digest[:16]), int.from_bytes(digest[16:24])
-        # Asked as for a new trace. A sampler that goes by the parent would never be asked.
+        trace_id = int.from_bytes(digest[:16])
+        span_id = int.from_bytes(digest[16:24])
+        # Make the sampling decision here, as for a new trace. Later, a parent-based sampler will
+        # just copy the decision from this artificial parent.
         sampler = getattr(trace.get_tracer_provider(), "sampler", None)
         is_sampled = (
             sampler is None
@@ -94,7 +103,7 @@ def within_workflow(task_id: bytes, headers: Mapping[str, str]) -> Context:
 
 
 def fail_with(span: Span, error_type: str, text: str, details: str) -> None:
-    """Marks a span as failed by an exception. `details`: its traceback."""
+    """Marks a span as failed, and adds an exception event with `details` as the traceback."""
     line = text.partition("\n")[0]
     fail(span, error_type, line)
     span.add_event(
@@ -114,22 +123,24 @@ def fail(span: Span, error_type: str, text: str) -> None:
 
 
 def context_in(headers: Mapping[str, str]) -> SpanContext | None:
-    """The context in which a task was submitted, if its headers have one."""
+    """Returns the span context in a task's headers, or None if there is no valid one."""
     if TRACEPARENT not in headers:
         return None
     context = _propagator.extract(headers, Context())
-    found = trace.get_current_span(context).get_span_context()
-    return found if found.is_valid else None
+    span_context = trace.get_current_span(context).get_span_context()
+    return span_context if span_context.is_valid else None
 
 
-def link_to(headers: Mapping[str, str], more: Mapping[str, AttributeValue]) -> list[Link]:
-    """A link to the context in which a task was submitted; none if its headers have no context."""
+def link_to(
+    headers: Mapping[str, str], extra_attributes: Mapping[str, AttributeValue]
+) -> list[Link]:
+    """Returns a list with a link to the span context in a task's headers, or an empty list."""
     context = context_in(headers)
-    return [] if context is None else [Link(context, more)]
+    return [] if context is None else [Link(context, extra_attributes)]
 
 
 def headers_of(span: Span) -> dict[str, str]:
-    """The context of a span as headers of a task."""
+    """Returns the task headers that carry a span's context."""
     carrier: dict[str, str] = {}
     _propagator.inject(carrier, trace.set_span_in_context(span, Context()))
     return carrier

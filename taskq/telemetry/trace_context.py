@@ -1,5 +1,8 @@
-"""The trace context in a task's headers, as W3C Trace Context writes it: `traceparent`, and
-`tracestate` if there is one. Knows no library, so that the gateway can use it, too."""
+"""Adds W3C Trace Context headers (`traceparent` and `tracestate`) to submitted tasks.
+
+This module does not import OpenTelemetry, so the HTTP and gRPC gateway can use it without that
+library.
+"""
 
 from __future__ import annotations
 
@@ -12,55 +15,63 @@ from taskq.limits import HEADER_COUNT_MAX, HEADER_SIZE_MAX
 from taskq.messages.flow import Enqueue, NewTask
 from taskq.messages.mailbox import Deliver
 
-# A task that is being submitted, without or with terms.
+# A task that is being submitted. `NewTask` is the form with extra options, such as a unique key.
 Outgoing = SubmitTask | NewTask
 
 TRACEPARENT = "traceparent"
 TRACESTATE = "tracestate"
-# Marks the child of a workflow: its runs belong to the trace that its `traceparent` names.
+# This header marks a workflow's child task. Its spans join the trace in `traceparent`, instead of
+# starting a new trace.
 IN_TRACE = "taskq-in-trace"
 
-# https://www.w3.org/TR/trace-context/#traceparent-header: version, trace, span, flags. A later
-# version may append more.
-_FORM = re.compile(
+# The fields are the version, trace id, span id and flags. Later versions may append more fields.
+# See https://www.w3.org/TR/trace-context/#traceparent-header.
+_TRACEPARENT_PATTERN = re.compile(
     r"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(?:-[!-~]*)?"
 )
 
 
-# https://www.w3.org/TR/trace-context/#tracestate-header: printable ASCII.
-_STATE = re.compile(r"[ -~]+")
+# Only printable ASCII is allowed. See https://www.w3.org/TR/trace-context/#tracestate-header.
+_TRACESTATE_PATTERN = re.compile(r"[ -~]+")
 
 
 def is_traceparent(text: str) -> bool:
-    """Whether a text is a valid `traceparent`."""
-    return len(text) <= HEADER_SIZE_MAX and _FORM.fullmatch(text) is not None
+    """Returns whether a string is a valid `traceparent` value."""
+    return len(text) <= HEADER_SIZE_MAX and _TRACEPARENT_PATTERN.fullmatch(text) is not None
 
 
 def with_context(headers: dict[str, str], context: Mapping[str, str]) -> dict[str, str]:
-    """Headers of a task with a trace context, unless they have one. A context that does not fit is
-    left out: it must not cost the task."""
+    """Returns a task's headers with the trace context added, unless they already have one.
+
+    A header that is invalid or would exceed the limits is omitted, because tracing must never cause
+    a task to be rejected.
+    """
     if TRACEPARENT in headers or not is_traceparent(context.get(TRACEPARENT, "")):
         return headers
     if len(headers) >= HEADER_COUNT_MAX:
         return headers
-    carried = {**headers, TRACEPARENT: context[TRACEPARENT]}
+    extended = {**headers, TRACEPARENT: context[TRACEPARENT]}
     state = context.get(TRACESTATE, "")
-    fits = len(state) <= HEADER_SIZE_MAX and len(carried) < HEADER_COUNT_MAX
-    if fits and _STATE.fullmatch(state):
-        carried[TRACESTATE] = state
-    return carried
+    fits = len(state) <= HEADER_SIZE_MAX and len(extended) < HEADER_COUNT_MAX
+    if fits and _TRACESTATE_PATTERN.fullmatch(state):
+        extended[TRACESTATE] = state
+    return extended
 
 
 def within_context(headers: dict[str, str], context: Mapping[str, str]) -> dict[str, str]:
-    """The same for the child of a workflow."""
-    carried = with_context(headers, context)
-    fits = carried is not headers and len(carried) < HEADER_COUNT_MAX
-    return {**carried, IN_TRACE: "1"} if fits else carried
+    """Adds the trace context and the `IN_TRACE` header for a workflow's child task."""
+    extended = with_context(headers, context)
+    was_added = extended is not headers
+    if was_added and len(extended) < HEADER_COUNT_MAX:
+        return {**extended, IN_TRACE: "1"}
+    return extended
 
 
 def context_of(received: Iterable[tuple[str, str | bytes]]) -> dict[str, str]:
-    """The trace context among the headers of a request, whose names are in lower case. A header
-    that came several times is one list."""
+    """Extracts the trace context from a request's headers, whose names must be lowercase.
+
+    The values of a repeated header are joined with commas.
+    """
     context: dict[str, str] = {}
     for name, value in received:
         if name in (TRACEPARENT, TRACESTATE) and isinstance(value, str):
@@ -69,7 +80,10 @@ def context_of(received: Iterable[tuple[str, str | bytes]]) -> dict[str, str]:
 
 
 def carrying(command: Any, context: Mapping[str, str]) -> Any:
-    """The command. If it submits tasks, each of them gets the context, unless it has one."""
+    """Returns the command with the trace context added to each task that it submits.
+
+    Tasks that already have a context keep it. Commands that submit no tasks are returned unchanged.
+    """
     if not context:
         return command
     if isinstance(command, Outgoing):
