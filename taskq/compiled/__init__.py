@@ -1,7 +1,7 @@
-"""The compiled build: the hottest modules as a C extension, made by mypyc from the same sources.
+"""Builds and loads the optional C extension, which mypyc compiles from taskq's busiest modules.
 
-`taskq/__init__.py` imports this package before any other module, so that a process has either all
-compiled modules or none. `BUILD` says which.
+`taskq/__init__.py` imports this package before any other module. A process therefore uses either
+all the compiled modules or none of them. `BUILD` records that choice.
 """
 
 from taskq.compiled.choice import choose

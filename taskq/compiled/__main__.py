@@ -1,7 +1,7 @@
-"""`python -m taskq.compiled`: compiles this installation, unless that is done.
+"""`python -m taskq.compiled`: builds taskq's C extension, unless it is already up to date.
 
-It is `taskq compile` without its messages, and takes no arguments. The exit code is 1 if the
-extension cannot be made.
+This is a quiet version of `taskq compile`, and takes no arguments. The exit code is 1 if the build
+fails.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Chooses between the extension and the sources, once in each process.
+"""Decides at import time whether a process uses the compiled C extension or pure Python.
 
-The extension lies in a folder of its own, where Python never looks by itself. It is used only if
-each source that it was made from is unchanged. So it never hides an edit.
+The extension is kept in a folder outside Python's import path, and is loaded by an import hook. The
+hook is installed only if no source file has changed since it was compiled. A stale extension
+therefore never hides an edit.
 """
 
 from __future__ import annotations
@@ -15,24 +16,27 @@ from typing import NamedTuple
 
 from taskq.compiled.modules import MODULES
 
-# "pure": use the sources. "compiled": use the extension, or fail. Empty: use it if it fits.
+# This environment variable selects the build. "pure" forces the Python sources, and "compiled"
+# requires the extension. By default, the extension is used if it is available and up to date.
 VARIABLE = "TASKQ_BUILD"
-PURE, COMPILED = "pure", "compiled"
-# What makes the extension.
+PURE = "pure"
+COMPILED = "compiled"
+# The command that builds the extension.
 COMMAND = "taskq compile"
 
-# The folder that holds the packages.
+# The folder that contains the `taskq` and `cluster` packages.
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 FOLDER = os.path.join(ROOT, "taskq", "compiled", "extension")
-# A line for each compiled module: its name, and the hash of its source.
+# This file in `FOLDER` has one line per compiled module, with its name and the hash of its source.
 MANIFEST = "sources.txt"
-# mypyc puts all code into the library of a group. The file of a module only points there.
+# mypyc puts the code of a group of modules into one shared library. Each module also gets a small
+# file of its own, which loads the code from that library.
 GROUP = "taskq"
 LIBRARY = f"{GROUP}__mypyc"
 
 
 class Build(NamedTuple):
-    """What a process runs. `reason`: why it is not the extension."""
+    """Describes which build a process runs. For pure Python, `reason` explains why."""
 
     is_compiled: bool
     reason: str = ""
@@ -42,15 +46,17 @@ class Build(NamedTuple):
 
 
 class Unusable(Exception):
-    """The extension cannot be used; the text says why."""
+    """Raised when the extension cannot be used. The message gives the reason."""
 
 
 def choose() -> Build:
-    """Makes imports find the extension, if it is wanted and fits. Raises ImportError if
-    `TASKQ_BUILD` is invalid, or demands an extension that cannot be used."""
+    """Selects the build, and installs the import hook if the extension is to be used.
+
+    Raises ImportError if `TASKQ_BUILD` is invalid, or if it requires an extension that is unusable.
+    """
     wanted = wanted_build()
     if wanted == PURE:
-        return Build(False, f"{VARIABLE}={PURE}")
+        return Build(is_compiled=False, reason=f"{VARIABLE}={PURE}")
     try:
         modules = fresh_modules()
         load_library()
@@ -58,13 +64,13 @@ def choose() -> Build:
         if wanted == COMPILED:
             remedy = f"run `{COMMAND}` without the variable"
             raise ImportError(f"{VARIABLE}={COMPILED}, but taskq is {error}: {remedy}") from None
-        return Build(False, str(error))
+        return Build(is_compiled=False, reason=str(error))
     sys.meta_path.insert(0, _Finder(modules))
-    return Build(True)
+    return Build(is_compiled=True)
 
 
 def wanted_build() -> str:
-    """The value of `TASKQ_BUILD`. Raises ImportError."""
+    """Returns the normalized value of `TASKQ_BUILD`. Raises ImportError if it is invalid."""
     wanted = os.environ.get(VARIABLE, "").strip().lower()
     if wanted not in ("", PURE, COMPILED):
         raise ImportError(f"{VARIABLE}: must be {PURE}, {COMPILED} or empty, not {wanted!r}")
@@ -72,8 +78,11 @@ def wanted_build() -> str:
 
 
 def fresh_modules() -> set[str]:
-    """The modules of the extension. Raises Unusable unless it is whole, and was made by this Python
-    from the present sources."""
+    """Returns the names of the compiled modules.
+
+    Raises Unusable if the extension is incomplete, out of date, or built for another Python
+    version.
+    """
     try:
         with open(os.path.join(FOLDER, MANIFEST), encoding="ascii") as manifest:
             hashes = dict(line.split() for line in manifest)
@@ -90,12 +99,12 @@ def fresh_modules() -> set[str]:
 
 
 def source_of(module: str) -> str:
-    """The path of a module's source below `ROOT`."""
+    """Returns the path of a module's source file, relative to `ROOT`."""
     return module.replace(".", "/") + ".py"
 
 
 def hash_of(module: str) -> str:
-    """The hash of a module's source; empty if it cannot be read."""
+    """Returns the hash of a module's source file, or "" if the file cannot be read."""
     try:
         with open(os.path.join(ROOT, source_of(module)), "rb") as source:
             return source_hash(source.read()).hex()
@@ -104,12 +113,16 @@ def hash_of(module: str) -> str:
 
 
 def _file_of(module: str) -> str:
+    """Returns the path of a module's compiled file."""
     return os.path.join(FOLDER, *module.split(".")) + EXTENSION_SUFFIXES[0]
 
 
 def load_library() -> None:
-    """Raises Unusable. Called before any module needs it: until then the sources can still take
-    its place."""
+    """Loads the shared library. Raises Unusable if that fails.
+
+    This runs before any compiled module is imported, while falling back to pure Python is still
+    possible.
+    """
     if LIBRARY in sys.modules:
         return
     spec = spec_from_file_location(LIBRARY, _file_of(LIBRARY))

@@ -1,4 +1,7 @@
-"""Makes the extension. `installation.py` runs this in a process that has what `tools.py` names."""
+"""Compiles the modules listed in `modules.py` into a C extension, using mypyc.
+
+`installation.py` runs this module in a subprocess, in which mypy and setuptools are available.
+"""
 
 from __future__ import annotations
 
@@ -16,31 +19,34 @@ from typing import Any
 from taskq.compiled.choice import FOLDER, GROUP, MANIFEST, ROOT, hash_of, source_of
 from taskq.compiled.modules import MODULES
 
-# Types are checked elsewhere. Here mypy reads the compiled modules alone; see `modules.py`.
+# These options limit mypy to the compiled modules. Full type checking is not part of the build.
 _MYPY_OPTIONS = (
     "--config-file=",
     "--ignore-missing-imports",
     "--no-site-packages",
     "--explicit-package-bases",
 )
-# The stub of each package: it may have modules that mypy does not see.
+# The contents of each package's stub. It allows imports of modules that mypy cannot see.
 _ANY_NAME = "def __getattr__(name): ..."
-# The stub of `taskq/primitives/hints.py`.
+# The path and contents of a stub that lets mypyc recognize the `mypyc_attr` decorator.
 _HINTS_STUB = "taskq/primitives/hints.pyi"
 _HINTS = "from mypy_extensions import mypyc_attr as mypyc_attr"
-# Most time is spent in the interpreter's own functions, so level 3 only compiles longer.
+# Level 3 would only slow the build, because the code spends most of its time in the interpreter.
 _OPTIMISATION = "2"
-# Compilers that run at once; each takes some hundred MiB.
+# The maximum number of parallel C compilers. Each needs a few hundred MiB of memory.
 _JOB_COUNT_MAX = 4
-# Calls within the library, and into the interpreter, take no detour.
+# These options avoid indirection in calls within the library, and in calls to the interpreter.
 _C_OPTIONS = ("-fvisibility=hidden", "-fno-plt") if sys.platform == "linux" else ()
 
 
 def compile_installation() -> None:
-    """Replaces the extension by a new one. Raises SystemExit if the sources cannot be compiled,
-    ImportError if a package is missing, and OSError."""
+    """Builds the extension, and replaces any existing one.
+
+    Raises SystemExit if the sources do not compile, ImportError if a build package is missing, and
+    OSError if a file operation fails.
+    """
     folder = Path(FOLDER)
-    # Before the sources are copied: an edit in between makes the extension stale.
+    # Hash the sources before copying them, so that a concurrent edit marks the extension as stale.
     manifest = "".join(f"{module} {hash_of(module)}\n" for module in MODULES)
     with tempfile.TemporaryDirectory(prefix="taskq-compile-") as work:
         for source in (*map(source_of, MODULES), _HINTS_STUB):
@@ -52,7 +58,7 @@ def compile_installation() -> None:
         Path(work, _HINTS_STUB).write_text(_HINTS)
         with chdir(work):
             _compile("extension")
-        # The manifest goes first and comes last, so that half an extension is never used.
+        # Remove the manifest first and write it last, so that a partial extension is never used.
         (folder / MANIFEST).unlink(missing_ok=True)
         shutil.rmtree(folder, ignore_errors=True)
         shutil.copytree(Path(work, "extension"), folder)
@@ -62,6 +68,7 @@ def compile_installation() -> None:
 
 
 def _compile(target: str) -> None:
+    """Compiles the sources in the current folder, and writes the extension to `target`."""
     from mypyc.build import mypycify
     from setuptools import setup
     from setuptools.command.build_ext import build_ext
@@ -76,17 +83,17 @@ def _compile(target: str) -> None:
     for extension in extensions:
         extension.extra_compile_args = [*extension.extra_compile_args, *_C_OPTIONS]
 
-    class SideBySide(build_ext):  # type: ignore[misc]  # setuptools is not typed
-        """setuptools compiles the files of one library one after the other."""
+    class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools is not typed
+        """Compiles a library's C files in parallel. setuptools would compile them one by one."""
 
         def build_extensions(self) -> None:
             if "gcc" in os.path.basename(self.compiler.linker_so[0]):
                 _optimise_at_linking(self.extensions)
-            # Some Pythons add their own folder to the search path for libraries. The extension
-            # needs none of those, and a wheel must not search a folder of the builder's machine.
+            # Some Python builds add their own folder to the library search path. The extension
+            # does not need it, and a wheel must not refer to a folder on the build machine.
             linker = self.compiler.linker_so
-            linker[:] = [word for word in linker if not word.startswith("-Wl,-rpath,")]
-            self.compiler.compile = partial(_side_by_side, self.compiler.compile)
+            linker[:] = [option for option in linker if not option.startswith("-Wl,-rpath,")]
+            self.compiler.compile = partial(_compile_in_parallel, self.compiler.compile)
             super().build_extensions()
 
     jobs = f"--parallel={os.cpu_count() or 1}"
@@ -96,13 +103,16 @@ def _compile(target: str) -> None:
         packages=[],
         ext_modules=extensions,
         script_args=arguments,
-        cmdclass={"build_ext": SideBySide},
+        cmdclass={"build_ext": ParallelBuild},
     )
 
 
 def _optimise_at_linking(extensions: list[Any]) -> None:
-    """Then mypyc's small functions for lists and numbers are inlined, which saves a tenth of the
-    state machine's time. Other compilers than gcc would need a linker that may not be there."""
+    """Enables link-time optimization, which inlines mypyc's helpers for lists and numbers.
+
+    That saves about a tenth of the state machine's time. It is used only with gcc, because other
+    compilers need a special linker that may not be installed.
+    """
     for extension in extensions:
         extension.extra_compile_args = [*extension.extra_compile_args, "-flto"]
         extension.extra_link_args = [*extension.extra_link_args, f"-flto={_job_count()}"]
@@ -112,15 +122,21 @@ def _job_count() -> int:
     return min(os.cpu_count() or 1, _JOB_COUNT_MAX)
 
 
-def _side_by_side(compile_: Callable[..., list[str]], sources: list[str], **how: Any) -> list[str]:
-    """One file for each processor includes the sources: then the headers are read only once."""
-    count = _job_count()
-    generated = sorted((one for one in sources if "__native_" in one), key=os.path.getsize)
-    files = [one for one in sources if one not in generated]
-    for number in range(min(count, len(generated))):
-        files.insert(0, f"part_{number}.c")
-        Path(files[0]).write_text(
-            "".join(f'#include "{one}"\n' for one in generated[number::count])
-        )
-    with ThreadPoolExecutor(count) as threads:
-        return list(threads.map(lambda file: compile_([file], **how)[0], files))
+def _compile_in_parallel(
+    compile_: Callable[..., list[str]], sources: list[str], **options: Any
+) -> list[str]:
+    """Compiles C files in parallel, and returns the paths of the object files.
+
+    The files that mypyc generated are combined into one file per job, so that each job parses the
+    headers only once.
+    """
+    job_count = _job_count()
+    generated = sorted((path for path in sources if "__native_" in path), key=os.path.getsize)
+    files = [path for path in sources if path not in generated]
+    for job in range(min(job_count, len(generated))):
+        combined = f"part_{job}.c"
+        includes = [f'#include "{path}"\n' for path in generated[job::job_count]]
+        Path(combined).write_text("".join(includes))
+        files.insert(0, combined)
+    with ThreadPoolExecutor(job_count) as threads:
+        return list(threads.map(lambda file: compile_([file], **options)[0], files))

@@ -1,5 +1,8 @@
-"""Compiles this installation in place: `taskq compile`. No wheel is built, so it does not matter
-where the installation came from, or what an installer has in its cache."""
+"""Implements `taskq compile`, which builds the C extension next to the installed sources.
+
+No wheel is built. The result therefore does not depend on how taskq was installed, or on an
+installer's cache.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ _COMPILE = "from taskq.compiled.compiler import compile_installation; compile_in
 
 
 def is_compiled() -> bool:
-    """Whether a process can use the extension, whatever `TASKQ_BUILD` says."""
+    """Returns whether a usable extension exists, regardless of the `TASKQ_BUILD` variable."""
     try:
         fresh_modules()
         load_library()
@@ -26,7 +29,7 @@ def is_compiled() -> bool:
 
 
 def compile_in_place() -> None:
-    """Makes the extension for the installed sources. Raises CannotCompile."""
+    """Builds the extension for the installed sources. Raises CannotCompile if that fails."""
     package = Path(FOLDER).parent
     if not os.access(package, os.W_OK):
         raise CannotCompile(f"{package} is not writable. Run this as the user who installed taskq")
@@ -34,24 +37,26 @@ def compile_in_place() -> None:
     try:
         with tempfile.TemporaryDirectory(prefix="taskq-tools-") as work:
             path = [*packages_in(Path(work)), *map(os.path.abspath, sys.path), ROOT]
-            # Without `site`, which would load parts of the environment's own setuptools.
+            # `-S` skips the `site` module, which would load parts of the environment's setuptools.
             command = [sys.executable, "-S", "-P", "-c", _COMPILE]
             run(command, Path(work), PYTHONPATH=os.pathsep.join(path), **{VARIABLE: "pure"})
-        _record()
+        _register_files()
     except OSError as error:
         raise CannotCompile(str(error)) from error
 
 
-def _record() -> None:
-    """Adds the extension to the installer's list of files, so that an upgrade or an uninstall
-    removes it. A clone has no such list beside its packages."""
+def _register_files() -> None:
+    """Adds the extension to the package's RECORD file, so that an upgrade or uninstall removes it.
+
+    This does nothing in a source checkout, which has no RECORD file.
+    """
     prefix = f"{Path(FOLDER).relative_to(ROOT).as_posix()}/"
-    files = sorted(one for one in Path(FOLDER).rglob("*") if one.is_file())
+    files = sorted(path for path in Path(FOLDER).rglob("*") if path.is_file())
     for record in Path(ROOT).glob("taskq_cluster-*.dist-info/RECORD"):
         with record.open(encoding="utf-8", newline="") as old:
             rows = [row for row in csv.reader(old) if row and not row[0].startswith(prefix)]
-        rows += [[one.relative_to(ROOT).as_posix(), "", ""] for one in files]
-        # Replaced, not changed: it may be a hard link into an installer's cache.
+        rows += [[path.relative_to(ROOT).as_posix(), "", ""] for path in files]
+        # Replace the file instead of editing it. It may be a hard link into an installer's cache.
         unfinished = record.with_suffix(".new")
         with unfinished.open("w", encoding="utf-8", newline="") as new:
             csv.writer(new).writerows(rows)

@@ -1,9 +1,10 @@
-"""The modules that are compiled: those that run for every task, request or entry.
+"""Lists the modules that mypyc compiles. They run for every task, request or log entry.
 
-`docs/compiled.md` has the rules that hold in them. To mypyc, the names of all other modules have
-the type `Any`: the extension depends on no other source.
+`docs/compiled.md` has the rules for writing code in these modules. mypyc treats names from all
+other modules as `Any`, so editing another module does not make the extension stale.
 """
 
+# Maps each package to the names of its compiled modules, separated by spaces.
 _PACKAGES = {
     "taskq": "checks limits",
     "taskq.client": "identifier",

@@ -1,7 +1,7 @@
-"""What compiling needs: a C compiler, the headers of Python, and two packages.
+"""Finds the tools that build the C extension: a C compiler, Python's headers, mypy and setuptools.
 
-The packages are installed into a temporary folder, so the environment of the program stays as it
-is. That also works in an environment without pip, as uv makes them.
+Missing Python packages are installed into a temporary folder, so the program's environment is not
+modified. This also works in environments without pip, such as those that uv creates.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 
-# The compiled build is tested with these versions, and no others. They are those of
-# `constraints.txt`, which an installation does not have.
+# The build is tested only with these versions. They are copied from `constraints.txt`, because
+# that file is not installed with taskq.
 PACKAGES = {"mypy": "2.4.1", "setuptools": "84.2.1"}
+# How many of a failed command's last output lines appear in the error message.
 _SHOWN_LINE_COUNT = 15
 
 
 class CannotCompile(Exception):
-    """The text says why, and what to do."""
+    """Raised when the extension cannot be built. The message gives the reason and a remedy."""
 
 
 def check_system() -> None:
@@ -43,12 +44,16 @@ def check_system() -> None:
 
 
 def packages_in(work: Path) -> list[str]:
-    """Folders to put before `sys.path`, so that it has `PACKAGES`. If this environment lacks them,
-    they are installed below `work`. Raises CannotCompile."""
+    """Makes `PACKAGES` available, and returns the folders to prepend to `sys.path`.
+
+    If the environment lacks the right versions, they are installed under the folder `work`. Raises
+    CannotCompile if the installation fails.
+    """
     if all(_version(name) == version for name, version in PACKAGES.items()):
         return []
     wanted = [f"{name}=={version}" for name, version in PACKAGES.items()]
-    target, failures = str(work / "packages"), []
+    target = str(work / "packages")
+    failures = []
     for name, install in _installers(work):
         try:
             run([*install, "--target", target, *wanted], work)
@@ -56,16 +61,19 @@ def packages_in(work: Path) -> list[str]:
             failures.append(f"\n{name}: {error}")
         else:
             return [target]
-    why = "".join(failures) or " None of pip, uv and the module ensurepip is available."
+    details = "".join(failures) or " None of pip, uv and the module ensurepip is available."
     raise CannotCompile(
         f"{' and '.join(wanted)} could not be installed. Install them into this environment, and"
-        f" try again.{why}"
+        f" try again.{details}"
     )
 
 
 def run(command: list[str], folder: Path, **variables: str) -> None:
-    """Runs a command quietly. Raises CannotCompile with its last lines if it fails."""
-    done = subprocess.run(
+    """Runs a command in `folder`, with extra environment `variables`, and captures its output.
+
+    If the command fails, this raises CannotCompile with the last lines of the output.
+    """
+    process = subprocess.run(
         command,
         cwd=folder,
         env=os.environ | variables,
@@ -76,9 +84,9 @@ def run(command: list[str], folder: Path, **variables: str) -> None:
         errors="replace",
         check=False,
     )
-    if done.returncode != 0:
-        lines = done.stdout.splitlines()[-_SHOWN_LINE_COUNT:]
-        raise CannotCompile("\n    ".join([f"exit code {done.returncode}", *lines]))
+    if process.returncode != 0:
+        lines = process.stdout.splitlines()[-_SHOWN_LINE_COUNT:]
+        raise CannotCompile("\n    ".join([f"exit code {process.returncode}", *lines]))
 
 
 def _version(name: str) -> str:
@@ -89,12 +97,13 @@ def _version(name: str) -> str:
 
 
 def _installers(work: Path) -> Iterator[tuple[str, list[str]]]:
-    """The name and the command of each installer that is at hand."""
+    """Yields the name and the install command of each available package installer."""
     pip = ["-P", "-m", "pip", "install", "--no-input", "--no-compile", "--no-user"]
     has_pip = find_spec("pip") is not None
     if has_pip:
         yield "pip", [sys.executable, *pip]
-    if uv := os.environ.get("UV") or shutil.which("uv"):  # `uv run` sets the variable
+    uv = os.environ.get("UV") or shutil.which("uv")  # `uv run` sets the variable `UV`.
+    if uv:
         yield "uv", [uv, "pip", "install", "--python", sys.executable]
     if not has_pip and find_spec("ensurepip") is not None:
         run([sys.executable, "-P", "-m", "venv", str(work / "pip")], work)
