@@ -1,13 +1,18 @@
-"""What a function may ask about the task it is running.
+"""Provides `current_task()`, through which a function can inspect the task that it is running.
 
-from taskq import current_task
+    from taskq import current_task
 
-def resize(path):
-    task = current_task()
-    for page in pages(path):
-        if task.is_cancelled:
-            raise Cancelled
-        task.write(f"page {page.number}\\n")
+    def resize(path):
+        task = current_task()
+        for page in pages(path):
+            if task.is_cancelled:
+                return
+            print("page", page.number, file=task)
+
+A "run" is one execution of a task's function. It occupies one of the worker's concurrency slots,
+under a lease that the worker keeps extending. A workflow is a task that does its work in named
+steps. When it resumes, its function is replayed from the start, and finished steps return their
+stored results.
 """
 
 from __future__ import annotations
@@ -46,9 +51,11 @@ from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.worker")
 
-# Asks for a longer lease: (token, milliseconds or None) to the milliseconds granted.
+# Requests a lease extension. It takes the lease's token and a duration in milliseconds (None for
+# the default), and resolves to the granted duration.
 Extend = Callable[[int, int | None], "concurrent.futures.Future[int]"]
-# Says that the run with this token begins (True) or ends a wait.
+# Tells the worker that a run starts or stops waiting. It takes the lease's token, True for a start
+# or False for a stop, and the thing that the run waits for.
 Waits = Callable[[int, bool, WaitTarget], None]
 
 _ONLY_IN_STEPS = (
@@ -58,7 +65,7 @@ _ONLY_IN_STEPS = (
 
 
 class StepInRun(Protocol):
-    """What a task's context needs of the step whose function runs now."""
+    """The attributes of a running workflow step that `TaskContext` needs."""
 
     @property
     def name(self) -> str: ...
@@ -77,13 +84,13 @@ class StepInRun(Protocol):
 
 
 class RunHost(Protocol):
-    """What a task's context needs of the process in which it runs."""
+    """The process that executes a run. Its `outlet` forwards the run's output to the worker."""
 
     outlet: Outlet | None
 
 
 class RunState:
-    """What taskq keeps of a run, beside what `TaskContext` shows to the program."""
+    """The internal state of a run. It is separate from `TaskContext`, which is public."""
 
     __slots__ = (
         "host",
@@ -100,42 +107,46 @@ class RunState:
     def __init__(self, task_id: bytes, host: RunHost | None) -> None:
         self.task_id = task_id
         self.host = host
-        # Made at its first use.
+        # The run's output stream, which is created on first use.
         self.output: RunOutput | None = None
-        # The lowest level of log records that are kept; 0: none are.
+        # The minimum level of the log records that are stored with the task. 0 stores none.
         self.log_level = 0
-        # In a workflow, the steps whose functions run now.
+        # A workflow's running steps, by name. It is None for other tasks.
         self.steps: Mapping[str, StepInRun] | None = None
-        # What raises an exception in a plain function; None if nothing can.
+        # Stops a synchronous function by raising an exception in it. None if that is impossible.
         self.interruption: Interruption | None = None
-        # Encrypts all that the run writes; None if the task is not encrypted.
+        # The key that encrypts everything the run stores. None if the task is not encrypted.
         self.key: Key | None = None
-        # Whether a workflow's code has read its attempt or its retries outside of its steps.
+        # Whether workflow code has read `attempt` or `retries_left` outside a step.
         self.uses_attempt = False
-        # The value of a child's `KEY_HEADER`.
+        # The value of `KEY_HEADER`, in hex. A workflow sets it to control its child's idempotency
+        # key, which is the child's id XOR this value.
         self.key_header = "0"
 
     @property
     def idempotency_key(self) -> uuid.UUID:
-        """That of the task. The keys of its steps and children are derived from it."""
-        with suppress(ValueError):  # Any producer can set the header.
+        """The task's idempotency key. The keys of its steps and children are derived from it."""
+        with suppress(ValueError):  # The header may be invalid, because any client can set it.
             return uuid.UUID(int=int.from_bytes(self.task_id) ^ int(self.key_header, 16))
         return uuid.UUID(bytes=self.task_id)
 
 
 current_step: ContextVar[StepInRun | None] = ContextVar("taskq_current_step")
-# A child that a direct call of a workflow runs in place.
+# The context of a child task that runs inline, because its workflow was called without a worker.
 direct_child: ContextVar[TaskContext] = ContextVar("taskq_direct_child")
 
 
 class TaskContext:
-    """The task that runs now. `attempt` counts from 1; `token` is the fencing token of this run.
+    """Describes the running task, and lets it report output and progress. See `current_task()`.
 
-    A write to another system that carries `token`, and is refused there once a larger one has
-    been seen, stays right even if this run has lost its lease without knowing.
+    - `name`, `queue`, `headers`: the task's name, queue and headers.
+    - `args`, `kwargs`: the arguments of the task's function.
+    - `token`: the fencing token of this run. It increases with every claim.
+    - `batch`: in a batch function, one `TaskContext` for each item of the list. The other
+      attributes then describe the first task.
 
-    `args` and `kwargs` are what the function is called with. In the run of a batch, `batch` has a
-    TaskContext for each member of the function's list; the other attributes are those of the first.
+    A run can lose its lease without noticing. To protect another system from such a run, send
+    `token` with each write, and have that system reject tokens lower than the highest it has seen.
     """
 
     __slots__ = (
@@ -181,19 +192,8 @@ class TaskContext:
         self._deadline_wall = deadline_wall
         self._extend = extend
         self._waits = waits
-        # Why the run should stop; empty as long as it need not.
-        self.stop_reason = ""
-        # Set by the worker while all its runs wait for other tasks.
-        self.is_stuck = False
-        self._was_stuck = False
-        # The queues of the worker, and whether it would run an awaited task in an extra slot.
-        self.served_queues = served_queues
-        self.gets_extra_slot = False
-        # Set by the test broker while nothing can end the run's wait.
-        self.is_wait_hopeless = False
-        self._has_starved = False
-        # Its submits wait for room until this wall time, the middle of its time limit.
-        self.room_until = math.inf if deadline_wall is None else (time.time() + deadline_wall) / 2
+
+        # The task and its call.
         self.token = token
         self.queue = queue
         self.name = name
@@ -206,18 +206,38 @@ class TaskContext:
         self.args: Sequence[Any] = ()
         self.kwargs: Mapping[str, Any] = {}
         self.batch: Sequence[TaskContext] = ()
+        # The reason why the run should stop, or "" if it may continue.
+        self.stop_reason = ""
+
+        # The remaining attributes help to avoid deadlocks while the run waits for other tasks.
+        # The worker sets `is_stuck` while all of its runs are waiting.
+        self.is_stuck = False
+        # Whether `is_stuck` has ever been set during this run.
+        self._was_stuck = False
+        # The queues that the worker serves.
+        self.served_queues = served_queues
+        # Whether the worker would open an extra slot to run the awaited task.
+        self.gets_extra_slot = False
+        # The test broker sets this if the current wait can never end.
+        self.is_wait_hopeless = False
+        # Whether the run timed out waiting to submit a task that shares its lane or a limit.
+        self._has_starved = False
+        # The Unix time until which a submit may wait for queue capacity: halfway to the deadline.
+        self.room_until = math.inf
+        if deadline_wall is not None:
+            self.room_until = (time.time() + deadline_wall) / 2
 
     def __repr__(self) -> str:
         return f"<TaskContext {self.id} {self.name or self.queue!r} attempt {self._attempt}>"
 
     @property
     def id(self) -> uuid.UUID:
-        """The task's id; the same in every attempt."""
+        """The task's id. It is the same in every attempt."""
         return uuid.UUID(bytes=self._state.task_id)
 
     @property
     def attempt(self) -> int:
-        """The number of this attempt, from 1."""
+        """The number of this attempt. The first attempt is 1."""
         self._note_use_of_attempt()
         return self._attempt
 
@@ -227,7 +247,7 @@ class TaskContext:
 
     @property
     def retries_left(self) -> int | None:
-        """How many retries may follow this run. None with nodes before version 0.4.0."""
+        """The number of retries that may follow this run. None if the nodes predate 0.4.0."""
         self._note_use_of_attempt()
         return self._retries_left
 
@@ -241,26 +261,32 @@ class TaskContext:
 
     @property
     def is_last_try(self) -> bool:
-        """Whether no retry follows if this run fails; in a workflow, if the running step fails. In
-        `on_failure`, it is also true after an error that is not retried, such as `NoRetry`.
+        """Whether a failure of this run would be final, with no retry.
 
-        Nodes before version 0.4.0 do not tell the retries, so with them only such errors count.
+        Inside a workflow step, it refers to the step's retries. In an `on_failure` hook, it is also
+        true after an error that is never retried, such as `NoRetry`.
+
+        Nodes older than 0.4.0 do not report the remaining retries. With those nodes, it is true
+        only after an error that is never retried.
         """
         step = current_step.get(None)
         is_own_step = step is not None and step.run.context is self
-        left = step.retries_left if step and is_own_step else self.retries_left
-        if left is None and self._state.host is not None:
+        retries_left = step.retries_left if step and is_own_step else self.retries_left
+        if retries_left is None and self._state.host is not None:
             warn_once(_log, "is_last_try does not count retries on nodes before taskq 0.4.0.")
-        return left == 0
+        return retries_left == 0
 
     @property
     def idempotency_key(self) -> str:
-        """A UUID as text that identifies the work of the running task or step. Pass it to another
-        system, such as a payment provider, so that a repeat has no second effect.
+        """A UUID string that identifies the work of the running task or step.
 
-        It survives retries, plain redrives and a restore from a backup. In a workflow and its
-        children, `restart` and a redrive from a step change it. Raises RuntimeError in a workflow's
-        code outside of its steps.
+        Pass it to another system, such as a payment provider, so that a repeated request has no
+        second effect.
+
+        The key stays the same across retries, ordinary redrives and restores from a backup. For a
+        workflow and its children, it changes after `restart` or a redrive from a step.
+
+        Raises RuntimeError in workflow code outside a step.
         """
         if current_workflow.get(None) is not None:
             raise RuntimeError("idempotency_key works only inside the function of a step")
@@ -269,12 +295,12 @@ class TaskContext:
 
     @property
     def step_key(self) -> str:
-        """A UUID as text that is the same in every attempt of the running step, and differs from
-        that of all other steps. A step that is redriven gets a new one, so prefer
-        `idempotency_key`.
+        """A UUID string that is unique to the running step, and the same in all its attempts.
 
-        In a task that is no workflow it is the task's id. Raises RuntimeError in a workflow's code
-        outside of its steps.
+        A redriven step gets a new key, so prefer `idempotency_key`. Outside a workflow, this is the
+        task's id.
+
+        Raises RuntimeError in workflow code outside a step.
         """
         if current_workflow.get(None) is not None:
             raise RuntimeError("step_key works only inside the function of a step")
@@ -283,20 +309,24 @@ class TaskContext:
 
     @property
     def deadline(self) -> datetime | None:
-        """When the time of this run is over, by the clock of this machine in UTC; None without a
-        limit. The cluster's clock decides; past it nothing extends the lease."""
+        """The time at which this run times out, in UTC, or None if it has no timeout.
+
+        The value is an estimate based on this machine's clock. The cluster enforces the timeout by
+        its own clock, and does not extend the lease beyond it.
+        """
         if self._deadline_wall is None:
             return None
         return datetime.fromtimestamp(self._deadline_wall, UTC)
 
     @property
     def is_cancelled(self) -> bool:
-        """True once the run should stop: the task was cancelled, or the lease is lost. A coroutine
-        gets `asyncio.CancelledError` at the same time. In any other function `RunStopped` is raised
-        if it has not ended after a grace.
+        """Whether the run should stop, because the task was cancelled or its lease was lost.
 
-        In a step that is not shielded, it also becomes true when the workflow is cancelled. That
-        does not interrupt the step. Raise any exception to end it.
+        An async function receives `asyncio.CancelledError` at the same time. A synchronous function
+        receives `RunStopped` if it is still running after a grace period.
+
+        In a workflow step that is not shielded from cancellation, this also becomes true when the
+        workflow is cancelled. The step is not interrupted. Raise any exception to end it.
         """
         if self.stop_reason:
             return True
@@ -304,60 +334,80 @@ class TaskContext:
         return step is not None and step.run.context is self and step.is_cancelled
 
     def cancel(self, reason: str = "cancelled") -> None:
-        """Sets `is_cancelled`; called by the worker, from any thread."""
-        # A run that has passed its time limit has failed, also if it then loses its lease.
+        """Makes `is_cancelled` true. The worker may call this from any thread."""
+        # A cancellation does not replace an earlier reason. A run that timed out must count as
+        # failed, even if it then loses its lease.
         if not (self.stop_reason and reason == CANCELLED_REASON):
             self.stop_reason = reason
 
     def extend(self, lease: Duration | None = None) -> timedelta:
-        """A longer lease from now on (default: its usual length); what was granted.
+        """Extends the task's lease, and returns the duration that was granted.
 
-        The worker extends leases by itself. This is for a run that knows that the worker will not
-        be able to, for instance because the machine is about to be suspended. Raises StaleToken if
-        the lease is lost, and what any request raises.
+        The worker extends leases automatically. Call this only if the worker will be unable to, for
+        example because the machine is about to be suspended.
+
+        - `lease`: the new duration, counted from now. It defaults to the lease's usual duration.
+
+        Raises StaleToken if the lease is lost, another TaskqError if the request fails, and
+        RuntimeError if it is called from a coroutine.
         """
         try:
             asyncio.get_running_loop()
         except RuntimeError:
-            return _granted(self._ask(lease).result())
+            granted_ms = self._request_extension(lease).result()
+            return timedelta(milliseconds=granted_ms)
         raise RuntimeError("in a coroutine: await current_task().extend_async(...)")
 
     async def extend_async(self, lease: Duration | None = None) -> timedelta:
-        """`extend` for coroutines."""
-        return _granted(await asyncio.wrap_future(self._ask(lease)))
-
-    # --- output and progress ----------------------------------------------------------------------
+        """Extends the lease from a coroutine. The argument and result are those of `extend`."""
+        granted_ms = await asyncio.wrap_future(self._request_extension(lease))
+        return timedelta(milliseconds=granted_ms)
 
     def write(self, text: str) -> None:
-        """Adds a piece to the task's [output](output.md), which `handle.stream()` reads. It is
-        stored before the outcome of the run, or the result of the step.
+        """Appends text to the task's [output](output.md), which `handle.stream()` reads.
 
-        If the cluster is behind, a plain function waits here. A coroutine does not: see
-        `write_async`. Raises TypeError unless `text` is a string, and RuntimeError in a workflow's
-        code outside of its steps.
+        The output is stored before the result of the task or step. If the cluster cannot keep up,
+        this method blocks in a synchronous function. It never blocks a coroutine; see
+        `write_async`.
+
+        - `text`: the string to append. No newline is added.
+
+        Raises TypeError if `text` is not a string, and RuntimeError in workflow code outside a
+        step.
         """
         step = self._writing_step()
         for output in self._outputs():
             output.write(step, text)
 
     async def write_async(self, text: str) -> None:
-        """`write` that waits if the cluster is behind. With `write`, a coroutine that is 16 MiB
-        ahead loses its oldest pieces, and readers get a `Gap`."""
+        """Appends `text` like `write`, but waits if the cluster cannot keep up.
+
+        A coroutine that uses `write` instead loses its oldest output once 16 MiB are pending.
+        Readers then get a `Gap`.
+        """
         step = self._writing_step()
         for output in self._outputs():
             await output.write_async(step, text)
 
     def flush(self) -> None:
-        """Does nothing, as pieces leave by themselves. For `print(..., file=task, flush=True)`."""
+        """Does nothing, because output is sent automatically.
+
+        It exists so that `print(..., file=task, flush=True)` works.
+        """
 
     def progress(self, done: float, of: float | None = None) -> None:
-        """Says how much of the work is done, and of how much if that is known. The task keeps the
-        latest values. Raises TypeError or ValueError unless they are finite numbers from 0."""
+        """Reports the task's progress. Only the latest report is kept.
+
+        - `done`: the amount of work that is done.
+        - `of`: the total amount of work, if it is known.
+
+        Raises TypeError or ValueError if an amount is not a finite, non-negative number.
+        """
         for output in self._outputs():
             output.progress(done, of)
 
     def _outputs(self) -> list[RunOutput]:
-        """That of the task, or those of all tasks of the batch."""
+        """Returns the output stream of each task in this run. Only a batch has more than one."""
         if self.batch:
             return [output for member in self.batch for output in member._outputs()]
         state = self._state
@@ -366,8 +416,9 @@ class TaskContext:
         return [state.output]
 
     def _writing_step(self) -> str:
-        """The name of the caller's step; empty if the task is no workflow."""
-        if (run := current_workflow.get(None)) is not None:
+        """Returns the name of the step that is calling `write`, or "" outside a workflow."""
+        run = current_workflow.get(None)
+        if run is not None:
             raise run.final(RuntimeError(_ONLY_IN_STEPS))
         if self._state.steps is None:
             return ""
@@ -376,9 +427,8 @@ class TaskContext:
             if self._state.steps.get(step.name) is not step:
                 raise RuntimeError(f"write() cannot be called after the step {step.name!r} ended")
             return step.name
-        names = list(
-            self._state.steps
-        )  # the caller is a thread without context variables, or a hook
+        # The caller is a hook, or a thread that did not inherit the context variables.
+        names = list(self._state.steps)
         if len(names) > 1:
             raise RuntimeError(
                 "write() cannot tell which of the running steps has started this thread; start it "
@@ -388,15 +438,20 @@ class TaskContext:
             raise RuntimeError(_ONLY_IN_STEPS)
         return names[0]
 
-    # --- waiting for other tasks; see `taskq/client/runtime/current_run.py` -----------------------
+    # The client and the worker call the following methods while the run waits. See
+    # `taskq/client/runtime/current_run.py`.
 
     def wait_begins(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
-        """The run begins to wait: for `awaited`, or else for room or for some task."""
+        """Tells the worker that the run has started to wait for `awaited`.
+
+        Without `awaited`, the run waits for queue capacity if `for_room` is true, and otherwise for
+        an unspecified task.
+        """
         if self._waits is not None:
             self._waits(self.token, True, awaited or _unknown_target(for_room=for_room))
 
     def wait_ends(self, *, for_room: bool = False, awaited: WaitTarget | None = None) -> None:
-        """That wait is over."""
+        """Tells the worker that a wait has ended. Pass the same arguments as to `wait_begins`."""
         awaited = awaited or _unknown_target(for_room=for_room)
         if awaited.kind is not WaitTargetKind.UPDATE:
             self.is_stuck = False
@@ -406,12 +461,16 @@ class TaskContext:
     def set_stuck(
         self, stuck: bool, queues: Sequence[str], *, gets_extra_slot: bool = False
     ) -> None:
-        """The worker, which serves these queues, says whether all its runs wait, and whether this
-        wait would get a slot."""
+        """Records whether all of the worker's runs are waiting.
+
+        `queues` are the queues that the worker serves. `gets_extra_slot` is true if it would open
+        an extra slot for the task that this run awaits.
+        """
         self.served_queues = queues
         self.gets_extra_slot = gets_extra_slot
         self.is_stuck = stuck
-        self._was_stuck |= stuck
+        if stuck:
+            self._was_stuck = True
 
     def raise_if_hopeless(self, task_id: bytes) -> None:
         """Raises NoRetry if the test broker knows that the wait for this task cannot end."""
@@ -423,18 +482,36 @@ class TaskContext:
             )
 
     def holds_up(self, queue: str, terms: Mapping[str, str], *, is_last: bool) -> bool:
-        """Whether a task with these terms may have to wait for the end of this run. If they share
-        a limit or a wider lane, that shows only when the run has waited for room in vain."""
+        """Returns whether a new task might be unable to start until this run has ended.
+
+        If so, this run must not wait for capacity to submit that task, because it could wait
+        forever.
+
+        - `queue`: the new task's queue.
+        - `terms`: the new task's options. They include its named limits and its lane, which is a
+          group of tasks in the queue that may have a concurrency limit.
+        - `is_last`: whether the run's wait for capacity has timed out.
+        """
         is_own_lane = queue == self.queue and terms.get("lane") == self.headers.get(LANE_HEADER)
         concurrency = terms.get("lane_concurrency") if is_own_lane else None
-        ours, theirs = self.headers.get(LIMITS_HEADER, ""), terms.get("limits", "")
-        shares = bool(concurrency or set(limit_names(ours)) & set(limit_names(theirs)))
-        self._has_starved |= shares and is_last
-        is_behind_worker = self._was_stuck and queue in self.served_queues
-        return is_behind_worker or concurrency == "1" or (shares and self._has_starved)
+        own_limits = self.headers.get(LIMITS_HEADER, "")
+        new_limits = terms.get("limits", "")
+        shares_limit = True
+        if not concurrency:
+            shares_limit = not set(limit_names(own_limits)).isdisjoint(limit_names(new_limits))
+        # A shared limit may allow both tasks to run, so it counts only after a timeout.
+        if shares_limit and is_last:
+            self._has_starved = True
+        needs_stuck_worker = self._was_stuck and queue in self.served_queues
+        needs_own_lane_slot = concurrency == "1"
+        return needs_stuck_worker or needs_own_lane_slot or (shares_limit and self._has_starved)
 
     def stuck_error(self, task_id: bytes, *, alone: bool) -> Exception | None:
-        """What to raise because the awaited task finds no free slot."""
+        """Returns the error to raise when the worker has no free slot for the awaited task.
+
+        `alone` is true if there is no other worker. Otherwise, another worker may still run the
+        task, so this logs a warning and returns None.
+        """
         awaited = uuid.UUID(bytes=task_id)
         problem = (
             f"{self.name or 'This task'} waits for the result of task {awaited}, which cannot "
@@ -450,14 +527,14 @@ class TaskContext:
         return None
 
     def deadlock_error(self, task_id: bytes, why: str) -> Exception:
-        """What to raise because the awaited task needs what waiting runs have."""
+        """Returns the error to raise when the awaited task is deadlocked. `why` is the cause."""
         return NoRetry(
             f"{self.name or 'This task'} waits for the result of task {uuid.UUID(bytes=task_id)},"
             f" which can never end. {why} Give that task another lane, limit or unique key, or"
             " make the waiting task a workflow, which waits without a lane or limit."
         )
 
-    def _ask(self, lease: Duration | None) -> concurrent.futures.Future[int]:
+    def _request_extension(self, lease: Duration | None) -> concurrent.futures.Future[int]:
         lease_ms = field_ms(lease, "lease", ExtendLease)
         if self._extend is None:
             raise TaskqError("the task is not running in a worker, so it has no lease to extend")
@@ -465,19 +542,25 @@ class TaskContext:
 
 
 def state_of(context: TaskContext) -> RunState:
-    """The state of a run, for the worker and for workflows."""
+    """Returns the internal state of a run, for use by the worker and the workflow engine."""
     return context._state
 
 
 def give_retry_back(context: TaskContext) -> None:
-    """A workflow stores a result, which gives its task the retries back. Until the cluster has
-    told how many those are, one is certain if the task has been retried before."""
+    """Updates `retries_left` after a workflow has stored a result, which resets its retries.
+
+    The exact count is unknown until the cluster replies. But a task that was retried before must
+    allow at least one retry.
+    """
     if context._retries_left == 0 and context._attempt > 1:
         context._retries_left = 1
 
 
 def with_retry_left(context: TaskContext) -> TaskContext:
-    """The task as `on_failure` gets it for a step that is retried, even if the task is not."""
+    """Returns the context, or a copy of it, whose `retries_left` is not zero.
+
+    `on_failure` hooks receive it when a step will be retried, even if the task has no retries left.
+    """
     if context._retries_left != 0:
         return context
     retried = copy.copy(context)
@@ -486,32 +569,37 @@ def with_retry_left(context: TaskContext) -> TaskContext:
 
 
 def begin_again(context: TaskContext, step: str) -> None:
-    """The function of a step, or with "" of the task, is called; perhaps not for the first time in
-    this run."""
+    """Discards the output of a step's earlier call in this run, before the step is called again.
+
+    An empty `step` stands for the task's own function.
+    """
     for run in context.batch or (context,):
-        if (output := run._state.output) is not None:
+        output = run._state.output
+        if output is not None:
             output.begin_again(step)
 
 
 def take_back(context: TaskContext, step: str) -> None:
-    """What a step has written no longer counts, even if an earlier run has written it."""
+    """Discards all the output of a step, including its output from earlier runs."""
     for output in context._outputs():
         output.take_back(step)
 
 
 def outputs_of(context: TaskContext) -> list[RunOutput]:
-    """The output of a run, or those of all tasks of its batch."""
+    """Returns the output stream of each task in a run. Only a batch has more than one."""
     return context._outputs()
 
 
-def _granted(lease_ms: int) -> timedelta:
-    return timedelta(milliseconds=lease_ms)
-
-
 def current_task() -> TaskContext:
-    """The task of the caller. Raises LookupError outside a worker's function."""
+    """Returns the `TaskContext` of the task that is calling this function.
+
+    Use it to read details such as `current_task().attempt`, or to report output and progress.
+
+    Raises LookupError if the caller is not running as a task.
+    """
     run = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
     if run is not None and run.is_direct:
+        # The workflow was called as an ordinary function, possibly from inside another task.
         return cast("TaskContext", current_run.get(run.context))
     try:
         return cast("TaskContext", current_run.get(None) or direct_child.get())
@@ -522,7 +610,7 @@ def current_task() -> TaskContext:
 
 
 def enter(context: TaskContext) -> None:
-    """Makes `context` the current task of this thread or asyncio task, as its run begins."""
+    """Makes `context` the current task of this thread or asyncio task, at the start of a run."""
     if _log.isEnabledFor(logging.DEBUG):
         _log.debug("Task %s starts, attempt %d.", _title(context), context.attempt)
     current_run.set(context)

@@ -1,8 +1,10 @@
-"""Sets Django up in a process that `manage.py` has not started. Imports Django only for that.
+"""Initializes Django in worker processes that were not started through `manage.py`.
 
-A project's `manage.py` may do anything before `django.setup()`: read a `.env` file, extend
-`sys.path`, install django-configurations. So a process that `manage.py taskq_worker` starts runs
-that script again, with the same arguments, and leaves it as soon as Django is set up.
+A project's `manage.py` may do important work before `django.setup()`, such as reading a `.env` file
+or extending `sys.path`. Each subprocess of `manage.py taskq_worker` therefore runs that script
+again with the same arguments, and aborts it as soon as Django is set up.
+
+Django is imported only if the environment refers to a Django project.
 """
 
 from __future__ import annotations
@@ -17,18 +19,19 @@ from typing import Any
 
 from taskq.functions.main_module import main_file
 
-# For the processes that a worker starts: [its target's module, main module, main file, arguments,
-# directory].
+# This environment variable tells a worker's subprocesses how to rerun the script. It is a JSON
+# list: [module to load, script's module name, script's path, arguments, working directory].
 _SCRIPT_VARIABLE = "TASKQ_DJANGO_SCRIPT"
+# The options of the Python interpreter that are followed by a value.
 _OPTIONS_WITH_VALUE = ("-W", "-X", "--check-hash-based-pycs")
 
 
 class _IsSetUp(BaseException):
-    """Leaves the script."""
+    """Raised to abort the script once `django.setup()` has finished."""
 
 
 def pass_script_on(module: str) -> None:
-    """Has the processes that load `module` for a worker run the script of this one first."""
+    """Makes subprocesses rerun the current script before they import `module`."""
     if file := main_file():
         spec = sys.modules["__main__"].__spec__
         name = spec.name if spec is not None and spec.name != "__main__" else ""
@@ -36,24 +39,34 @@ def pass_script_on(module: str) -> None:
 
 
 def _as_started() -> tuple[list[str], str]:
-    """The arguments and the directory with which the script began. It may have changed both."""
-    words = sys.orig_argv[1:]
-    while words and words[0].startswith("-") and not words[0].startswith(("-m", "-c")):
-        words = words[2 if words[0] in _OPTIONS_WITH_VALUE else 1 :]
-    if words and words[0].startswith("-m"):
-        return [sys.argv[0], *words[2 if words[0] == "-m" else 1 :]], os.getcwd()
-    # Python has put the directory before a relative path.
+    """Returns the script's original `sys.argv` and working directory, which it may have changed."""
+    arguments = sys.orig_argv[1:]
+    # Skip the interpreter's own options.
+    while arguments and arguments[0].startswith("-") and not arguments[0].startswith(("-m", "-c")):
+        option_length = 2 if arguments[0] in _OPTIONS_WITH_VALUE else 1
+        arguments = arguments[option_length:]
+    if not arguments:
+        return sys.argv, os.getcwd()
+    first = arguments[0]
+    if first.startswith("-m"):
+        option_length = 2 if first == "-m" else 1  # Python accepts "-m name" and "-mname".
+        return [sys.argv[0], *arguments[option_length:]], os.getcwd()
+    # If the script's path was relative, `__file__` is the original directory plus that path.
     path = getattr(sys.modules["__main__"], "__file__", "")
-    if words and path.endswith(os.sep + words[0]):
-        return words, path.removesuffix(words[0])
-    return (words if words[:1] == [path] else sys.argv), os.getcwd()
+    if path.endswith(os.sep + first):
+        return arguments, path.removesuffix(first)
+    if first == path:
+        return arguments, os.getcwd()
+    return sys.argv, os.getcwd()
 
 
 def prepare_django(module: str = "") -> None:
-    """Does what `manage.py` does before `module` is imported, if the environment names a Django
-    project: its models cannot be imported before."""
-    wanted, *script = json.loads(os.environ.get(_SCRIPT_VARIABLE, "[null]"))
-    if wanted != module and "DJANGO_SETTINGS_MODULE" not in os.environ:
+    """Sets up Django before `module` is imported, if the environment refers to a Django project.
+
+    Django's models cannot be imported until the setup has run.
+    """
+    script_target, *script = json.loads(os.environ.get(_SCRIPT_VARIABLE, "[null]"))
+    if script_target != module and "DJANGO_SETTINGS_MODULE" not in os.environ:
         return
     if "django.apps" in sys.modules and sys.modules["django.apps"].apps.ready:
         return
@@ -61,7 +74,7 @@ def prepare_django(module: str = "") -> None:
         django: Any = importlib.import_module("django")
     except ImportError:
         return
-    if wanted == module:
+    if script_target == module:
         _run_until_setup(django, *script)
     elif "DJANGO_CONFIGURATION" in os.environ and importlib.util.find_spec("configurations"):
         importlib.import_module("configurations").setup()
@@ -70,14 +83,19 @@ def prepare_django(module: str = "") -> None:
 
 
 def _run_until_setup(django: Any, name: str, file: str, arguments: list[str], folder: str) -> None:
+    """Runs a script until it has called `django.setup()`.
+
+    `name` is the script's module name if it was started with `python -m`, and otherwise empty.
+    """
     setup = django.setup
 
-    def leaving(*args: Any, **kwargs: Any) -> None:
+    def setup_and_abort(*args: Any, **kwargs: Any) -> None:
         django.setup = setup
         setup(*args, **kwargs)
         raise _IsSetUp
 
-    django.setup, sys.argv = leaving, arguments
+    django.setup = setup_and_abort
+    sys.argv = arguments
     os.chdir(folder)
     try:
         if name:

@@ -1,18 +1,21 @@
-"""The error text that is kept with a failed task.
+"""Formats an exception as the error text that is stored with a failed task.
 
-    shop.OutOfStock: no tea left            the type and the message, also of several lines
+The text starts with a headline, which is the exception's type and message. Any chained exceptions
+come next, followed by the traceback:
+
+    shop.OutOfStock: no tea left
     until Monday
 
-    Cause: KeyError: 'tea'                  each exception that led to it, with its place
+    Cause: KeyError: 'tea'
       File "/srv/shop.py", line 9, in take
         return stock[item]
 
-    Traceback (most recent call last):      last of all the place
+    Traceback (most recent call last):
       File "/srv/shop.py", line 12, in order
         raise OutOfStock(item) from error
     shop.OutOfStock: no tea left until Monday (shop.py, line 12, in order)
 
-The last line says it all once more: the cluster keeps it as the reason of a dead letter.
+The last line is a summary. If the task fails permanently, the cluster keeps it as the reason.
 """
 
 from __future__ import annotations
@@ -27,38 +30,42 @@ from taskq.limits import ERROR_SIZE_MAX
 from taskq.text.error_text import stack_summary
 from taskq.text.step_text import is_origin
 
-# Frames of these folders say nothing about the user's function.
-_OURS = tuple(
-    str(Path(__file__).parents[1] / name) for name in ("app", "functions", "worker", "workflows")
+_PACKAGE = Path(__file__).parents[1]
+# Frames in these folders belong to the code that runs tasks. Tracebacks omit them.
+_INTERNAL_FOLDERS = tuple(
+    str(_PACKAGE / name) for name in ("app", "functions", "worker", "workflows")
 )
-# A library, too, if taskq runs from a clone.
-_CLIENT = str(Path(__file__).parents[1] / "client")
+# taskq's client counts as a library, even when it runs from a source checkout.
+_CLIENT = str(_PACKAGE / "client")
 _STANDARD_LIBRARY = str(Path(traceback.__file__).parent)
+# The tracebacks of import errors omit frames whose paths start with these prefixes.
 _IMPORTERS = (
-    *_OURS,
-    str(Path(__file__).parents[1] / "contrib"),
+    *_INTERNAL_FOLDERS,
+    str(_PACKAGE / "contrib"),
     str(Path(_STANDARD_LIBRARY, "importlib")),
     "<frozen ",
 )
+# Matches the top-level folder of an installed package at the start of a path.
 _INSTALLED = re.compile(r".*(?:site|dist)-packages.[^/\\]+")
+# The folders of installed packages that define tasks. They count as the user's code.
 _own_packages: set[str] = set()
 _TRACEBACK = "Traceback (most recent call last):"
-_MARK = b"\n[...]\n"
-# One line of source may be a whole minified file.
+_OMISSION_MARK = b"\n[...]\n"
+# Source lines are truncated to this length, because one line may be a whole minified file.
 _LINE_LENGTH_MAX = 1_000
-# Exceptions that led to the one that is described, and members of a group, at most.
+# The maximum number of chained exceptions to show, and of members of an exception group.
 _RELATED_MAX = 10
-# A message of one line, for the log. Characters.
+# The maximum length of a one-line message, in characters.
 _HEADLINE_LENGTH_MAX = 250
 
 
 def describe(error: BaseException) -> str:
-    """The text of an exception, at most ERROR_SIZE_MAX bytes. If it is longer, the middle goes."""
+    """Returns the error text for an exception, shortened to at most ERROR_SIZE_MAX bytes."""
     headline = _headline(error)
     parts = [headline, *_related(error)]
     summary = _summary(headline, error)
     if frames := _frames(error.__traceback__):
-        summary = f"{summary} ({_place(error.__traceback__)})"
+        summary = f"{summary} ({_location(error.__traceback__)})"
         parts.append(f"{_TRACEBACK}\n{frames}\n{summary}")
     elif headline != summary or len(parts) > 1:
         parts.append(summary)
@@ -66,77 +73,90 @@ def describe(error: BaseException) -> str:
 
 
 def describe_import(error: BaseException) -> str:
-    """Why a module could not be imported, as Python prints it, from the program's first frame on.
-    It ends with the line at fault, also for a SyntaxError, whose place is in no frame."""
-    shown = traceback.TracebackException.from_exception(error)
-    frames = [one for one in shown.stack if not one.filename.startswith(_IMPORTERS)]
-    own = [at for at, one in enumerate(frames) if not _is_library(one.filename)]
-    shown.stack[:] = frames[own[0] :] if own else [] if isinstance(error, SyntaxError) else frames
-    return cut_middle("".join(shown.format()).rstrip())
+    """Formats an import error like Python does, starting at the first frame of the user's code."""
+    report = traceback.TracebackException.from_exception(error)
+    frames = [frame for frame in report.stack if not frame.filename.startswith(_IMPORTERS)]
+    user_indexes = [index for index, frame in enumerate(frames) if not _is_library(frame.filename)]
+    if user_indexes:
+        frames = frames[user_indexes[0] :]
+    elif isinstance(error, SyntaxError):
+        frames = []  # A SyntaxError shows the faulty line itself, without a frame.
+    report.stack[:] = frames
+    return cut_middle("".join(report.format()).rstrip())
 
 
 def _summary(headline: str, error: BaseException) -> str:
-    """The first line, and the notes that name a step or child: a long message would hide them."""
+    """Returns the headline as one line.
+
+    Notes that name the failed workflow step or child task are kept, even if the message is
+    truncated.
+    """
     line = _one_line(headline.strip())
-    places = [note for note in _notes(error) if is_origin(note) and note not in line]
-    return " ".join([line, *map(first_line, places)])
+    origins = [note for note in _notes(error) if is_origin(note) and note not in line]
+    return " ".join([line, *map(first_line, origins)])
 
 
 def cut_middle(text: str) -> str:
-    """The text with at most ERROR_SIZE_MAX bytes: its beginning and its end."""
+    """Shortens a text to at most ERROR_SIZE_MAX bytes by removing its middle."""
     data = text.encode("utf-8", "replace")
     if len(data) <= ERROR_SIZE_MAX:
         return data.decode()
-    half = (ERROR_SIZE_MAX - len(_MARK)) // 2
-    return (data[:half] + _MARK + data[-half:]).decode("utf-8", "ignore")
+    half = (ERROR_SIZE_MAX - len(_OMISSION_MARK)) // 2
+    return (data[:half] + _OMISSION_MARK + data[-half:]).decode("utf-8", "ignore")
 
 
 def first_line(error: str) -> str:
-    """What an error text says, in one line. Workers of version 0.1 sent plain tracebacks, which
-    end with it."""
+    """Returns a one-line summary of a stored error text."""
     text = error.strip()
-    if text.startswith(_TRACEBACK.partition(" ")[0]):
+    if text.startswith("Traceback"):
+        # Workers of version 0.1 stored ordinary tracebacks, which end with the message.
         return text.rpartition("\n")[2]
     return stack_summary(text) or _one_line(text)
 
 
 def _one_line(text: str) -> str:
+    """Returns the first paragraph of an error text as a single line of limited length."""
     message = text.partition("\n\n")[0].partition(_TRACEBACK)[0]
     line = " ".join(message.split())
     return line if len(line) <= _HEADLINE_LENGTH_MAX else line[: _HEADLINE_LENGTH_MAX - 3] + "..."
 
 
 def _headline(error: BaseException) -> str:
-    """Type, message and notes."""
+    """Formats an exception's type, message and notes."""
     kind = type(error)
     name = kind.__qualname__
     if kind.__module__ not in ("builtins", "__main__"):
         name = f"{kind.__module__}.{name}"
     try:
         message = str(error)
-    except Exception as broken:  # noqa: BLE001 - the user's __str__; the outcome must not be lost
+    except Exception as broken:  # noqa: BLE001 - a faulty __str__ must not hide the task's failure
         return f"{name} (its text cannot be shown: {type(broken).__name__})"
-    if kind is TaskFailed:  # it may have passed through many parents
+    if kind is TaskFailed:
+        # Avoid repeating the prefix for each parent workflow that the failure has passed through.
         message = message.removeprefix(f"{name}: ")
-    return "\n".join([f"{name}: {message}" if message else name, *_notes(error)]).rstrip()
+    title = f"{name}: {message}" if message else name
+    return "\n".join([title, *_notes(error)]).rstrip()
 
 
 def _notes(error: BaseException) -> list[str]:
     notes = getattr(error, "__notes__", None)
-    return [one for one in notes if isinstance(one, str)] if isinstance(notes, list | tuple) else []
+    if not isinstance(notes, list | tuple):
+        return []
+    return [note for note in notes if isinstance(note, str)]
 
 
 def _related(error: BaseException) -> list[str]:
-    """The members of a group, then the exceptions that led to this one."""
-    found = _members(error)
+    """Returns a paragraph for each member of an exception group, and for each chained exception."""
+    paragraphs = _members(error)
     seen = {id(error)}
     cause = _cause(error)
     while cause is not None and id(cause) not in seen and len(seen) <= _RELATED_MAX:
         seen.add(id(cause))
         label = "Cause" if error.__cause__ is cause else "While handling"
-        found.append(f"{label}: {_with_place(cause)}")
-        error, cause = cause, _cause(cause)
-    return found
+        paragraphs.append(f"{label}: {_with_frames(cause)}")
+        error = cause
+        cause = _cause(error)
+    return paragraphs
 
 
 def _cause(error: BaseException) -> BaseException | None:
@@ -146,55 +166,60 @@ def _cause(error: BaseException) -> BaseException | None:
 
 
 def _members(error: BaseException, depth: int = 1) -> list[str]:
+    """Returns a paragraph for each member of an exception group, including nested groups."""
     if not isinstance(error, BaseExceptionGroup) or depth > _RELATED_MAX:
         return []
-    found = []
+    paragraphs = []
     for number, member in enumerate(error.exceptions[:_RELATED_MAX], 1):
-        found.append(f"{number} of {len(error.exceptions)}: {_with_place(member)}")
-        found += _members(member, depth + 1)
-    return found
+        paragraphs.append(f"{number} of {len(error.exceptions)}: {_with_frames(member)}")
+        paragraphs += _members(member, depth + 1)
+    return paragraphs
 
 
-def _with_place(error: BaseException) -> str:
+def _with_frames(error: BaseException) -> str:
     frames = _frames(error.__traceback__)
     return f"{_headline(error)}\n{frames}" if frames else _headline(error)
 
 
 def _frames(trace: TracebackType | None) -> str:
-    """The frames of a traceback, without those of the worker, which called or stopped the run."""
+    """Formats the frames of a traceback, omitting taskq's internal ones."""
     try:
-        # Anew, without columns: the last line is the code then, not a row of carets.
+        # Rebuild the frames without column numbers, so that Python prints no lines of carets.
         kept = [
             traceback.FrameSummary(frame.filename, frame.lineno, frame.name, line=frame.line)
             for frame in _user_frames(trace)
         ]
-        lines = traceback.StackSummary.from_list(kept).format()
-    except Exception as broken:  # noqa: BLE001 - a source file or a loader of the user's may be odd
+        formatted = traceback.StackSummary.from_list(kept).format()
+    except Exception as broken:  # noqa: BLE001 - reading the user's source can fail in any way
         return f"  (the place cannot be shown: {type(broken).__name__})"
-    return "\n".join(line[:_LINE_LENGTH_MAX] for line in "".join(lines).rstrip("\n").split("\n"))
+    lines = "".join(formatted).rstrip("\n").split("\n")
+    return "\n".join(line[:_LINE_LENGTH_MAX] for line in lines)
 
 
 def _user_frames(trace: TracebackType | None) -> list[traceback.FrameSummary]:
-    found = traceback.extract_tb(trace)
-    return [frame for frame in found if not frame.filename.startswith(_OURS)]
+    frames = traceback.extract_tb(trace)
+    return [frame for frame in frames if not frame.filename.startswith(_INTERNAL_FOLDERS)]
 
 
 def note_own_code(function: object) -> None:
-    """The package of a task's function is no library, even if it is installed like one."""
+    """Marks the package of a task's function as the user's code, even if it is in site-packages."""
     file = getattr(getattr(function, "__code__", None), "co_filename", "")
-    if (found := _INSTALLED.match(file)) and not file.startswith(str(Path(__file__).parents[1])):
-        _own_packages.add(found[0])
+    package = _INSTALLED.match(file)
+    if package and not file.startswith(str(_PACKAGE)):
+        _own_packages.add(package[0])
 
 
 def _is_library(file: str) -> bool:
-    if (found := _INSTALLED.match(file)) and found[0] in _own_packages:
+    package = _INSTALLED.match(file)
+    if package and package[0] in _own_packages:
         return False
     installed = "site-packages" in file or "dist-packages" in file
     return installed or file.startswith((_STANDARD_LIBRARY, _CLIENT, "<"))
 
 
-def _place(trace: TracebackType | None) -> str:
-    """The last frame of the program's own code, in one line: a place in a library says little."""
+def _location(trace: TracebackType | None) -> str:
+    """Describes where an error occurred, preferring the last frame in the user's own code."""
     frames = _user_frames(trace)
-    frame = ([one for one in frames if not _is_library(one.filename)] or frames)[-1]
+    own_frames = [frame for frame in frames if not _is_library(frame.filename)]
+    frame = own_frames[-1] if own_frames else frames[-1]
     return f"{Path(frame.filename).name}, line {frame.lineno}, in {frame.name}"

@@ -1,18 +1,17 @@
-"""How a task's payload becomes the arguments of a Python function, and what it returns a result.
+"""Runs a task's function: decodes its arguments, calls it, and encodes the result or the error.
 
-Payload convention, for functions that are not marked `raw`:
+The payload has the form `{"args": [...], "kwargs": {...}}`. Both keys are optional, and an empty
+payload means no arguments. The `content-type` header selects JSON (the default) or msgpack, for
+both the payload and the result. An encrypted payload has the same form once it is decrypted.
 
-    header   content-type: application/json or application/msgpack   (missing: JSON)
-    payload  {"args": [...], "kwargs": {...}}     both keys may be missing, and an empty payload
-                                                  calls the function without any
-    result   what the function returned, written as the payload was
+A function marked with `@raw` instead takes the payload as `bytes`, and returns `bytes` or None.
 
-A function marked with `@raw` takes the payload as `bytes` and returns `bytes` or None. Coroutine
-functions may be either. What cannot work the next time either (a payload outside the convention,
-a result that cannot be written) fails without a retry; an exception of the function is retried,
-unless it is a `NoRetry`. An encrypted task follows the convention once it is decrypted.
+An invalid payload or a result that cannot be encoded fails the task permanently, because a retry
+would fail in the same way. An exception from the function is retried according to the task's
+`Rules`.
 
-Knows neither processes nor the network; the parent and the pool processes both call it.
+A "run" is one execution of a task's function. This module does not manage processes or connections.
+The worker and its pool processes both call it.
 """
 
 from __future__ import annotations
@@ -58,10 +57,11 @@ from taskq.typed.codec import CODECS, CONTENT_TYPE_HEADER, JSON, Codec, codec_of
 from taskq.typed.shape import Mismatch, is_secret, log
 from taskq.warning import warn_once
 
-# A larger result fits no frame, whatever the broker's `result_size_max` allows.
+# A larger result would not fit into a protocol frame, regardless of the broker's `result_size_max`.
 RESULT_SIZE_MAX = FRAME_SIZE_MAX - FRAME_MARGIN
 
-# A thread gets RunStopped only between two waits.
+# The polling interval of a waiting thread. A blocked thread cannot receive RunStopped, so it must
+# wake up regularly.
 LOOK_SECS = 0.05
 
 _RAW_MARK = "__taskq_raw__"
@@ -70,44 +70,51 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Ended(NamedTuple):
-    """How a run ended: with a result, or with an error text and whether to try again."""
+    """The outcome of a run: a result, or an error with instructions for retrying."""
 
     ok: bool
     result: bytes | None = None
     error: str = ""
+    # Whether a failed task may be retried.
     retry: bool = True
-    # The run counts as nothing, and the task starts again after this time.
+    # If set, the task runs again after this delay, without using up a retry.
     again_ms: int | None = None
-    # The process of the run has died, and could tell no hook.
+    # Whether the run's process died, in which case its failure hooks have not been called.
     died: bool = False
-    # With `again_ms`: the limit to close for so long.
+    # The name of a rate or concurrency limit whose tasks should all pause for `again_ms`.
     limit: str = ""
-    # The time until the retry, in place of the backoff.
+    # If set, this delay before the retry replaces the task's backoff.
     retry_ms: int | None = None
-    # The code and the fields of the command that ends the run of a workflow which goes on.
-    # With it, `ok` and `error` only tell telemetry whether a step has failed in the run.
+    # For a workflow that has not finished, the code and fields of the command that ends this run.
+    # `ok` and `error` then only tell telemetry whether a step failed during the run.
     report: Sequence[Any] | None = None
 
 
 def raw(function: Function) -> Function:
-    """Marks a function that takes the payload as bytes and returns bytes or None."""
+    """Marks a task function as working with bytes, so that nothing is decoded or encoded for it.
+
+    - `function`: a function that takes the payload as `bytes`, and returns `bytes` or None. It may
+      be async.
+
+    Returns the same function, so use it as the decorator `@taskq.raw`.
+    """
     setattr(function, _RAW_MARK, True)
     return function
 
 
 def is_raw(function: Callable[..., Any]) -> bool:
-    """Whether `function` is marked."""
+    """Returns whether a function is marked with `@raw`."""
     return getattr(function, _RAW_MARK, False)
 
 
 class PayloadError(Exception):
-    """The payload or the result is outside the convention; the message says how."""
+    """Raised when a payload cannot be decoded, or a result cannot be encoded."""
 
 
 def arguments(
     function: Callable[..., Any], payload: bytes, headers: Mapping[str, str]
 ) -> tuple[list[Any], dict[str, Any]]:
-    """Positional and named arguments for `function`. Raises PayloadError."""
+    """Decodes a payload into `args` and `kwargs`. Raises PayloadError if it is invalid."""
     if is_raw(function):
         return [payload], {}
     if not payload:
@@ -119,7 +126,8 @@ def arguments(
         raise PayloadError(f"The payload is not {codec.name.upper()}: {error}") from error
     if not isinstance(body, dict) or not body.keys() <= {"args", "kwargs"}:
         raise PayloadError('The payload must be {"args": [...], "kwargs": {...}}.')
-    positional, named = body.get("args", []), body.get("kwargs", {})
+    positional = body.get("args", [])
+    named = body.get("kwargs", {})
     if not isinstance(positional, list) or not isinstance(named, dict):
         raise PayloadError('In the payload "args" must be a list and "kwargs" an object.')
     return positional, named
@@ -143,9 +151,9 @@ def _current() -> TaskContext | None:
 
 
 class FunctionCall:
-    """One call of a function: from a task's payload to the outcome.
+    """Converts the arguments and the outcome of one call of a task's function.
 
-    `run` is the task, by default the current one. `failures` is what the hooks are to be told.
+    `run` is the task's context. It defaults to the current task.
     """
 
     __slots__ = (
@@ -172,33 +180,44 @@ class FunctionCall:
         self.headers = headers
         self.rules = rules
         run = run or _current()
-        self.run = run or TaskContext(bytes(16), 0, "", "", 1, headers)
+        self.run = run or TaskContext(
+            task_id=bytes(16), token=0, queue="", name="", attempt=1, headers=headers
+        )
         if rules.log_level:
             keep_log(self.run, rules.log_level)
+        # The failures that have yet to be passed to the `on_failure` hooks.
         self.failures: list[tuple[TaskContext, BaseException]] = []
-        self._codec, self._is_encrypted = JSON, False
+        self._codec = JSON
+        self._is_encrypted = False
         if CONTENT_TYPE_HEADER in headers:
-            # A task without a payload may name a type that we never have to read.
+            # An unknown content type is not an error yet, because the payload may be empty.
             self._codec = codec_of(sealed.clear_type(headers)) or JSON
             self._is_encrypted = sealed.is_encrypted(headers)
         if self._is_encrypted:
             self.run._state.key = find_key(rules.encryption, sealed.key_id_of(payload))
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
-        """What the function is called with. Raises PayloadError."""
+        """Returns the function's `args` and `kwargs`, converted according to its annotations.
+
+        Raises PayloadError if the payload is invalid.
+        """
         is_plain = self.rules.encryption is None and not self._is_encrypted
-        payload = self.payload if is_plain else self._opened()
-        found = arguments(self.function, payload, self.headers)
+        payload = self.payload if is_plain else self._decrypted_payload()
+        decoded = arguments(self.function, payload, self.headers)
         if payload and not is_raw(self.function):
             try:
-                found = self.rules.types.shape(self._codec.key_types).read(*found)
+                decoded = self.rules.types.shape(self._codec.key_types).read(*decoded)
             except Mismatch as mismatch:
                 raise PayloadError(f"TypeError: argument {mismatch}") from None
-        self.run.args, self.run.kwargs = found
-        return found
+        self.run.args, self.run.kwargs = decoded
+        return decoded
 
-    def _opened(self) -> bytes:
-        """The header decides, so that no task is decrypted whose result would not be encrypted."""
+    def _decrypted_payload(self) -> bytes:
+        """Returns the payload, decrypted if the content type says that it is encrypted.
+
+        The content type also decides whether the result is encrypted. Using it for both ensures
+        that a decrypted payload never produces an unencrypted result.
+        """
         try:
             if not self._is_encrypted:
                 check_clear(self.rules.encryption, sealed.PAYLOAD)
@@ -214,21 +233,21 @@ class FunctionCall:
         return around(hooks.around_run, self.run, function, hooks.loop)
 
     def within_hooks_async(self, function: Callable[[Any], Any]) -> Awaitable[Any]:
-        """The same for a function that is awaited."""
+        """Returns an awaitable that runs the async `function(run)` inside the same hooks."""
         return around_async(self.rules.hooks.around_run, self.run, function)
 
     def returned(self, value: Any) -> Ended:
-        """The outcome of a run that returned `value`. Raises PayloadError."""
+        """Returns the outcome for a return value. Raises PayloadError if it cannot be encoded."""
         key = self.run._state.key if self._is_encrypted else None
         if not is_raw(self.function):
             if value is None and key is None:
                 return _RETURNED_NONE[self._codec.name]
             packed = self._codec.encode(None) if value is None else self._write(value)
         elif value is None:
-            return Ended(True)
+            return Ended(ok=True)
         elif isinstance(value, bytes | bytearray | memoryview):
             packed = bytes(value)
-        elif isinstance(value, str):  # the work is done
+        elif isinstance(value, str):  # This is tolerated, because the work is already done.
             warn_once(log, "A raw function has returned text, which is stored as UTF-8.")
             packed = value.encode(errors="backslashreplace")
         else:
@@ -240,32 +259,34 @@ class FunctionCall:
         if len(packed) > RESULT_SIZE_MAX:
             text = f"The result has {len(packed):,} bytes; at most {RESULT_SIZE_MAX:,} fit a frame."
             raise PayloadError(text)
-        return Ended(True, packed)
+        return Ended(ok=True, result=packed)
 
     def _write(self, value: Any) -> bytes:
+        """Encodes a result, after converting it to plain data if that is necessary."""
         codec = self._codec
         shape = self.rules.types.shape(codec.key_types)
         if shape.result.converts or codec.flaw(value, ""):
             try:
                 value = shape.write_result(value, codec.flaw)
-            except Exception as error:  # noqa: BLE001 - also of the result's class
+            except Exception as error:  # noqa: BLE001 - the result's class may raise anything
                 flaw = str(error) if isinstance(error, Mismatch) else describe(error)
                 text = f"The result cannot be written as {codec.name.upper()}: {flaw}."
                 raise PayloadError(text) from None
         return codec.encode_result(value)
 
     def raised(self, error: BaseException) -> Ended:
-        """The outcome of a run that ended with an exception."""
+        """Returns the outcome for an exception, and queues real failures for the hooks."""
         ended = failed(error, self.rules)
         if not ended.retry:
             self.run.retries_left = 0
-        is_unwanted = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
-        if ended.again_ms is None and not is_unwanted:
+        was_stopped = self.run.stop_reason in (CANCELLED_REASON, STOPPING_REASON)
+        if ended.again_ms is None and not was_stopped:
             self.failures.append((self.run, error))
         return ended
 
 
-_RETURNED_NONE = {name: Ended(True, codec.encode(None)) for name, codec in CODECS.items()}
+# The prebuilt outcome for a function that returns None, by codec name.
+_RETURNED_NONE = {name: Ended(ok=True, result=codec.encode(None)) for name, codec in CODECS.items()}
 
 
 def run(
@@ -276,10 +297,13 @@ def run(
     rules: Rules = Rules(),  # noqa: B008 - immutable
     kind: type[FunctionCall] = FunctionCall,
 ) -> Ended:
-    """Calls a plain function for a task. Whatever it raises is a failure, SystemExit and
-    KeyboardInterrupt too: a library that calls `sys.exit` must not end the worker.
+    """Runs a synchronous task function, and returns its outcome.
 
-    `interruption` may raise RunStopped in the function, and is closed when that has ended.
+    Every exception counts as a failure of the task, including SystemExit and KeyboardInterrupt. A
+    library that calls `sys.exit` must not stop the worker.
+
+    `interruption` lets another thread raise RunStopped in the function, and is closed when the
+    function ends. `kind` can be a subclass of `FunctionCall`, for example for batches.
     """
     call = kind(function, payload, headers, rules)
     call.run._state.interruption = interruption
@@ -292,7 +316,7 @@ def run(
                     if interruption is not None:
                         interruption.close()
                 ended = call.returned(value)
-        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+        except BaseException as error:  # noqa: BLE001 - any exception becomes the task's outcome
             ended = call.raised(error)
         while call.failures:
             rules.hooks.failed(*call.failures.pop(0))
@@ -300,17 +324,21 @@ def run(
 
 
 def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
-    hooks, limit_ms = call.rules.hooks, _begin(call)
+    """Calls a synchronous function with its hooks and soft timeout, and returns its value."""
+    hooks = call.rules.hooks
+    limit_ms = _prepare_run(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
         value = call.function(*args, **kwargs)
-        return finish(value, call.run, 0, hooks.loop()) if type(value) is CoroutineType else value
+        if type(value) is CoroutineType:
+            return finish(value, call.run, limit_ms=0, loop=hooks.loop())
+        return value
 
     calls = itertools.count()
 
     def innermost(_: object) -> Any:
-        if next(calls):  # a hook calls the function once more
-            begin_again(call.run, "")
+        if next(calls) > 0:  # A hook is repeating the call, so discard the earlier output.
+            begin_again(call.run, step="")
         bound = functools.partial(call.function, *call.run.args, **call.run.kwargs)
         if limit_ms and interruption is not None:
             value = call_within(limit_ms, bound, interruption)
@@ -322,16 +350,18 @@ def _call(call: FunctionCall, interruption: Interruption | None) -> Any:
     return call.within_hooks(innermost)
 
 
-def _begin(call: FunctionCall) -> int:
-    """Heeds the headers of the task; returns its soft time limit."""
+def _prepare_run(call: FunctionCall) -> int:
+    """Sets the run's context variables. Returns its soft timeout in milliseconds, or 0 for none."""
     if call.rules.encryption is not None:
-        is_secret.set(True)  # the cluster can read error texts
+        is_secret.set(True)  # Error texts are not encrypted, so they must not reveal values.
     limit_ms = call.rules.soft_timeout_ms
     if call.headers:
         call.rules.hooks.carry.restore(call.headers)
         limit_ms = soft_limit_ms(call.headers, limit_ms)
     if limit_ms:
-        call.run.room_until = min(call.run.room_until, time.time() + limit_ms / 2000)
+        # The run may wait for queue capacity only during the first half of its time.
+        halfway = time.time() + limit_ms / 1000 / 2
+        call.run.room_until = min(call.run.room_until, halfway)
     return limit_ms
 
 
@@ -343,13 +373,16 @@ async def run_coroutine(
     rules: Rules = Rules(),  # noqa: B008 - immutable
     kind: type[FunctionCall] = FunctionCall,
 ) -> Ended:
-    """The same for a coroutine function. `stop_reason()` says why it was cancelled, if it was."""
+    """Runs an async task function, and returns its outcome. See `run`.
+
+    `stop_reason()` returns the reason why the worker cancelled the run, or "" if it did not.
+    """
     call = kind(function, payload, headers, rules)
     with running(_current(), rules.workflow is not None) as observed, own_scope():
         try:
             with connections_of_run():
                 ended = call.returned(await _awaitable(call))
-        except BaseException as error:  # noqa: BLE001 - the function's own: it is the outcome
+        except BaseException as error:  # noqa: BLE001 - any exception becomes the task's outcome
             if isinstance(error, asyncio.CancelledError) and stop_reason():
                 error = RunStopped(stop_reason()).with_traceback(error.__traceback__)
             ended = call.raised(error)
@@ -359,7 +392,9 @@ async def run_coroutine(
 
 
 def _awaitable(call: FunctionCall) -> Any:
-    hooks, limit_ms = call.rules.hooks, _begin(call)
+    """Returns an awaitable that calls an async function with its hooks and soft timeout."""
+    hooks = call.rules.hooks
+    limit_ms = _prepare_run(call)
     args, kwargs = call.arguments()
     if not (limit_ms or hooks.around_run):
         return _awaited(call.function(*args, **kwargs))
@@ -367,8 +402,8 @@ def _awaitable(call: FunctionCall) -> Any:
     calls = itertools.count()
 
     def innermost(_: object) -> Any:
-        if next(calls):
-            begin_again(call.run, "")
+        if next(calls) > 0:  # A hook is repeating the call, so discard the earlier output.
+            begin_again(call.run, step="")
         coroutine = _awaited(call.function(*call.run.args, **call.run.kwargs))
         return await_within(limit_ms, coroutine) if limit_ms else coroutine
 
@@ -376,13 +411,16 @@ def _awaitable(call: FunctionCall) -> Any:
 
 
 async def _awaited(coroutine: Any) -> Any:
-    """Also awaits a coroutine that an async decorator has only returned."""
+    """Awaits a coroutine, and then its result if that is a coroutine too.
+
+    This supports async decorators that return the inner coroutine without awaiting it.
+    """
     value = await coroutine
     return await value if type(value) is CoroutineType else value
 
 
 def failed(error: BaseException, rules: Rules = Rules()) -> Ended:  # noqa: B008 - immutable
-    """The failure that an exception of the function stands for."""
+    """Converts an exception from a task's function into an outcome, following the retry rules."""
     if isinstance(error, Retry):
         if error.counts:
             return Ended(ok=False, error=describe(error), retry_ms=error.after_ms)
@@ -399,15 +437,18 @@ def finish(
     limit_ms: int,
     loop: asyncio.AbstractEventLoop,
 ) -> Any:
-    """Runs a coroutine that a plain function has returned: an async task below a plain decorator.
-    That cannot be known before the call, as other plain decorators run the coroutine themselves.
+    """Runs a coroutine that a synchronous function has returned, and blocks until it is done.
 
-    Waits while it runs on `loop`, with a soft time limit unless that is 0. If the run is stopped,
-    the coroutine is cancelled, and its `finally` is waited for.
+    This happens when a synchronous decorator wraps an async task. It cannot be detected before the
+    call, because some such decorators run the coroutine themselves.
+
+    The coroutine runs on `loop`, with a soft timeout of `limit_ms` unless that is 0. If the run is
+    stopped, this function cancels the coroutine and waits for its cleanup.
     """
+    # The loop's thread appends one item to each of these lists.
     tasks: list[Any] = []
     outcomes: list[CallOutcome] = []
-    # Not a Future: its locks are Python code, which RunStopped could leave half done.
+    # A Future is not safe here. RunStopped could interrupt its Python code while it holds a lock.
     ended: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     async def body() -> None:

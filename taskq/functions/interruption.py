@@ -1,14 +1,14 @@
-"""Ends a run that goes on: raises RunStopped inside its function, so that `finally` runs.
+"""Interrupts a running task function by raising an exception inside it.
 
-    open --stop()--> raised, once
-      |
-      +--close()--> nothing is raised any more: the function has ended
+Unlike killing the process, this lets the function's `finally` blocks run. Two classes are used:
 
-The function may end in the very moment in which it is stopped. So the exception arrives before
-`close` returns, or never: nothing later can lose the outcome.
+- `RunStopped` tells the function that it must end. It is raised at most once.
+- `SoftTimeout` tells the function that its soft timeout has passed. The function may catch it and
+  continue. The worker enforces this timeout on its own, without the cluster.
 
-The soft time limit raises SoftTimeout in the same way, which the function may catch to go on. That
-limit travels in a header. The cluster knows nothing of it, and older workers ignore it.
+A function may finish at the very moment at which it is stopped. `RunStopped` is therefore either
+raised before `Interruption.close` returns, or not at all. It can never interrupt the code that
+reports the outcome.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ from typing import Any
 
 from taskq.limits import DURATION_MS_MAX
 
-# Why a run is stopped without a fault of its own, in the words of the exception that it gets.
+# The messages of RunStopped for a task that is stopped through no fault of its own.
 CANCELLED_REASON = "cancelled while it was running"
 STOPPING_REASON = "its worker is shutting down"
 
-# The signal that interrupts a run in the main thread: one that apps and libraries have no use for.
+# The signal that interrupts the main thread. Applications are unlikely to use this one.
 # Linux has real-time signals, macOS and the BSDs have SIGEMT, and Windows has neither.
 INTERRUPT_SIGNAL: int = (
     signal.SIGRTMIN + 11
@@ -40,45 +40,48 @@ INTERRUPT_SIGNAL: int = (
 
 
 class RunStopped(BaseException):
-    """Raised inside a task's function that must end now: its time is over, or it was cancelled.
+    """Raised inside a task's function when it must stop, after a timeout or a cancellation.
 
-    No subclass of Exception, so that `except Exception` does not keep the run going. `finally` and
-    `with` do their work; it should be short, as the process is killed soon after. A coroutine gets
-    `asyncio.CancelledError` instead.
+    It does not inherit from Exception, so `except Exception` does not catch it. `finally` blocks
+    and context managers still run. Keep their cleanup short, because the process is killed soon
+    afterwards.
+
+    An async function receives `asyncio.CancelledError` instead.
     """
 
-    __module__ = "taskq"  # as people import it
+    __module__ = "taskq"  # Tracebacks show the public import path.
 
 
 class Interruption:
-    """One run, seen by those who may stop it. `stop` is called from another thread."""
+    """A handle through which another thread can interrupt a running function."""
 
     __slots__ = ("_open", "reason", "stopped")
 
     def __init__(self) -> None:
+        # Whether the function is still running.
         self._open = True
         self.reason = ""
-        # Whether the exception was raised.
+        # Whether RunStopped has been raised.
         self.stopped = False
 
     def stop(self, reason: str) -> None:
-        """Raises RunStopped in the run, with this reason."""
+        """Raises RunStopped in the function, with `reason` as its message."""
         raise NotImplementedError
 
     def warn(self, kind: type[Exception], text: str) -> None:
-        """Raises an exception in the run, which may go on after it."""
+        """Raises `kind(text)` in the function, which may catch the exception and continue."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """The function has ended. Called in its thread."""
+        """Prevents further interruptions. Call it from the thread that ran the function."""
         self._open = False
 
 
 class MainThreadInterruption(Interruption):
-    """Of the runs in the main thread, one after the other; `reopen` begins the next. It must be
-    made in that thread.
+    """Interrupts functions in the main thread with a signal. Create it in the main thread.
 
-    A signal also ends a call that blocks, such as `time.sleep`.
+    A signal also interrupts blocking calls such as `time.sleep`. The same instance serves one
+    function after another.
     """
 
     __slots__ = ("_thread_id", "_warning")
@@ -86,31 +89,32 @@ class MainThreadInterruption(Interruption):
     def __init__(self) -> None:
         super().__init__()
         self._warning: Exception | None = None
-        # Read before the app is imported: gevent would replace it by the identifier of a greenlet.
+        # Read the id before the app is imported. After gevent's patching, it would be a greenlet's.
         self._thread_id = threading.get_ident()
 
     def reopen(self) -> None:
-        """The next function begins."""
+        """Resets the state before the next function starts."""
         self.reason = ""
         self.stopped = False
         self._warning = None
         self._open = True
 
     def stop(self, reason: str) -> None:
-        """See `Interruption`."""
+        """Sends the signal, so that `on_signal` raises RunStopped."""
         if self._open:
             self.reason = reason
             _signal_main_thread(self._thread_id)
 
     def warn(self, kind: type[Exception], text: str) -> None:
-        """See `Interruption`."""
+        """Sends the signal, so that `on_signal` raises `kind(text)`."""
         if self._open:
             self._warning = kind(text)
             _signal_main_thread(self._thread_id)
 
     def on_signal(self) -> None:
-        """The signal has arrived: raises the exception if it came from `stop` or `warn`."""
-        warning, self._warning = self._warning, None
+        """Handles the signal by raising the exception that `stop` or `warn` requested, if any."""
+        warning = self._warning
+        self._warning = None
         if self._open and not self.stopped:
             if self.reason:
                 self.stopped = True
@@ -129,8 +133,10 @@ def _signal_main_thread(thread_id: int) -> None:
 
 
 class ThreadInterruption(Interruption):
-    """Of a run in any other thread. It takes effect between two steps of Python code: a call that
-    blocks ends first."""
+    """Interrupts a function in a thread other than the main thread. Create it in that thread.
+
+    The exception is raised between two Python instructions, so a blocking call finishes first.
+    """
 
     __slots__ = ("_lock", "_thread_id")
 
@@ -140,7 +146,7 @@ class ThreadInterruption(Interruption):
         self._thread_id = threading.get_ident()
 
     def stop(self, reason: str) -> None:
-        """See `Interruption`."""
+        """Schedules RunStopped to be raised in the thread."""
         with self._lock:
             if self._open and not self.stopped:
                 self.stopped = True
@@ -148,13 +154,13 @@ class ThreadInterruption(Interruption):
                 _raise_in(self._thread_id, _with_text(RunStopped, reason))
 
     def warn(self, kind: type[Exception], text: str) -> None:
-        """See `Interruption`."""
+        """Schedules an exception of the class `kind` to be raised in the thread."""
         with self._lock:
             if self._open and not self.stopped:
                 _raise_in(self._thread_id, _with_text(kind, text))
 
     def close(self) -> None:
-        """See `Interruption`. Takes back what was not raised yet."""
+        """Prevents further interruptions, and cancels a RunStopped that is still pending."""
         with self._lock:
             self._open = False
             if self.stopped:
@@ -162,83 +168,94 @@ class ThreadInterruption(Interruption):
 
 
 def _with_text(kind: type[BaseException], text: str) -> type[BaseException]:
-    """Python raises a class in another thread, without arguments: so this one knows its text."""
+    """Returns a subclass of `kind` whose message is always `text`.
+
+    Python can only raise an exception class in another thread, not an instance with arguments.
+    """
     return type(kind.__name__, (kind,), {"__module__": kind.__module__, "__str__": lambda _: text})
 
 
 def _raise_in(thread_id: int, kind: type[BaseException] | None) -> None:
+    """Schedules an exception in a thread. If `kind` is None, it cancels the pending exception."""
     raised = None if kind is None else ctypes.py_object(kind)
     ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread_id), raised)
 
 
-# --- the soft time limit --------------------------------------------------------------------------
-
-# Milliseconds; 0 takes the task's own limit away.
+# This header overrides a task's soft timeout, in milliseconds. 0 disables the timeout. Older
+# workers ignore the header.
 SOFT_TIMEOUT_HEADER = "taskq-soft-timeout-ms"
 
 
 class SoftTimeout(Exception):
-    """Raised inside a task's function, once, when its `soft_timeout` is over.
+    """Raised once inside a task's function when its `soft_timeout` has passed.
 
-    The function may catch it, save its work and return a result. Otherwise the run fails as with
-    any exception. A coroutine gets it at the `await` where it waits.
+    The function may catch it, save its work and return a result. Otherwise, the task fails as it
+    would with any other exception. An async function receives it at its current `await`.
     """
 
-    __module__ = "taskq"  # as people import it
+    __module__ = "taskq"  # Tracebacks show the public import path.
 
 
 class _Cancelling(SoftTimeout, asyncio.CancelledError):
-    """What a coroutine gets: locks and task groups clean up only after a CancelledError."""
+    """The SoftTimeout that is raised in coroutines.
+
+    It is also a CancelledError, because asyncio's locks and task groups clean up only after that
+    exception.
+    """
 
 
 def soft_limit_ms(headers: Mapping[str, str], default_ms: int) -> int:
-    """The limit of a run; 0 for none."""
+    """Returns the soft timeout in a task's headers, or else `default_ms`. 0 means no timeout."""
     text = headers.get(SOFT_TIMEOUT_HEADER, "")
     return min(int(text), DURATION_MS_MAX) if text.isdecimal() else default_ms
 
 
 def call_within(limit_ms: int, call: Callable[[], Any], interruption: Interruption) -> Any:
-    """Calls a plain function. A call that has ended is not interrupted any more."""
-    # Says that the call begins, then that it has ended. Not a Timer: its locks are Python code,
-    # which the exception could leave half done.
-    steps: queue.SimpleQueue[None] = queue.SimpleQueue()
+    """Calls a synchronous function, and raises SoftTimeout in it if it exceeds `limit_ms`."""
+    # The watcher gets one item when the call starts, and another when it ends. `threading.Timer`
+    # is not safe here, because the exception could interrupt its Python code while it holds a lock.
+    events: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def watch() -> None:
-        steps.get()
+        events.get()
         try:
-            steps.get(timeout=min(limit_ms / 1000, threading.TIMEOUT_MAX))
+            events.get(timeout=min(limit_ms / 1000, threading.TIMEOUT_MAX))
         except queue.Empty:
-            interruption.warn(SoftTimeout, _text(limit_ms))
+            interruption.warn(SoftTimeout, _timeout_message(limit_ms))
 
     watcher = threading.Thread(target=watch, name="taskq-soft-limit", daemon=True)
     watcher.start()
     try:
-        steps.put(None)
+        events.put(None)
         return call()
     finally:
-        steps.put(None)
+        events.put(None)
         watcher.join()
 
 
 async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> Any:
-    """Awaits a coroutine."""
+    """Awaits a coroutine, and raises SoftTimeout in it if it exceeds `limit_ms`.
+
+    A timer cancels the current asyncio task. The resulting CancelledError is then replaced before
+    it reaches the coroutine.
+    """
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
-    due = False
+    is_expired = False
     if sys.version_info < (3, 13):
-        _mend_task_groups()
+        _patch_task_groups()
 
     def expire() -> None:
-        nonlocal due
-        due = task.cancel()
+        nonlocal is_expired
+        is_expired = task.cancel()
 
     def replace(error: BaseException) -> BaseException:
-        nonlocal due
-        if not (due and isinstance(error, asyncio.CancelledError)):
+        nonlocal is_expired
+        if not (is_expired and isinstance(error, asyncio.CancelledError)):
             return error
-        due = False
+        is_expired = False
         # If other code has also cancelled the task, that cancellation takes precedence.
-        return error if task.uncancel() else _Cancelling(_text(limit_ms))
+        return error if task.uncancel() else _Cancelling(_timeout_message(limit_ms))
 
     timer = task.get_loop().call_later(limit_ms / 1000, expire)
     try:
@@ -250,23 +267,28 @@ async def await_within(limit_ms: int, coroutine: Coroutine[Any, Any, Any]) -> An
 
 
 @functools.cache
-def _mend_task_groups() -> None:
-    """Before Python 3.13, a TaskGroup takes a subclass of CancelledError for a failure, and wraps
-    it in an ExceptionGroup, which `except SoftTimeout` misses. This changes that for ours alone."""
-    leave = asyncio.TaskGroup.__aexit__
+def _patch_task_groups() -> None:
+    """Patches `asyncio.TaskGroup` to treat `_Cancelling` as a cancellation.
 
-    @functools.wraps(leave)
-    def leaving(group: asyncio.TaskGroup, kind: Any, error: Any, trace: Any) -> Any:
-        return leave(group, asyncio.CancelledError if kind is _Cancelling else kind, error, trace)
+    Before Python 3.13, a TaskGroup treats any subclass of CancelledError as a failure. It wraps
+    the error in an ExceptionGroup, which `except SoftTimeout` would not catch.
+    """
+    original_exit = asyncio.TaskGroup.__aexit__
 
-    asyncio.TaskGroup.__aexit__ = leaving  # type: ignore[assignment]
+    @functools.wraps(original_exit)
+    def patched_exit(group: asyncio.TaskGroup, kind: Any, error: Any, trace: Any) -> Any:
+        if kind is _Cancelling:
+            kind = asyncio.CancelledError
+        return original_exit(group, kind, error, trace)
+
+    asyncio.TaskGroup.__aexit__ = patched_exit  # type: ignore[assignment]
 
 
 @types.coroutine
 def _replacing(
     coroutine: Coroutine[Any, Any, Any], replace: Callable[[BaseException], BaseException]
 ) -> Generator[Any, Any, Any]:
-    """`await coroutine`, but exceptions from the event loop go through `replace`."""
+    """Awaits a coroutine, applying `replace` to each exception that the loop throws into it."""
     thrown: BaseException | None = None
     while True:
         try:
@@ -280,5 +302,5 @@ def _replacing(
             thrown = replace(error)
 
 
-def _text(limit_ms: int) -> str:
+def _timeout_message(limit_ms: int) -> str:
     return f"the soft time limit of {limit_ms / 1000:g} s was exceeded"

@@ -1,11 +1,12 @@
-"""The module that Python runs as `__main__`, under the name by which others import it.
+"""Finds the importable name of the module that is running as `__main__`.
 
-    started as                 the name of its module
+    command                    module name
     python shop.py             shop
     python -m shop.tasks       shop.tasks
-    python shop/tasks.py       shop.tasks   (shop has an `__init__.py`)
+    python shop/tasks.py       shop.tasks   (if shop has an `__init__.py`)
 
-So a task has one name, however the program that submits it and the worker were started.
+A task's default name includes its module's name. Using the importable name ensures that the
+submitter and the worker agree, no matter how each of them was started.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from typing import Any
 
 
 def main_name() -> str | None:
-    """The name; None at a prompt, in a notebook and the like, where there is no file."""
+    """Returns the importable name of `__main__`, or None if it has no file, as in a notebook."""
     main = sys.modules.get("__main__")
     spec = getattr(main, "__spec__", None)
     if spec is not None and spec.name != "__main__":
@@ -30,7 +31,7 @@ def main_name() -> str | None:
 
 
 def import_path(function: Callable[..., Any]) -> str:
-    """The "module.function" of a function, also if its module runs as `__main__`."""
+    """Returns "module.function", with `__main__` replaced by the module's importable name."""
     module = function.__module__
     if module == "__main__":
         # A worker that loads the file as a module must find the same name.
@@ -39,13 +40,17 @@ def import_path(function: Callable[..., Any]) -> str:
 
 
 def main_file() -> str | None:
-    """The absolute path of the file that runs as `__main__`."""
+    """Returns the absolute path of the file that is running as `__main__`, or None."""
     file = getattr(sys.modules.get("__main__"), "__file__", None)
     return os.path.abspath(file) if file else None
 
 
 def _name_of_file(path: Path) -> str:
-    """As seen from the working folder, if each folder on the way is a package."""
+    """Returns a file's dotted module name, relative to the working directory.
+
+    If the file is outside that directory, or a folder in between is not a package, the result is
+    just the file's stem.
+    """
     parts = [path.stem]
     try:
         inside = path.parent.relative_to(Path.cwd())
@@ -61,19 +66,21 @@ def _name_of_file(path: Path) -> str:
 
 
 def share_main() -> ModuleType | None:
-    """Lets `from shop import app` in other modules find the `shop` that runs as `__main__`.
+    """Registers `__main__` in `sys.modules` under its importable name.
 
-    Otherwise Python loads the file a second time, with a second app that knows other tasks. If that
-    has happened already, returns the second module.
+    Otherwise, `from shop import app` would load a running `shop.py` a second time, and create a
+    second app with its own tasks.
+
+    Returns the duplicate module if that has already happened, or else None.
     """
     name = main_name()
     if name is None:
         return None
     main = sys.modules["__main__"]
-    known = sys.modules.setdefault(name, main)
-    if known is not main:
-        return known
-    package, _, last = name.rpartition(".")
-    if package in sys.modules and not hasattr(sys.modules[package], last):
-        setattr(sys.modules[package], last, main)
+    registered = sys.modules.setdefault(name, main)
+    if registered is not main:
+        return registered
+    package, _, attribute = name.rpartition(".")
+    if package in sys.modules and not hasattr(sys.modules[package], attribute):
+        setattr(sys.modules[package], attribute, main)
     return None

@@ -1,9 +1,15 @@
-"""What a run tells while it runs: its output, its progress, its values, and the lines of its log.
+"""Forwards a running task's output, progress, named values and log lines to its worker.
 
-Each is handed to an `Outlet` at once, so nothing waits here for a computation to end, or is lost
-with a process. The worker gathers and sends them (`taskq/worker/output`).
+Each item is handed to an `Outlet` immediately, so it is not delayed by a long computation or lost
+if the process dies. The worker batches the items and sends them to the cluster (see
+`taskq/worker/output`).
 
-RunStopped may be raised anywhere in this code, and any thread may call it, so it has no locks.
+A "run" is one execution of a task's function. Its output is sent in chunks called "pieces". The
+"weight" of a piece is its size in bytes plus a fixed overhead. A workflow replays its earlier code
+whenever it resumes, and the progress and log lines of that replay are suppressed.
+
+Any thread may call this code, but it uses no locks. RunStopped can be raised at any point, and
+could leave a lock held.
 """
 
 from __future__ import annotations
@@ -30,119 +36,143 @@ from taskq.results import U63
 if TYPE_CHECKING:
     from taskq.functions.context import TaskContext
 
-# What `Outlet.put` takes, and its value:
-PIECE = 0  # bytes
-AGAIN = 1  # None; the step begins anew within the run
-LINE = 2  # bytes
-PROGRESS = 3  # (done, of)
-VALUE = 4  # (bytes, order); its name stands in the place of the step
+# The kinds of items that `Outlet.put` accepts.
+PIECE = 0  # A piece of output. The value is its bytes.
+AGAIN = 1  # The step starts over, so its earlier output is discarded. The value is None.
+LINE = 2  # A log line. The value is its bytes.
+PROGRESS = 3  # The value is the pair (done, total).
+VALUE = 4  # A named value. `step` holds the name, and the value is the pair (bytes, order).
 
-# So many lines of a replay can explain its error.
+# How many suppressed log lines to keep, in case they help to explain an error during a replay.
 _WITHHELD_COUNT_MAX = 100
-# Bytes of text in one piece or line.
+# The maximum size of the text in a piece or a log line, in bytes. It leaves space for encryption.
 TEXT_SIZE_MAX = PIECE_SIZE_MAX - sealed.OVERHEAD
-# A writer waits while so much of its output is not stored, and asks after each part of that.
+# A writer waits while the weight of its unacknowledged output exceeds this limit.
 AHEAD_MAX = 512 * KIB
+# A writer requests an acknowledgement each time it has written this much weight.
 ASK_WEIGHT = AHEAD_MAX // 8
+# The polling interval of a waiting writer.
 LOOK_SECS = 0.01
-# The lines of a batch go to each of its tasks. All of those copies may weigh so much.
+# The log lines of a batch are copied to each of its tasks. This limits their total weight.
 BATCH_LOG_WEIGHT_MAX = 4 * MIB
+# The bytes that are reserved for the note in a shortened log line.
+_OMISSION_NOTE_SIZE = 100
 
 
 class Outlet(Protocol):
-    """The way from the runs of a process to their worker. Any thread may use it."""
+    """A thread-safe channel from the runs in one process to their worker."""
 
-    # The id of that process.
+    # The id of the process that owns the outlet.
     process: int
 
     def put(self, token: int, kind: int, step: str, value: Any) -> None:
-        """Takes something that the run with this token tells."""
+        """Sends an item for the run whose lease has this `token`."""
 
     def when_stored(self, token: int, done: Callable[[], None]) -> None:
-        """Calls `done`, in any thread, once all that the run has put is stored or given up."""
+        """Calls `done`, in any thread, once the run's items so far are all stored or dropped."""
 
 
 class RunOutput:
-    """The output of one run, from its first use. Without an `outlet` it is discarded."""
+    """The output stream of one run. If `outlet` is None, all output is discarded."""
 
     def __init__(self, context: TaskContext, outlet: Outlet | None) -> None:
         self._context = context
         self._outlet = outlet
-        # The steps that have pieces; "" is the task itself.
+        # The names of the workflow steps that have written output. "" stands for the task itself.
         self._steps: set[str] = set()
-        # The weight of all pieces: put, asked about, and stored.
-        self._weight = self._asked = self._stored = 0
+        # The total weight of the pieces that have been written.
+        self._weight = 0
+        # The value of `_weight` at the last request for an acknowledgement.
+        self._requested_weight = 0
+        # The total weight of the pieces that have been acknowledged.
+        self._stored_weight = 0
+        # The last progress that was sent.
         self._progress: tuple[float, float | None] | None = None
+        # The total weight of a batch's log lines, including all copies.
         self._log_weight = 0
-        # By name, the values that are not put yet, each with its order; and all names.
+        # The named values that `send_values` has yet to send, as (data, order) pairs.
         self.unsent: dict[str, tuple[bytes, list[int]]] = {}
+        # The names of all the values that this run has set.
         self._value_names: set[str] = set()
-        # For each line that a workflow seems to repeat: what logs it, and how many steps precede.
+        # The log lines that were suppressed during a replay, as the arguments of `withhold`.
         self._withheld: deque[tuple[Callable[[], None], int]] = deque(maxlen=_WITHHELD_COUNT_MAX)
 
     def write(self, step: str, text: str) -> None:
-        """Puts the pieces of a text. Unless an event loop would stop, it waits for room."""
+        """Sends text as output. Outside a coroutine, it blocks while too much output is pending."""
         for piece in _pieces(text):
             while self._is_ahead() and not _is_in_coroutine():
                 real_sleep(LOOK_SECS)
             self._put_piece(step, piece)
 
     async def write_async(self, step: str, text: str) -> None:
-        """`write` that lets a coroutine wait for room."""
+        """Sends text as output, waiting asynchronously while too much output is pending."""
         for piece in _pieces(text):
             while self._is_ahead():
                 await real_sleep_async(LOOK_SECS)
             self._put_piece(step, piece)
 
     def _is_ahead(self) -> bool:
-        return self._weight - self._stored > AHEAD_MAX and not self._is_forked()
+        """Returns whether the writer must wait for the cluster to catch up."""
+        return self._weight - self._stored_weight > AHEAD_MAX and not self._is_forked()
 
     def _put_piece(self, step: str, piece: bytes) -> None:
-        if (outlet := self._own_outlet()) is None:
+        outlet = self._own_outlet()
+        if outlet is None:
             return
         self._steps.add(step)
         token = self._context.token
         outlet.put(token, PIECE, step, self._sealed(piece, sealed.OUTPUT))
-        self._weight = weight = self._weight + PIECE_WEIGHT + len(piece)
-        if weight - self._asked >= ASK_WEIGHT:
+        weight = self._weight + PIECE_WEIGHT + len(piece)
+        self._weight = weight
+        if weight - self._requested_weight >= ASK_WEIGHT:
             outlet.when_stored(token, lambda: self._note_stored(weight))
-            self._asked = weight
+            self._requested_weight = weight
 
     def _note_stored(self, weight: int) -> None:
-        self._stored = max(self._stored, weight)
+        self._stored_weight = max(self._stored_weight, weight)
 
     def begin_again(self, step: str) -> None:
-        """The function of a step, or of the task, is called. Readers discard what an earlier call
-        in this run has written."""
+        """Discards a step's output before the step is called again, if it wrote any in this run."""
         if step in self._steps:
             self.take_back(step)
 
     def take_back(self, step: str) -> None:
-        """Readers discard what a step has written, in whichever run."""
+        """Tells readers to discard all the output of a step, including that of earlier runs."""
         if outlet := self._own_outlet():
             outlet.put(self._context.token, AGAIN, step, None)
             self._steps.discard(step)
 
     def progress(self, done: object, of: object) -> None:
-        """Puts the progress if it has changed, unless a workflow only repeats it."""
-        progress = _amount(done, "done"), None if of is None else _amount(of, "of")
-        if progress != self._progress and not is_repeated() and (outlet := self._own_outlet()):
+        """Sends the task's progress, unless it is unchanged or a workflow is replaying."""
+        done_amount = _amount(done, "done")
+        total_amount = None if of is None else _amount(of, "of")
+        progress = (done_amount, total_amount)
+        if progress == self._progress or is_repeated():
+            return
+        if outlet := self._own_outlet():
             outlet.put(self._context.token, PROGRESS, "", progress)
             self._progress = progress
 
     def set_value(self, name: str, data: bytes, order: list[int]) -> None:
-        """Keeps a value for `send_values`. Raises ValueError if its name is one too many."""
+        """Queues a named value for `send_values`. Raises ValueError if there are too many names.
+
+        The cluster ignores the value if an earlier run has stored one with a greater `order`.
+        """
         if name not in self._value_names and len(self._value_names) >= VALUE_COUNT_MAX:
             raise ValueError(f"value {name}: a task may have at most {VALUE_COUNT_MAX} values")
         self._value_names.add(name)
         self.unsent[name] = data, order
 
     def send_values(self) -> None:
-        """Puts the latest value of each name. Equal values have equal bytes even if they are
-        encrypted, so a workflow that sets one again in its next run changes nothing."""
-        state, outlet = self._context._state, self._own_outlet()
+        """Sends the latest queued value for each name.
+
+        Encryption uses a fixed nonce, so equal values produce identical bytes. A workflow that
+        sets the same value in its next run therefore changes nothing.
+        """
+        state = self._context._state
+        outlet = self._own_outlet()
         for name in list(self.unsent):
-            data, order = self.unsent.pop(name, (b"", []))  # another thread may have taken it
+            data, order = self.unsent.pop(name, (b"", []))  # Another thread may have sent it.
             if data and outlet is not None:
                 if state.key is not None:
                     place = sealed.VALUE, state.task_id, name.encode()
@@ -150,7 +180,7 @@ class RunOutput:
                 outlet.put(self._context.token, VALUE, name, (data, order))
 
     def log(self, text: str, copies: int) -> None:
-        """Puts a line of the log, which so many tasks get. It never waits for room."""
+        """Sends a log line without blocking. `copies` is the number of tasks that get the line."""
         if self._outlet is None or self._is_forked() or self._log_weight > BATCH_LOG_WEIGHT_MAX:
             return
         line = _shortened(_encoded(text))
@@ -160,20 +190,25 @@ class RunOutput:
         line = self._sealed(line, sealed.LOG) if is_kept else LOST
         self._outlet.put(self._context.token, LINE, "", line)
 
-    def withhold(self, emit: Callable[[], None], place: int) -> None:
-        """Sets a line aside that a replay has logged after so many steps. `emit` logs it."""
-        self._withheld.append((emit, place))
+    def withhold(self, emit: Callable[[], None], step_count: int) -> None:
+        """Suppresses a log line during a workflow's replay, but keeps it for `release`.
 
-    def release(self, place: int) -> None:
-        """A replay has met an error after so many steps, so its lines since the last one may be
-        new. Logs them."""
+        `emit` logs the line. `step_count` is the number of steps that the replay has passed.
+        """
+        self._withheld.append((emit, step_count))
+
+    def release(self, step_count: int) -> None:
+        """Logs the lines that were suppressed at `step_count`, and drops the other ones.
+
+        Call this when a replay meets an error. The lines since the last step may then be new.
+        """
         while self._withheld:
-            emit, at = self._withheld.popleft()
-            if at == place:
+            emit, line_step_count = self._withheld.popleft()
+            if line_step_count == step_count:
                 emit()
 
     def _sealed(self, data: bytes, purpose: bytes) -> bytes:
-        """A piece or line as the cluster gets it."""
+        """Encrypts a piece or a log line if the task is encrypted."""
         state = self._context._state
         return data if state.key is None else state.key.seal(data, purpose, state.task_id)
 
@@ -181,6 +216,7 @@ class RunOutput:
         return self._outlet is not None and self._outlet.process != os.getpid()
 
     def _own_outlet(self) -> Outlet | None:
+        """Returns the outlet. Raises RuntimeError in a process that the task has forked."""
         if self._is_forked():
             raise RuntimeError(
                 "write() and progress() work only in the process that runs the task, not in one "
@@ -190,13 +226,13 @@ class RunOutput:
 
 
 def is_repeated() -> bool:
-    """Whether the caller is code of a workflow that runs again at each wake."""
+    """Returns whether the caller is workflow code that is being replayed."""
     run = current_workflow.get(None)
     return run is not None and run.is_repeating
 
 
 def _is_in_coroutine() -> bool:
-    """Under gevent, the greenlet of a plain function may see the loop of another one."""
+    # A running loop is not enough. Under gevent, synchronous code may see another greenlet's loop.
     loop = asyncio._get_running_loop()
     return loop is not None and asyncio.current_task(loop) is not None
 
@@ -206,11 +242,15 @@ def _encoded(text: str) -> bytes:
 
 
 def _pieces(text: object) -> Iterator[bytes]:
-    """The text in pieces of whole characters; none if it is empty. Raises TypeError."""
+    """Encodes a string, and yields it in pieces that end at character boundaries.
+
+    An empty string yields nothing. Raises TypeError if `text` is not a string.
+    """
     if not isinstance(text, str):
         advice = "; decode it first" if isinstance(text, bytes | bytearray | memoryview) else ""
         raise TypeError(f"text: must be a string, not {type(text).__name__}{advice}")
-    data, start = _encoded(text), 0
+    data = _encoded(text)
+    start = 0
     while start < len(data):
         end = _boundary(data, start + TEXT_SIZE_MAX)
         yield data[start:end]
@@ -218,41 +258,43 @@ def _pieces(text: object) -> Iterator[bytes]:
 
 
 def _shortened(line: bytes) -> bytes:
-    """The line without its middle, if it is too long. A traceback says most at its end."""
+    """Removes the middle of an overlong log line. The end is kept, as it matters in tracebacks."""
     if len(line) <= TEXT_SIZE_MAX:
         return line
-    half = TEXT_SIZE_MAX // 2 - 50
-    head, tail = _boundary(line, half), _boundary(line, len(line) - half)
+    half = (TEXT_SIZE_MAX - _OMISSION_NOTE_SIZE) // 2
+    head = _boundary(line, half)
+    tail = _boundary(line, len(line) - half)
     return line[:head] + f" [{tail - head:,} bytes left out] ".encode() + line[tail:]
 
 
 def _boundary(data: bytes, index: int) -> int:
-    """The start of the UTF-8 character at `index`."""
-    while index < len(data) and data[index] & 0xC0 == 0x80:
+    """Returns the index of the first byte of the UTF-8 character at `index`."""
+    # Continuation bytes have the form 10xxxxxx.
+    while index < len(data) and (data[index] & 0xC0) == 0x80:
         index -= 1
     return index
 
 
 def _amount(value: Any, name: str) -> float:
-    """Raises TypeError or ValueError, naming the argument."""
+    """Validates the progress argument `name`. Raises TypeError or ValueError if it is invalid."""
     kind = type(value)
     if kind is bool or not hasattr(kind, "__float__"):
         raise TypeError(f"{name}: must be a number, not {kind.__name__}")
     amount = int(value) if isinstance(value, numbers.Integral) else float(value)
     if not 0 <= amount <= U63:
         raise ValueError(f"{name}: must be a number from 0 to 2**63 - 1, not {value!r:.50}")
-    return abs(amount)  # -0.0
-
-
-# --- the option `keep_logs`: what a run logs is also kept with its task ---------------------------
+    return abs(amount)  # This turns -0.0 into 0.0.
 
 
 def kept_level(keep_logs: object) -> int:
-    """The lowest level that is kept; 0 for none. Raises ValueError."""
-    given = exact(keep_logs)
-    if isinstance(given, bool):
-        return int(given)
-    level = logging.getLevelNamesMapping().get(given.upper()) if type(given) is str else given
+    """Converts the `keep_logs` option to the minimum level of the log records to store.
+
+    0 means that no records are stored. Raises ValueError if the option is invalid.
+    """
+    option = exact(keep_logs)
+    if isinstance(option, bool):
+        return 1 if option else 0
+    level = logging.getLevelNamesMapping().get(option.upper()) if type(option) is str else option
     if type(level) is not int or level < 0:
         raise ValueError(
             f'keep_logs: must be True, False or a level such as "WARNING", not {keep_logs!r}'
@@ -260,34 +302,35 @@ def kept_level(keep_logs: object) -> int:
     return max(level, 1)
 
 
-class _Lines(logging.Formatter):
-    """A record with its time in UTC, and its traceback below."""
+class _UtcFormatter(logging.Formatter):
+    """Formats log records with ISO 8601 timestamps in UTC."""
 
     converter = staticmethod(time.gmtime)
     default_time_format = "%Y-%m-%dT%H:%M:%S"
     default_msec_format = "%s.%03dZ"
 
 
-class _ToTask(logging.Handler):
-    """Hands each record to the run in whose context it was made."""
+class _TaskLogHandler(logging.Handler):
+    """Stores each log record with the task that logged it."""
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """Takes no lock, which RunStopped could leave held."""
+        """Handles a record without taking the usual lock, which RunStopped could leave held."""
         run = cast("TaskContext | None", current_run.get(None))
-        if run is None or not 0 < run._state.log_level <= record.levelno:
+        if run is None or not run._state.log_level or record.levelno < run._state.log_level:
             return False
-        # Our event loops serve all runs, in whichever context they were last woken.
+        # Skip taskq's own records. Its event loops are shared, so `run` may be an unrelated task.
         if record.name in ("taskq.worker", "taskq.client"):
             return False
         try:
             text = self.format(record)
-        except Exception:  # noqa: BLE001 - as other handlers: a bad record breaks no task
+        except Exception:  # noqa: BLE001 - a malformed record must not fail the task
             self.handleError(record)
             return True
-        outputs, workflow = run._outputs(), current_workflow.get(None)
+        outputs = run._outputs()
+        workflow = current_workflow.get(None)
         for output in outputs:
             if workflow is not None and workflow.is_repeating:
-                output.withhold(partial(output.log, text, 1), workflow.step_count)
+                output.withhold(partial(output.log, text, copies=1), workflow.step_count)
                 if record.levelno >= logging.ERROR:
                     output.release(workflow.step_count)
             else:
@@ -295,16 +338,20 @@ class _ToTask(logging.Handler):
         return True
 
 
-_HANDLER = _ToTask()
-_HANDLER.setFormatter(_Lines("%(asctime)s %(levelname)s %(name)s: %(message)s"))
+_HANDLER = _TaskLogHandler()
+_HANDLER.setFormatter(_UtcFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
 
 
 def keep_log(run: TaskContext, level: int) -> None:
-    """Keeps the records of a run that begins. The app may have replaced the handlers since the
-    last one."""
+    """Starts storing a run's log records of at least `level` with its task.
+
+    The handler is checked for each run, because the app may have reconfigured logging since the
+    last run.
+    """
     run._state.log_level = level
     root = logging.getLogger()
     if _HANDLER not in root.handlers:
         if not root.handlers and logging.lastResort is not None:
-            root.addHandler(logging.lastResort)  # Python uses it only while there is no handler
+            # Python stops using its fallback handler once another one exists, so add it explicitly.
+            root.addHandler(logging.lastResort)
         root.addHandler(_HANDLER)

@@ -1,10 +1,12 @@
-"""Whether and when a failed run is tried again: what a function raises, and what its task says.
+"""Defines the exceptions that control retries, and the options that a worker applies to a task.
 
-NoRetry                 never
-Retry(after=30)         in 30 s; uses no retry, unless `counts=True`
-Pause("api", 30)        the same, and no other task of that limit starts until then
-Retry()                 as any exception: uses a retry, after the task's backoff
-any other exception     as the task's `retry_on` and `give_up_on` say
+The exception that a task's function raises determines what happens next:
+
+    NoRetry()             The task fails permanently.
+    Retry()               The task uses up a retry, and runs again after its backoff.
+    Retry(after=30)       The task runs again in 30 seconds, without using up a retry.
+    Pause("api", 30)      As above, and no other task with the limit "api" starts until then.
+    any other exception   The task's `retry_on` and `give_up_on` options decide.
 """
 
 from __future__ import annotations
@@ -24,19 +26,29 @@ Exceptions = tuple[type[BaseException], ...]
 
 
 class NoRetry(Exception):
-    """Raised by a task's function: another attempt would not help. The task becomes a dead letter
-    at once, however many retries it has left; the text says why. Subclasses do the same."""
+    """Raise this in a task's function to fail the task permanently.
 
-    __module__ = "taskq"  # as people import it, and as a traceback shows it
+    The task becomes a dead letter immediately, even if it has retries left. The exception's message
+    is stored as the reason. Subclasses have the same effect.
+    """
+
+    __module__ = "taskq"  # Tracebacks show the public import path.
 
 
 class Retry(Exception):
-    """Raised by a task's function: the task should run again.
+    """Raise this in a task's function to have the task run again.
 
-    With `after` it starts again after that time and loses no retry, for instance because a server
-    has asked for a pause. Without, it counts as a failure: it uses a retry and waits for the task's
-    backoff. `counts` says otherwise: with `after=30, counts=True` the task starts again in 30 s if
-    it has a retry left. `after` may be the text of the HTTP header Retry-After.
+    - `reason`: the message that is recorded for this attempt.
+    - `after`: the delay, as seconds, a timedelta, or the value of an HTTP Retry-After header. By
+      default, the task's backoff applies.
+    - `counts`: whether the attempt counts as a failure and uses up a retry. The default is false if
+      `after` is given, and true otherwise.
+
+    For example, `raise Retry(after=30)` suits a server that has asked for a pause. With
+    `Retry(after=30, counts=True)`, the task runs again only if it has a retry left.
+
+    Raises TypeError or ValueError if `after` is invalid, and ValueError for `counts=False` without
+    `after`.
     """
 
     __module__ = "taskq"
@@ -46,19 +58,28 @@ class Retry(Exception):
     ) -> None:
         super().__init__(reason)
         self.after_ms = None if after is None else duration_ms(_seconds(after, "after"), "after")
-        self.counts = after is None if counts is None else counts
+        if counts is None:
+            counts = after is None
+        self.counts = counts
         if after is None and not self.counts:
             raise ValueError("counts: a retry that does not count needs `after`")
 
     def __reduce__(self) -> tuple[object, ...]:
-        """So that it comes whole out of a process of multiprocessing."""
+        """Preserves the attributes when multiprocessing passes the exception between processes."""
         return type(self), self.args, self.__dict__
 
 
 class Pause(Retry):
-    """Raised by a task's function: no task of `limit` should start for `duration`, on any worker.
+    """Raise this in a task's function to pause all tasks that share a limit, on every worker.
 
-    This task starts again after that time and loses no retry. Runs that are under way go on.
+    This task runs again after the pause, without using up a retry. Tasks that are already running
+    continue.
+
+    - `limit`: the name of a rate or concurrency limit.
+    - `duration`: the length of the pause, as seconds, a timedelta, or the value of an HTTP
+      Retry-After header.
+
+    Raises TypeError or ValueError if an argument is invalid.
     """
 
     __module__ = "taskq"
@@ -76,7 +97,11 @@ class Pause(Retry):
 
 
 def _seconds(value: Duration | str, name: str) -> float:
-    """Text is seconds or a date (RFC 9110, 10.2.3). Raises TypeError or ValueError."""
+    """Converts the argument `name` to seconds. Raises TypeError or ValueError if it is invalid.
+
+    A string is read as a Retry-After header, which holds seconds or a date (RFC 9110, section
+    10.2.3).
+    """
     if not isinstance(value, str):
         return seconds_of(value, name)
     if re.fullmatch(r"\s*[0-9]+(\.[0-9]+)?\s*", value):
@@ -87,50 +112,59 @@ def _seconds(value: Duration | str, name: str) -> float:
         until = parsedate_to_datetime(value)
     except ValueError:
         raise ValueError(f"{name}: must be seconds or an HTTP date, not {value!r}") from None
-    return max(0.0, (until.replace(tzinfo=until.tzinfo or UTC) - datetime.now(UTC)).total_seconds())
+    if until.tzinfo is None:
+        until = until.replace(tzinfo=UTC)
+    return max(0.0, (until - datetime.now(UTC)).total_seconds())
 
 
 class Rules(NamedTuple):
-    """What a task says about its runs."""
+    """The options from a task's definition that a worker needs in order to run it."""
 
-    # Only these exceptions are retried; None: all.
+    # Only these exceptions are retried. None means all exceptions.
     retry_on: Exceptions | None = None
-    # These are not, even if `retry_on` has a base class of theirs.
+    # These exceptions are never retried, even if they match `retry_on`.
     give_up_on: Exceptions = ()
-    # For tasks that bring none; 0: no limit.
+    # The soft timeout for tasks that were submitted without one. 0 means no timeout.
     soft_timeout_ms: int = 0
-    # Tasks in one run at most; 0: the function takes no list.
+    # The maximum number of tasks in one call of a batch function. 0 for other functions.
     batch: int = 0
-    # How long the first task of a batch waits for others.
+    # How long the first task of a batch waits for more tasks.
     batch_wait_ms: int = 0
-    # The task's queue if it has a lane or limits: workers claim less far ahead there.
+    # The task's queue if the task has a `lane` or `limits` option, or else "". Workers prefetch
+    # fewer tasks from such a queue.
     metered_in: str = ""
+    # Converts the arguments and the result according to the function's annotations.
     types: Types = Types(None)
     hooks: ProcessHooks = ProcessHooks(Hooks())
-    # The `Definition` of a workflow; None for other tasks.
+    # A workflow's `Definition`, or None for other tasks.
     workflow: Any = None
-    # The lowest level of log records that are kept with the task; 0: none are.
+    # The minimum level of the log records that are stored with the task. 0 stores none.
     log_level: int = 0
-    # The keys of the task's app.
+    # The app's encryption keys, if it has any.
     encryption: Encrypted | None = None
-    # Options of the decorator: a worker warns if a task has come without one of them.
+    # The names of the decorator's options that every submit should include. A worker logs a
+    # warning if a task arrives without one of them.
     safeguards: frozenset[str] = frozenset()
 
     def retries(self, error: BaseException) -> bool:
-        """Whether a run that ended with this exception may be tried again."""
+        """Returns whether a task that raised this exception may be retried."""
         if isinstance(error, Retry):
             return True
         if isinstance(error, (NoRetry, *self.give_up_on)):
             return False
-        # RunStopped and the like say nothing about the work.
-        wanted = self.retry_on is None or isinstance(error, self.retry_on)
-        return wanted or not isinstance(error, Exception)
+        if not isinstance(error, Exception):
+            # Interruptions such as RunStopped are not the task's errors, so `retry_on` is ignored.
+            return True
+        return self.retry_on is None or isinstance(error, self.retry_on)
 
 
-def exceptions(name: str, given: Any) -> Exceptions:
-    """Exception classes as a tuple. Raises TypeError, naming the argument."""
-    found = given if isinstance(given, tuple | list) else (given,)
-    for one in found:
-        if not (isinstance(one, type) and issubclass(one, BaseException)):
-            raise TypeError(f"{name}: must be exception classes, not {one!r}")
-    return tuple(found)
+def exceptions(name: str, value: Any) -> Exceptions:
+    """Returns one or more exception classes as a tuple.
+
+    Raises TypeError for any other value. `name` is the option's name in the error message.
+    """
+    classes = value if isinstance(value, tuple | list) else (value,)
+    for item in classes:
+        if not (isinstance(item, type) and issubclass(item, BaseException)):
+            raise TypeError(f"{name}: must be exception classes, not {item!r}")
+    return tuple(classes)

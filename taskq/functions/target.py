@@ -1,4 +1,8 @@
-"""Names of Python things, "module:name", and how a process finds what they name."""
+"""Parses and imports targets, which are references to an app or a function, like "shop:app".
+
+Users pass a target on the command line. A worker also passes a target to each of its pool
+processes, which import the object for themselves.
+"""
 
 from __future__ import annotations
 
@@ -30,19 +34,23 @@ _DJANGO_ADVICE = (
 
 
 class WorkerError(TaskqError):
-    """The worker cannot start: the function cannot be loaded, or an option is wrong."""
+    """Raised when a worker cannot load its code, or has an invalid option."""
 
 
 class WorkerBegins(BaseException):
-    """A module that is being loaded for a worker starts a worker: a script without
-    `if __name__ == "__main__"`. All that it defines before is there; the rest is not run."""
+    """Aborts the import of a target's module at the line where that module starts a worker.
+
+    This happens in a script without an `if __name__ == "__main__"` guard. The definitions above
+    that line remain usable, and the rest of the module is skipped.
+    """
 
 
 class Target(NamedTuple):
-    """A thing by name. `script` is the path of the module's file if it ran as `__main__`."""
+    """A reference to the object `name` in `module`."""
 
     module: str
     name: str
+    # The path of the module's file, if the module was run as `__main__`.
     script: str = ""
 
     def __str__(self) -> str:
@@ -50,10 +58,12 @@ class Target(NamedTuple):
 
 
 def parse_target(text: str) -> Target:
-    """The target that "module:name" stands for. Raises WorkerError for any other form."""
+    """Parses a string of the form "module:name". Raises WorkerError for any other form."""
     module, _, name = text.partition(":")
     is_path = "/" in module or "\\" in module or (module.endswith(".py") and os.path.isfile(module))
-    if module and name and not (is_path or module.startswith(".") or {*name} & {":", "("}):
+    is_valid_module = module and not is_path and not module.startswith(".")
+    is_valid_name = name and ":" not in name and "(" not in name
+    if is_valid_module and is_valid_name:
         return Target(module, name)
     if os.path.basename(module) == "manage.py":
         raise WorkerError(
@@ -67,7 +77,7 @@ def parse_target(text: str) -> Target:
 
 
 def _example(module: str, name: str) -> str:
-    """A valid target that resembles an invalid one. Imports nothing."""
+    """Suggests a valid target that resembles the user's invalid one, without importing anything."""
     path = module.removeprefix(os.getcwd() + os.sep).replace("\\", "/")
     if path.startswith(("/", "../")):
         folder, _, file = path.rstrip("/").rpartition("/")
@@ -76,15 +86,19 @@ def _example(module: str, name: str) -> str:
     if "src" in parts[:-1]:
         end = parts.index("src") + 1
         if not os.path.isfile(os.path.join(*parts[:end], "__init__.py")):
-            root, below = "/".join(parts[:end]), ".".join(parts[end:])
-            return f"{_example(below, name)} with PYTHONPATH={root}"
-    if not name and parts[1:] and not _is_here(parts) and _is_here(parts[:-1]):
-        name = parts.pop()  # shop.app
-    return f"{'.'.join(parts)}:{name if name.isidentifier() else 'app'}"
+            # In a "src" layout, that folder belongs on the import path, not in the module name.
+            root = "/".join(parts[:end])
+            inner_module = ".".join(parts[end:])
+            return f"{_example(inner_module, name)} with PYTHONPATH={root}"
+    if not name and len(parts) > 1 and not _is_here(parts) and _is_here(parts[:-1]):
+        name = parts.pop()  # The user wrote "shop.app" for "shop:app".
+    if not name.isidentifier():
+        name = "app"
+    return f"{'.'.join(parts)}:{name}"
 
 
 def _is_here(parts: list[str]) -> bool:
-    """Whether the working folder has this module."""
+    """Returns whether the working directory contains the module with these name components."""
     path = os.path.join(*parts)
     return os.path.isdir(path) or os.path.isfile(f"{path}.py")
 
@@ -95,17 +109,19 @@ def _django_advice() -> str:
 
 
 def app_advice(target: Target) -> str:
-    """What to try if the module of a target was imported, but the target is not an app. It is
-    empty, or sentences to append to an error."""
+    """Returns advice to append to the error for a target that is not an app, or "".
+
+    The target's module must already be imported.
+    """
     name = target.module
     members = getattr(sys.modules.get(name), "__dict__", {}).copy()
-    apps = [key for key, one in members.items() if hasattr(type(one), "worker_functions")]
+    apps = [key for key, value in members.items() if hasattr(type(value), "worker_functions")]
     if apps:
         return f" Did you mean {' or '.join(f'{name}:{app}' for app in apps)}?"
-    if any(type(one).__name__ == "Celery" for one in members.values()):
+    if any(type(value).__name__ == "Celery" for value in members.values()):
         return f" A Celery app keeps its own worker: celery -A {name} worker"
-    own = os.path.abspath(f"{name}.py")
-    if os.path.isfile(own) and members.get("__file__") != own:
+    local_file = os.path.abspath(f"{name}.py")
+    if os.path.isfile(local_file) and members.get("__file__") != local_file:
         return f" Another module of that name hides {name}.py; rename your file."
     if "__path__" in members:
         return f" For an app inside this package, write {name}.MODULE:APP.{_django_advice()}"
@@ -113,8 +129,9 @@ def app_advice(target: Target) -> str:
 
 
 def target_of(function: Callable[..., Any]) -> Target:
-    """How a pool process finds `function` again. Raises WorkerError if it cannot."""
-    module, name = getattr(function, "__module__", None), getattr(function, "__qualname__", None)
+    """Returns the target for a function. Raises WorkerError if it cannot be imported by name."""
+    module = getattr(function, "__module__", None)
+    name = getattr(function, "__qualname__", None)
     if not module or not name or "<" in name:
         raise WorkerError(
             f"{name or function!r} cannot be found by name in another process; define it at the "
@@ -124,21 +141,26 @@ def target_of(function: Callable[..., Any]) -> Target:
 
 
 def target_of_object(thing: object, home: str | None = None) -> Target:
-    """How a pool process finds an object that some module holds under a name of its own.
+    """Returns the target for an object, by searching the globals of all imported modules.
 
-    `home` is the module that made it, if known. Other modules may have imported it, among them
-    the script that starts the worker. Raises WorkerError if no module holds it.
+    Several modules may refer to the object. `home`, the module that created it, is preferred, and
+    `__main__` is the last choice. Raises WorkerError if no module refers to the object.
     """
-    found: list[tuple[int, str, str]] = []
+    candidates: list[tuple[int, str, str]] = []
     for key, module in list(sys.modules.items()):
+        if key == home:
+            rank = 0
+        elif key != "__main__":
+            rank = 1
+        else:
+            rank = 2
         members = getattr(module, "__dict__", None) or {}
         for name, value in list(members.items()):
             if value is thing:
-                rank = 0 if key == home else 2 if key == "__main__" else 1
-                found.append((rank, members.get("__name__", key), name))
+                candidates.append((rank, members.get("__name__", key), name))
                 break
-    if found:
-        _, module_name, name = min(found, key=lambda one: one[0])
+    if candidates:
+        _, module_name, name = min(candidates, key=lambda candidate: candidate[0])
         return _in_module(module_name, name)
     raise WorkerError(
         f"No module defines {thing!r}, so another process cannot find it; assign it to a name at "
@@ -147,9 +169,11 @@ def target_of_object(thing: object, home: str | None = None) -> Target:
 
 
 def _in_module(module: str, name: str) -> Target:
+    """Builds a target, replacing `__main__` by the script's importable name."""
     if module != "__main__":
         return Target(module, name)
-    script, real_name = main_file(), main_name()
+    script = main_file()
+    real_name = main_name()
     if script is None or real_name is None:
         raise WorkerError(
             f"{name} was defined at a prompt, where another process cannot find it; put it into "
@@ -159,43 +183,44 @@ def _in_module(module: str, name: str) -> Target:
 
 
 def load(target: Target) -> Any:
-    """What `target` names. Raises WorkerError saying what is missing."""
+    """Imports and returns the object that `target` refers to. Raises WorkerError on failure."""
     try:
         prepare_django(target.module)
         module = _load_module(target)
     except (Exception, SystemExit) as error:
         raise WorkerError(f"Cannot load {target}: {_why_not_imported(target, error)}") from error
-    found = vars(module)
+    members = vars(module)
     first, *rest = target.name.split(".")
-    if first not in found:
+    if first not in members:
         raise WorkerError(
             f"Cannot load {target}: {_where(target)} has no {first!r}.{app_advice(target)}"
         )
-    thing = found[first]
+    value = members[first]
     for part in rest:
-        if not hasattr(thing, part):
+        if not hasattr(value, part):
             raise WorkerError(f"Cannot load {target}: {first} has no {part!r}.")
-        thing = getattr(thing, part)
-    return thing
+        value = getattr(value, part)
+    return value
 
 
 def _why_not_imported(target: Target, error: BaseException) -> str:
     text = f"{_where(target)} failed with\n{describe_import(error)}"
     if isinstance(error, ModuleNotFoundError) and error.name:
-        looked = f"looked in the working folder {os.getcwd()} and on sys.path"
+        searched = f"looked in the working folder {os.getcwd()} and on sys.path"
+        # Check whether the missing module is the target itself, or one of its parent packages.
         if f"{target.module}.".startswith(f"{error.name}."):
-            return f"there is no module {error.name!r} ({looked})."
-        return f"{text} ({looked} of {sys.executable})"
+            return f"there is no module {error.name!r} ({searched})."
+        return f"{text} ({searched} of {sys.executable})"
     if type(error).__module__.startswith("django") and "DJANGO_SETTINGS_MODULE" not in os.environ:
         return text + _django_advice()
     return text
 
 
 def _load_module(target: Target) -> ModuleType:
-    """Imports the module of a target, until it starts a worker itself.
+    """Imports a target's module. If the module starts a worker, the import stops at that line.
 
-    A script becomes the module that it is for others, so that multiprocessing and pickle find its
-    functions. Its `if __name__ == "__main__":` part stays out of it.
+    A script is loaded under its importable name, so that multiprocessing and pickle can find its
+    functions. Its `if __name__ == "__main__":` block does not run.
     """
     global _loading  # noqa: PLW0603 - `may_begin` has no other way to know
     name = target.module
@@ -206,7 +231,8 @@ def _load_module(target: Target) -> ModuleType:
         return importlib.import_module(name)
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
-    before, _loading = _loading, name
+    previously_loading = _loading
+    _loading = name
     try:
         spec.loader.exec_module(module)
     except WorkerBegins:
@@ -215,23 +241,25 @@ def _load_module(target: Target) -> ModuleType:
         sys.modules.pop(name, None)
         raise
     finally:
-        _loading = before
-    package, _, last = name.rpartition(".")
+        _loading = previously_loading
+    package, _, attribute = name.rpartition(".")
     if package in sys.modules:
-        setattr(sys.modules[package], last, module)
-    return sys.modules[name]  # a module may put something else there
+        setattr(sys.modules[package], attribute, module)
+    return sys.modules[name]  # The module may have replaced its own entry.
 
 
 def _spec_of_script(target: Target) -> ModuleSpec | None:
+    """Returns the import spec for a target's script, extending `sys.path` if necessary."""
     path = Path(target.script)
     spec = _find_spec(target.module)
     if spec is None or not _is_same(spec, path):
-        # `python shop/tasks.py` looks for modules in `shop`, not beside it.
+        # `python shop/tasks.py` puts `shop` on the path, but `import shop.tasks` needs its parent.
         sys.path.append(str(path.parents[target.module.count(".")]))
         spec = _find_spec(target.module)
     if spec is not None and _is_same(spec, path):
         return spec
-    loader = SourceFileLoader(target.module, str(path))  # whatever the file's name ends with
+    # An explicit loader also accepts a file whose name does not end in ".py".
+    loader = SourceFileLoader(target.module, str(path))
     return importlib.util.spec_from_file_location(target.module, path, loader=loader)
 
 
@@ -242,15 +270,20 @@ def _is_same(spec: ModuleSpec, path: Path) -> bool:
         return False
 
 
-# The module that `load` imports now.
+# The name of the module that `load` is currently importing.
 _loading: str | None = None
 
 
 def may_begin() -> bool:
-    """Whether a worker may begin here. False in a module that is only imported for its functions,
-    by a worker or by a child process of multiprocessing: a script without
-    `if __name__ == "__main__"`. Raises WorkerBegins in the module that `load` imports.
+    """Returns whether the calling code may start a worker.
+
+    A script without an `if __name__ == "__main__"` guard would start another worker whenever it is
+    imported. So the result is false during an import by `load`, or by a child process of
+    multiprocessing.
+
+    Raises WorkerBegins if the call comes from the target's own module while `load` imports it.
     """
+    # Find the module whose top-level code has led to this call.
     frame: FrameType | None = sys._getframe(1)
     while frame is not None and frame.f_code.co_name != "<module>":
         frame = frame.f_back
@@ -264,7 +297,7 @@ def may_begin() -> bool:
     processes: Any = sys.modules.get("multiprocessing.process")
     if processes is None:
         return True
-    # While such a process starts, it has only this mark.
+    # While a child process is starting, `_inheriting` is the only sign that it is a child.
     starting = getattr(processes.current_process(), "_inheriting", False)
     return not starting and processes.parent_process() is None
 
@@ -272,7 +305,7 @@ def may_begin() -> bool:
 def _find_spec(name: str) -> ModuleSpec | None:
     try:
         return importlib.util.find_spec(name)
-    except (ImportError, ValueError):  # its package is not there, or is no package
+    except (ImportError, ValueError):  # The parent package is missing, or is not a package.
         return None
 
 

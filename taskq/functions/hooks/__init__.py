@@ -1,1 +1,7 @@
-"""What a program adds to all its runs: hooks, carried context variables, Sentry."""
+"""Runs the code that surrounds every task.
+
+- `hooks`, `around`: validate and call an app's hooks.
+- `carry`: propagates context variables from the submitter to the task.
+- `django`: refreshes Django's database connections.
+- `sentry`: reports failures to Sentry.
+"""

@@ -1,13 +1,17 @@
-"""Calls `hook(subject, call_next)` around a call. Each of the two may be plain or async.
+"""Runs middleware-style hooks of the form `hook(subject, call_next)` around a call.
 
-    hook     call     the hook runs
-    plain    plain    in the caller's thread
+The subject is the task that is being run or submitted. The hook and the call can each be
+synchronous or async:
+
+    hook     call     where the hook runs
+    sync     sync     in the caller's thread
     async    async    in the caller's asyncio task
-    plain    async    in a thread of its own, where `call_next` blocks
-    async    plain    on an event loop in another thread
+    sync     async    in a new thread, where `call_next` blocks
+    async    sync     on an event loop in another thread
 
-The call itself always runs where it would without hooks, so that signals and cancellation reach it.
-It sees the context variables that the hook has set.
+The call itself always stays in the caller's thread or asyncio task, so that signals and
+cancellation reach it. A hook in another thread gets a "bridge" as its `call_next`, which asks the
+caller to make the call. The call sees any context variables that the hook has set.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from typing import Any, NamedTuple
 from taskq.client.runtime.loop_thread import Bell, loop_thread
 from taskq.functions.hooks.django import close_connections
 
-# Each wait has a limit: gevent raises LoopExit for one without it in a thread of its pool.
+# Waits need a timeout, because gevent raises LoopExit if one of its pool threads waits without one.
 _WAIT_SECONDS = 1.0
 
 Function = Callable[..., Any]
@@ -33,7 +37,7 @@ FindLoop = Callable[[], asyncio.AbstractEventLoop]
 
 
 def is_coroutine(function: Function) -> bool:
-    """True where calling `function` gives something to await."""
+    """Returns whether `function` is an async function, or an object with an async `__call__`."""
     return inspect.iscoroutinefunction(function) or (
         not inspect.isfunction(function)
         and inspect.iscoroutinefunction(getattr(function, "__call__", None))  # noqa: B004
@@ -41,8 +45,11 @@ def is_coroutine(function: Function) -> bool:
 
 
 def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) -> Any:
-    """`call(subject)` inside the hooks, the first one outermost. A hook may give `call_next`
-    another subject. `loop()` is where async hooks run."""
+    """Runs `call(subject)` inside the hooks, and returns the result. The first hook is outermost.
+
+    A hook may pass a different subject to `call_next`. `loop()` returns the event loop for async
+    hooks.
+    """
     if not hooks:
         return call(subject)
 
@@ -51,14 +58,14 @@ def around(hooks: list[Function], subject: Any, call: Function, loop: FindLoop) 
 
     if is_coroutine(hooks[0]):
         return on_loop(lambda bridge: hooks[0](subject, bridge), loop(), call_next)
-    made = hooks[0](subject, call_next)
-    if type(made) is CoroutineType:
-        _refuse(made)
-    return made
+    result = hooks[0](subject, call_next)
+    if type(result) is CoroutineType:
+        _refuse(result)
+    return result
 
 
 async def around_async(hooks: list[Function], subject: Any, call: Function) -> Any:
-    """The same for a `call` that is awaited."""
+    """Awaits `call(subject)` inside the hooks, and returns the result. See `around`."""
     if not hooks:
         return await call(subject)
 
@@ -67,23 +74,30 @@ async def around_async(hooks: list[Function], subject: Any, call: Function) -> A
 
     if is_coroutine(hooks[0]):
         return await hooks[0](subject, call_next)
-    made = await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
-    if type(made) is CoroutineType:
-        _refuse(made)
-    return made
+    result = await _in_thread(lambda bridge: hooks[0](subject, bridge), call_next)
+    if type(result) is CoroutineType:
+        _refuse(result)
+    return result
 
 
-def _refuse(made: CoroutineType[Any, Any, Any]) -> None:
-    """It cannot be awaited: its `call_next` is the blocking one."""
-    made.close()
+def _refuse(coroutine: CoroutineType[Any, Any, Any]) -> None:
+    """Raises TypeError for a coroutine that a synchronous hook has returned.
+
+    The coroutine cannot be awaited, because it was given a blocking `call_next`.
+    """
+    coroutine.close()
     raise TypeError(
-        f"a plain hook has returned the coroutine {made.__qualname__}; write the hook with "
+        f"a plain hook has returned the coroutine {coroutine.__qualname__}; write the hook with "
         "`async def`, or bind its other arguments with functools.partial"
     )
 
 
 class CallOutcome(NamedTuple):
-    """The end of a call as a value: futures treat CancelledError and SystemExit specially."""
+    """The return value or the exception of a call.
+
+    Exceptions cross threads inside this wrapper, because futures treat CancelledError and
+    SystemExit specially.
+    """
 
     value: Any = None
     error: BaseException | None = None
@@ -96,7 +110,7 @@ class CallOutcome(NamedTuple):
 
 
 def capture(function: Function, *arguments: Any) -> CallOutcome:
-    """Makes a call, and returns how it has ended."""
+    """Calls a function, and returns its value or exception as a `CallOutcome`."""
     try:
         return CallOutcome(function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
@@ -104,7 +118,7 @@ def capture(function: Function, *arguments: Any) -> CallOutcome:
 
 
 async def capture_async(function: Function, *arguments: Any) -> CallOutcome:
-    """Awaits a call, and returns how it has ended."""
+    """Awaits an async function, and returns its value or exception as a `CallOutcome`."""
     try:
         return CallOutcome(await function(*arguments))
     except BaseException as error:  # noqa: BLE001 - raised again in the other thread
@@ -112,7 +126,7 @@ async def capture_async(function: Function, *arguments: Any) -> CallOutcome:
 
 
 class _Request:
-    """A hook in another thread has called `call_next`. `answer` gets the outcome."""
+    """A request to run `call_next`, from a hook in another thread. `answer` gets the outcome."""
 
     def __init__(self, arguments: tuple[Any, ...], answer: Callable[[CallOutcome], object]) -> None:
         self._arguments = arguments
@@ -121,11 +135,12 @@ class _Request:
         self._tokens: list[Token[Any]] = []
 
     def call(self, function: Function) -> Any:
-        # Those that the hook has set. They end with the call.
+        """Calls `function` with the hook's arguments and context variables."""
         self._tokens = [variable.set(value) for variable, value in self._context.items()]
         return function(*self._arguments)
 
     def end(self, outcome: CallOutcome) -> None:
+        """Restores the context variables, and sends the outcome to the hook."""
         for token in self._tokens:
             token.var.reset(token)
         self._answer(outcome)
@@ -136,7 +151,10 @@ def on_loop(
     loop: asyncio.AbstractEventLoop,
     call_next: Function = lambda: None,
 ) -> Any:
-    """Runs an async hook on the loop of another thread, and its `call_next` in this one."""
+    """Runs an async hook on another thread's event loop, and blocks until it returns.
+
+    Whenever the hook awaits its bridge, `call_next` runs in the current thread.
+    """
     if loop_thread().runs_here(loop):
         raise RuntimeError(
             "a blocking call such as task.spec() cannot run async hooks from inside one; use"
@@ -144,6 +162,7 @@ def on_loop(
         )
     events: deque[_Request | CallOutcome] = deque()
     bell = Bell()
+    # Holds the hook's asyncio task while it is running.
     running: list[asyncio.Task[None]] = []
 
     def send(event: _Request | CallOutcome) -> None:
@@ -157,8 +176,14 @@ def on_loop(
 
     async def bridge(*arguments: Any) -> Any:
         answer: asyncio.Future[CallOutcome] = loop.create_future()
-        send(_Request(arguments, lambda end: loop.call_soon_threadsafe(answer.set_result, end)))
-        return (await asyncio.shield(answer)).unwrap()  # the hook cannot take the call back
+
+        def deliver(outcome: CallOutcome) -> None:
+            loop.call_soon_threadsafe(answer.set_result, outcome)
+
+        send(_Request(arguments, deliver))
+        # Shield the future, because cancelling the hook cannot stop the call in the other thread.
+        outcome = await asyncio.shield(answer)
+        return outcome.unwrap()
 
     async def run() -> None:
         send(await capture_async(hook, bridge))
@@ -167,26 +192,33 @@ def on_loop(
         running.append(loop.create_task(run()))
         running[0].add_done_callback(running.remove)
 
+    def cancel() -> None:
+        if running:
+            running[0].cancel()
+
     try:
         loop.call_soon_threadsafe(begin)
-        while isinstance(event := receive(), _Request):
+        event = receive()
+        while isinstance(event, _Request):
             event.end(capture(event.call, call_next))
+            event = receive()
     except BaseException:
         if not loop.is_closed():
-            loop.call_soon_threadsafe(lambda: running and running[0].cancel())
+            loop.call_soon_threadsafe(cancel)
         raise
     return event.unwrap()
 
 
 async def in_thread(function: Callable[[], Any]) -> Any:
-    """Calls a plain function in a daemon thread of its own."""
+    """Calls a synchronous function in a new daemon thread, and returns its result."""
     return await _in_thread(lambda _: function(), function)
 
 
 async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> Any:
-    """Runs a plain hook in a thread, and its `call_next` in this asyncio task."""
+    """Runs a synchronous hook in a new thread, and its `call_next` in the current asyncio task."""
     loop = asyncio.get_running_loop()
     events: asyncio.Queue[_Request | CallOutcome] = asyncio.Queue()
+    # Resolves when this coroutine exits, so that the hook's thread does not wait forever.
     abandoned: Future[CallOutcome] = Future()
 
     def send(event: _Request | CallOutcome) -> None:
@@ -197,14 +229,15 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
         answer: Future[CallOutcome] = Future()
         send(_Request(arguments, answer.set_result))
         wait([answer, abandoned], return_when=FIRST_COMPLETED)
-        return (answer if answer.done() else abandoned).result().unwrap()
+        finished = answer if answer.done() else abandoned
+        return finished.result().unwrap()
 
     def work() -> None:
         outcome = capture(hook, bridge)
         close_connections()
         send(outcome)
 
-    # Not of a pool: its size would limit how many coroutines run at a time.
+    # Do not use a thread pool, because its size would limit how many async tasks can run at once.
     threading.Thread(
         target=copy_context().run,
         args=(work,),
@@ -212,8 +245,10 @@ async def _in_thread(hook: Callable[[Function], Any], call_next: Function) -> An
         daemon=True,
     ).start()
     try:
-        while isinstance(event := await events.get(), _Request):
+        event = await events.get()
+        while isinstance(event, _Request):
             event.end(await capture_async(event.call, call_next))
+            event = await events.get()
     finally:
         abandoned.set_result(CallOutcome(error=asyncio.CancelledError()))
     return event.unwrap()

@@ -1,4 +1,10 @@
-"""Context variables that travel from a submit to its run, each as JSON in a header."""
+"""Propagates context variables from the code that submits a task to the worker that runs it.
+
+An app lists the variables in `App(carry=...)`. Each value is sent as JSON in a task header.
+
+By default, the values are also part of a task's unique key, which detects duplicate submits. For
+example, the same call for two different tenants then creates two tasks.
+"""
 
 from __future__ import annotations
 
@@ -19,62 +25,80 @@ _Variables = Iterable[Any] | ContextVar[Any]
 
 
 class Carry:
-    """The variables of `App(carry=..., unique_ignores=...)`. Raises TypeError or ValueError, naming
-    the argument."""
+    """The context variables that an app propagates.
+
+    - `variables`: the variables to propagate.
+    - `unique_ignores`: those of the variables that do not affect unique keys.
+
+    Raises TypeError or ValueError if an argument is invalid.
+    """
 
     def __init__(
         self, variables: _Variables = (), unique_ignores: _Variables | None = None
     ) -> None:
         self.by_header: dict[str, ContextVar[Any]] = {}
         for variable in _listed("carry", variables):
-            if self.by_header.setdefault(HEADER_PREFIX + variable.name, variable) is not variable:
+            registered = self.by_header.setdefault(HEADER_PREFIX + variable.name, variable)
+            if registered is not variable:
                 raise ValueError(f"carry: two variables are named {variable.name!r}")
+        # The variables that are part of unique keys, by header name.
         self._in_keys = dict(self.by_header)
-        # The names of the variables for which the app has not said whether they belong into keys.
-        self._undecided = {one.name for one in self.by_header.values() if unique_ignores is None}
+        # The names of the variables that cause a warning when they first affect a unique key. An
+        # app avoids the warnings by setting `unique_ignores` explicitly.
+        self._undecided: set[str] = set()
+        if unique_ignores is None:
+            self._undecided = {variable.name for variable in self.by_header.values()}
         for variable in _listed("unique_ignores", unique_ignores or ()):
             if variable not in self.by_header.values():
                 raise ValueError(f"unique_ignores: {variable.name!r} must be in carry, too")
             self._in_keys.pop(HEADER_PREFIX + variable.name, None)
 
     def headers(self) -> dict[str, str]:
-        """The headers of the variables that are set now. Raises TypeError or ValueError."""
+        """Returns a header for each variable that is currently set.
+
+        Raises TypeError if a value cannot be encoded as JSON, and ValueError if it is too large.
+        """
         context = copy_context()
         return {
-            header: _text(variable.name, context[variable])
+            header: _encode(variable.name, context[variable])
             for header, variable in self.by_header.items()
             if variable in context
         }
 
     def restore(self, headers: Mapping[str, str]) -> None:
-        """Sets the variables that a task has brought."""
+        """Sets the variables from a task's headers."""
         for header, variable in self.by_header.items():
             if header in headers:
-                variable.set(_value(headers[header]))
+                variable.set(_decode(headers[header]))
 
     def in_keys(self, headers: Mapping[str, str]) -> dict[str, Any]:
-        """By name, the values in these headers that tell one call from another. A variable that is
-        set to its default counts as not set."""
+        """Returns the values in the headers that are part of the unique key, by variable name.
+
+        A variable that is set to its default is treated as unset.
+        """
         return {
-            variable.name: _value(headers[header])
+            variable.name: _decode(headers[header])
             for header, variable in self._in_keys.items()
-            if header in headers and not _is_default(variable, _value(headers[header]))
+            if header in headers and not _is_default(variable, _decode(headers[header]))
         }
 
     def as_data(self) -> dict[str, list[Any]]:
-        """The variables that are part of unique keys, each with its default if it has one."""
+        """Serializes the variables that are part of unique keys.
+
+        Each name maps to `[default]`, or to `[]` if the variable has no default.
+        """
         return {variable.name: _default_of(variable) for variable in self._in_keys.values()}
 
     @staticmethod
     def of_data(data: Mapping[str, list[Any]]) -> Carry:
-        """The reverse, as far as `in_keys` needs it."""
+        """Rebuilds an instance from `as_data`. The result is only suitable for `in_keys`."""
         return Carry(
-            ContextVar(name, default=one[0]) if one else ContextVar(name)
-            for name, one in data.items()
+            ContextVar(name, default=default[0]) if default else ContextVar(name)
+            for name, default in data.items()
         )
 
     def warn_of_keys(self, task: str, names: Iterable[str]) -> None:
-        """These variables have become part of a unique key. Warns once for each undecided one."""
+        """Warns, once per variable, that the named variables affect the unique key of `task`."""
         for name in sorted(self._undecided.intersection(names)):
             self._undecided.discard(name)
             _log.warning(
@@ -85,14 +109,15 @@ class Carry:
 
 
 def _listed(option: str, variables: _Variables) -> list[ContextVar[Any]]:
-    found: list[Any] = [variables] if isinstance(variables, ContextVar | str) else list(variables)
-    for variable in found:
+    """Returns one or more variables as a list. `option` names the argument in error messages."""
+    listed: list[Any] = [variables] if isinstance(variables, ContextVar | str) else list(variables)
+    for variable in listed:
         if not isinstance(variable, ContextVar):
             raise TypeError(f"{option}: must be ContextVar objects, not {variable!r}")
-    return found
+    return listed
 
 
-def _value(text: str) -> Any:
+def _decode(text: str) -> Any:
     try:
         return json.loads(text)
     except ValueError:  # the header is plain text, not JSON
@@ -100,7 +125,9 @@ def _value(text: str) -> Any:
 
 
 def _default_of(variable: ContextVar[Any]) -> list[Any]:
+    """Returns `[default]` as JSON data, or `[]` if the variable has no serializable default."""
     try:
+        # In an empty context, `get` returns the default.
         return [json_data(Context().run(variable.get), variable.name)]
     except (LookupError, TypeError):
         return []
@@ -110,7 +137,7 @@ def _is_default(variable: ContextVar[Any], value: Any) -> bool:
     return json.dumps(_default_of(variable), sort_keys=True) == json.dumps([value], sort_keys=True)
 
 
-def _text(name: str, value: Any) -> str:
+def _encode(name: str, value: Any) -> str:
     packed = JSON.encode(json_data(value, f"carry: {name}"))
     if len(packed) > HEADER_SIZE_MAX:
         raise ValueError(f"carry: {name} has {len(packed)} bytes; at most {HEADER_SIZE_MAX}")

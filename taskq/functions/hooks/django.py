@@ -1,12 +1,14 @@
-"""Renews Django's database connections around runs, as Django does around requests.
+"""Renews Django's database connections around each task, as Django does around each request.
 
-Does nothing unless the program uses Django, and never imports it.
+To "renew" a connection is to close it if it is broken or too old. Django reconnects on its next
+use. This module does nothing unless the program uses Django, and never imports Django itself.
 
-A connection belongs to a thread, and a run uses two: its own, and the *query thread*, in which
-Django makes the queries of coroutines. By default a process has only one query thread, where a run
-that closed the connection would break the transaction or the cursor of another. So each run has a
-query thread of its own, as each request has under ASGI. A later run takes over that thread and its
-connection, so that `CONN_MAX_AGE` counts.
+Connections belong to threads, and a run (one execution of a task) can use two threads. One runs the
+task's function. The other is the "query thread", where Django executes the queries of async code.
+
+By default, a process has a single query thread. Closing its connection could break another run's
+transaction or cursor. Each run therefore gets its own query thread, as each request does under
+ASGI. Later runs reuse the thread and its connection, so `CONN_MAX_AGE` still applies.
 """
 
 from __future__ import annotations
@@ -25,28 +27,36 @@ Result = TypeVar("Result")
 
 _NOTHING = nullcontext()
 _thread_state = threading.local()
-# The `ThreadSensitiveContext`s that no run uses. asgiref keeps a thread for each that has had work.
+# The `ThreadSensitiveContext` objects that are free for reuse. asgiref gives each of them a query
+# thread on first use.
 _idle_contexts: list[Any] = []
 
 
 def connections_of_run() -> AbstractContextManager[None]:
-    """A context manager for a run or a hook. It renews the connections of this thread and of the
-    query thread at both ends. A transaction that is already open, such as a test's, is left alone.
+    """Returns a context manager that renews connections before and after a run or a hook.
+
+    It covers the current thread and the query thread. A connection that is already in a
+    transaction, such as a test's, is left alone.
     """
     return _around_run() if _is_used() else _NOTHING
 
 
 def connections_of_step() -> AbstractContextManager[None]:
-    """A context manager for an attempt of a step in the workflow's own thread. It renews the
-    connections that the step opens. The others are replaced only if they are broken, because the
-    workflow may have a cursor on them."""
+    """Returns a context manager for a workflow step that runs in the workflow's own thread.
+
+    Connections that the step opens are renewed afterwards. Connections that were already open are
+    closed only if they are broken, because the workflow may have a cursor on them.
+    """
     return _around_step() if _is_used() else _NOTHING
 
 
 @contextmanager
 def sparing_open_connections() -> Iterator[None]:
-    """Runs within this block leave alone the working connections that this thread has now. The
-    test broker needs that, because it runs tasks in the thread of a test that may have a cursor."""
+    """Protects this thread's open, working connections from being renewed within the block.
+
+    The test broker needs this, because it runs tasks in the test's thread, and the test may have an
+    open cursor.
+    """
     before = _spared()
     if _is_used():
         _close_broken()
@@ -58,8 +68,10 @@ def sparing_open_connections() -> Iterator[None]:
 
 
 def replace_broken_connections() -> None:
-    """Closes the broken connections of the run's query thread, before an attempt of a step. Those
-    that work stay open, because other steps may be using them."""
+    """Closes the query thread's broken connections before a workflow step runs.
+
+    Working connections stay open, because other steps may be using them.
+    """
     if _is_used():
         context = _sync_to_async().thread_sensitive_context.get(None)
         _in_query_thread(context, _close_broken)
@@ -74,21 +86,23 @@ def close_connections() -> None:
 
 
 class RenewingThreadPool(ThreadPoolExecutor):
-    """Renews a thread's connections around each call. It serves `asyncio.to_thread` in runs."""
+    """The thread pool that serves `asyncio.to_thread` in tasks."""
 
     def submit(
         self, function: Callable[..., Result], /, *args: Any, **kwargs: Any
     ) -> Future[Result]:
-        """See `ThreadPoolExecutor`."""
+        """Schedules a call, and renews the thread's connections before and after it."""
 
         def call() -> Result:
-            with _around_call() if _is_used() else _NOTHING:
+            renewal = _around_call() if _is_used() else _NOTHING
+            with renewal:
                 return function(*args, **kwargs)
 
         return super().submit(call)
 
 
 def _is_used() -> bool:
+    """Returns whether the program has imported and configured Django's database layer."""
     # The module lacks the attribute while another thread is importing it.
     if not hasattr(sys.modules.get("django.db"), "connections"):
         return False
@@ -123,11 +137,9 @@ def _around_step() -> Iterator[None]:
         _renew(keep=in_use)
 
 
-# --- the query thread -----------------------------------------------------------------------------
-
-
 @contextmanager
 def _own_query_thread() -> Iterator[None]:
+    """Reserves a query thread for the block, and renews its connections before and after."""
     try:
         context = _idle_contexts.pop()
     except IndexError:
@@ -147,9 +159,10 @@ def _own_query_thread() -> Iterator[None]:
 
 
 def _in_query_thread(context: Any, function: Callable[[], None]) -> Future[None] | None:
-    """Queues a call before the context's next query. Returns None if it has no thread yet.
+    """Schedules `function` in the context's query thread. Returns None if there is no thread yet.
 
-    Nobody waits for the call: after a cancellation, the thread may still be in a long query.
+    Callers must not wait for the result. After a cancellation, the thread may still be busy with a
+    long query.
     """
     threads = _sync_to_async().context_to_thread_executor
     if context is None or context not in threads:
@@ -162,10 +175,8 @@ def _sync_to_async() -> Any:
     return sys.modules["asgiref.sync"].SyncToAsync
 
 
-# --- the connections of the current thread --------------------------------------------------------
-
-
 def _connections() -> list[Any]:
+    """Returns the current thread's connection objects, whether or not they are connected."""
     return list(sys.modules["django.db"].connections.all(initialized_only=True))
 
 
@@ -174,7 +185,7 @@ def _open_connections() -> list[Any]:
 
 
 def _spared() -> list[Any]:
-    """See `sparing_open_connections`."""
+    """Returns the connections that `sparing_open_connections` is protecting in this thread."""
     return getattr(_thread_state, "spared", [])
 
 
@@ -184,7 +195,7 @@ def _renew(keep: Collection[Any] = ()) -> None:
         if connection in keep:
             continue
         with _logged(connection):
-            if not connection.force_debug_cursor:  # set while a test counts queries
+            if not connection.force_debug_cursor:  # This is set while a test counts queries.
                 connection.queries_log.clear()
             if connection.in_atomic_block:
                 _roll_back(connection)
@@ -192,7 +203,7 @@ def _renew(keep: Collection[Any] = ()) -> None:
 
 
 def _roll_back(connection: Any) -> None:
-    """Leaves the open `atomic` blocks. Inside of one, Django would never connect again."""
+    """Rolls back any open `atomic` blocks. Django never reconnects while inside such a block."""
     _log.error(
         "A run left an atomic block open on the database %r, so its changes were rolled back.",
         connection.alias,
@@ -213,8 +224,10 @@ def _close_broken() -> None:
 
 @contextmanager
 def _logged(connection: Any) -> Iterator[None]:
-    """Keeps an error from changing the run's outcome. pytest-django, for example, raises one in
-    every test that has not asked for the database."""
+    """Logs and suppresses connection errors, so that they cannot change the task's outcome.
+
+    For example, pytest-django raises an error in every test that has not requested database access.
+    """
     try:
         yield
     except Exception:  # noqa: BLE001 - each driver has errors of its own

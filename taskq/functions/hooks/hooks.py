@@ -1,10 +1,8 @@
-"""The hooks of an app: the forms in which they are written, and how a process calls them.
+"""Validates an app's hooks when they are registered, and calls them in worker processes.
 
-    a function, plain or async        all hooks
-    a context manager or a generator  `on_process_start()`, `around_run(run)` and
-                                      `around_submit(submission)`
-
-A hook in a form that would never run is refused when it is defined.
+Any hook can be a synchronous or an async function. `on_process_start`, `around_run` and
+`around_submit` hooks can also be context managers or generators. Other hooks cannot, because their
+bodies would never run, so registering such a hook raises TypeError.
 """
 
 from __future__ import annotations
@@ -40,13 +38,13 @@ _log = logging.getLogger("taskq.worker")
 
 
 def client_loop() -> asyncio.AbstractEventLoop:
-    """Where async hooks run outside of the processes that run tasks."""
+    """Returns the event loop for async hooks in processes that do not run tasks."""
     return loop_thread().loop
 
 
 @dataclass
 class Hooks:
-    """The functions of each kind, in the order of their definition."""
+    """An app's registered hooks. Each list is in the order of registration."""
 
     carry: Carry = field(default_factory=Carry)
     around_submit: list[Function] = field(default_factory=list)
@@ -56,23 +54,24 @@ class Hooks:
     on_process_stop: list[Function] = field(default_factory=list)
 
     def lists(self) -> list[list[Function]]:
-        """The lists of all kinds."""
+        """Returns the list of hooks for each kind of hook."""
         return [value for value in vars(self).values() if isinstance(value, list)]
 
 
 class ProcessHooks:
-    """Calls the hooks in one process. `loop()` is the loop of its coroutines, after `start`."""
+    """Calls an app's start, stop and failure hooks in one process."""
 
     def __init__(self, hooks: Hooks) -> None:
         self.around_run = hooks.around_run
         self.carry = hooks.carry
+        # Returns the event loop on which async hooks run. `start` replaces it.
         self.loop: FindLoop = client_loop
         self._hooks = hooks
-        # What `stop` calls, the last one first: (the hook, what to call).
-        self._ends: list[tuple[Function, Function]] = []
+        # Pairs of a hook and its cleanup function. `stop` calls the functions in reverse order.
+        self._cleanups: list[tuple[Function, Function]] = []
 
     def start(self, loop: FindLoop) -> None:
-        """Before the first run. Blocks. Raises WorkerError if a hook fails."""
+        """Runs the `on_process_start` hooks to completion. Raises WorkerError if one fails."""
         self.loop = loop
         for hook in self._hooks.on_process_start:
             try:
@@ -81,26 +80,29 @@ class ProcessHooks:
                 self.stop()
                 text = f"The on_process_start hook {_title_of(hook)} failed with\n{describe(error)}"
                 raise WorkerError(text) from error
-        self._ends += [(hook, hook) for hook in self._hooks.on_process_stop]
+        self._cleanups += [(hook, hook) for hook in self._hooks.on_process_stop]
 
     def _begin(self, hook: Function) -> None:
-        """A context manager is entered now, and left at `stop`. A generator counts as one."""
-        made = hook()
-        if inspect.iscoroutine(made):
-            _adopt(on_loop(lambda _: _context_after(made), self.loop()))
-        elif inspect.isgenerator(made):
-            next(made, None)
-            self._ends.append((hook, lambda: next(made, None)))
-        elif inspect.isasyncgen(made):
-            self._hold(hook, _as_manager(_yielding_once(made)))
-        elif hasattr(type(made), "__aenter__"):
-            self._hold(hook, made)
-        elif hasattr(type(made), "__enter__"):
-            made.__enter__()
-            self._ends.append((hook, lambda: made.__exit__(None, None, None)))
+        """Runs one start hook. A context manager or generator is entered now, and exited later."""
+        result = hook()
+        if inspect.iscoroutine(result):
+            _adopt(on_loop(lambda _: _context_after(result), self.loop()))
+        elif inspect.isgenerator(result):
+            next(result, None)
+            self._cleanups.append((hook, lambda: next(result, None)))
+        elif inspect.isasyncgen(result):
+            self._hold(hook, _as_manager(_yielding_once(result)))
+        elif hasattr(type(result), "__aenter__"):
+            self._hold(hook, result)
+        elif hasattr(type(result), "__enter__"):
+            result.__enter__()
+            self._cleanups.append((hook, lambda: result.__exit__(None, None, None)))
 
     def _hold(self, hook: Function, manager: Any) -> None:
-        """Enters and leaves an async context manager in one asyncio task, as task groups demand."""
+        """Enters an async context manager, and keeps it open until `stop`.
+
+        A single asyncio task both enters and exits it, because task groups require that.
+        """
         entered: Future[Context] = Future()
         leave: Future[None] = Future()
 
@@ -114,7 +116,7 @@ class ProcessHooks:
         )
         wait([entered, holding], return_when=FIRST_COMPLETED)  # type: ignore[arg-type]
         if not entered.done():
-            holding.result().unwrap()
+            holding.result().unwrap()  # Entering has failed, so this raises the error.
         _adopt(entered.result())
 
         def end() -> None:
@@ -122,51 +124,56 @@ class ProcessHooks:
                 leave.set_result(None)
             holding.result().unwrap()
 
-        self._ends.append((hook, end))
+        self._cleanups.append((hook, end))
 
     def stop(self) -> None:
-        """After the last run. Blocks."""
-        while self._ends:
-            hook, end = self._ends.pop()
+        """Runs the `on_process_stop` hooks, and then the cleanup of the start hooks."""
+        while self._cleanups:
+            hook, end = self._cleanups.pop()
             with _logged(hook):
                 self._call(end)
 
     def failed(self, run: Any, error: BaseException) -> None:
-        """Tells Sentry and the hooks of a failed run. Raises nothing."""
+        """Reports a failure to Sentry and the `on_failure` hooks. Their errors are only logged."""
         sentry.report(run, error)
         for hook in self._hooks.on_failure:
             with _logged(hook), connections_of_run():
                 self._call(hook, run, error)
 
     async def failed_async(self, run: Any, error: BaseException) -> None:
-        """The same on an event loop, which a plain hook must not block."""
+        """Reports a failure from an event loop. Synchronous hooks run in a thread."""
         sentry.report(run, error)
         for hook in self._hooks.on_failure:
             with _logged(hook), connections_of_run():
                 if is_coroutine(hook):
                     await hook(run, error)
-                elif inspect.iscoroutine(made := await asyncio.to_thread(hook, run, error)):
-                    await made
+                else:
+                    result = await asyncio.to_thread(hook, run, error)
+                    if inspect.iscoroutine(result):
+                        await result
 
     def _call(self, hook: Function, *arguments: Any) -> None:
-        # Decided by what it returns: an async hook may be below a plain decorator.
-        if inspect.iscoroutine(made := hook(*arguments)):
-            on_loop(lambda _: made, self.loop())
+        """Calls a synchronous or async hook, and blocks until it has finished."""
+        result = hook(*arguments)
+        # Test the result rather than the hook. A synchronous decorator may wrap an async hook.
+        if inspect.iscoroutine(result):
+            on_loop(lambda _: result, self.loop())
 
 
 async def _context_after(hook: Awaitable[Any]) -> Context:
+    """Awaits a hook, and returns the context variables as the hook has left them."""
     await hook
     return copy_context()
 
 
 def _adopt(context: Context) -> None:
-    """Sets the variables that an async hook has set in its own asyncio task."""
+    """Copies the context variables from an async hook's asyncio task into the current context."""
     for variable, value in context.items():
         variable.set(value)
 
 
 async def _yielding_once(generator: AsyncIterator[Any]) -> AsyncIterator[None]:
-    """The same steps, also if the generator returns before its `yield`."""
+    """Wraps an async generator so that it yields exactly once, even if it returns early."""
     await anext(generator, None)
     yield
     await anext(generator, None)
@@ -176,15 +183,15 @@ async def _yielding_once(generator: AsyncIterator[Any]) -> AsyncIterator[None]:
 def _logged(hook: Function) -> Iterator[None]:
     try:
         yield
-    except BaseException:  # noqa: BLE001 - no outcome may depend on such a hook
+    except BaseException:  # noqa: BLE001 - a failing hook must not change a task's outcome
         _log.exception("The hook %s failed.", _title_of(hook))
 
 
-# --- when a hook is defined -----------------------------------------------------------------------
-
-
 def plain_hook(hook: Function, *parameters: str) -> Function:
-    """A hook that is only called. Raises TypeError if that would not run its body."""
+    """Validates and returns a hook that must be an ordinary function with these parameters.
+
+    Raises TypeError if it is a generator or a context manager, or if it has the wrong signature.
+    """
     if _is_manager(hook):
         raise TypeError(
             f"{_title_of(hook)}: this hook is only called, so a generator or a context manager "
@@ -194,14 +201,18 @@ def plain_hook(hook: Function, *parameters: str) -> Function:
 
 
 def called_with(hook: Function, *parameters: str) -> Function:
-    """The hook. Raises TypeError if it does not take these parameters."""
+    """Returns the hook if it accepts these positional parameters. Raises TypeError otherwise."""
     if not _takes(hook, *parameters):
         raise TypeError(f"{_title_of(hook)}: this hook is a function of ({', '.join(parameters)})")
     return hook
 
 
 def around_hook(hook: Function, subject: str) -> Function:
-    """The hook as a function of `(subject, call_next)`. Raises TypeError."""
+    """Converts an `around_run` or `around_submit` hook to a function of `(subject, call_next)`.
+
+    `subject` is the name of the first parameter in error messages. Raises TypeError if the hook is
+    invalid.
+    """
     if _is_manager(hook):
         if any(map(uses_value_of_yield, _parts(hook))):
             raise TypeError(
@@ -213,64 +224,72 @@ def around_hook(hook: Function, subject: str) -> Function:
                 f"{_title_of(hook)}: as a context manager or a generator, this hook is a function "
                 f"of ({subject}); its `yield` takes the place of call_next"
             )
-        return _within(hook)
+        return _manager_as_function(hook)
     called_with(hook, subject, "call_next")
     if is_coroutine(hook) or not any(map(is_coroutine, _parts(hook))):
         return hook
 
+    # This is an async hook inside a synchronous decorator. Wrap it so that it is detected as async.
     @functools.wraps(hook)
-    async def awaited(given: Any, call_next: Function) -> Any:
-        return await hook(given, call_next)  # an async hook below a plain decorator
+    async def awaited(argument: Any, call_next: Function) -> Any:
+        return await hook(argument, call_next)
 
     return awaited
 
 
-def _as_manager(made: Any) -> Any:
-    """A generator as a context manager; anything else as it is."""
-    if inspect.isgenerator(made):
-        return contextlib.contextmanager(lambda: made)()
-    if inspect.isasyncgen(made):
-        return contextlib.asynccontextmanager(lambda: made)()
-    return made
+def _as_manager(value: Any) -> Any:
+    """Converts a generator to a context manager. Returns any other value unchanged."""
+    if inspect.isgenerator(value):
+        return contextlib.contextmanager(lambda: value)()
+    if inspect.isasyncgen(value):
+        return contextlib.asynccontextmanager(lambda: value)()
+    return value
 
 
 def _title_of(hook: Function) -> str:
-    """The name of a hook, for messages."""
+    """Returns the name of a hook for error messages."""
     return getattr(hook, "__qualname__", repr(hook))
 
 
-def _within(hook: Function) -> Function:
+def _manager_as_function(hook: Function) -> Function:
+    """Converts a context manager or generator hook to a function of `(subject, call_next)`."""
+
     def plain(subject: Any, call_next: Function) -> Any:
-        with _as_manager(hook(subject)) as given:
-            return call_next(_chosen(given, subject))
+        with _as_manager(hook(subject)) as yielded:
+            return call_next(_next_subject(yielded, subject))
 
     async def awaited(subject: Any, call_next: Function) -> Any:
-        async with _as_manager(hook(subject)) as given:
-            return await call_next(_chosen(given, subject))
+        async with _as_manager(hook(subject)) as yielded:
+            return await call_next(_next_subject(yielded, subject))
 
     is_async = any(map(_is_async_manager, _parts(hook)))
     return functools.update_wrapper(awaited if is_async else plain, hook, updated=())
 
 
-def _chosen(given: Any, subject: Any) -> Any:
-    """A hook may yield another subject. Anything else that it yields, such as a span, is not."""
-    return given if type(given) is type(subject) else subject
+def _next_subject(yielded: Any, subject: Any) -> Any:
+    """Returns the subject to pass to `call_next`.
+
+    A hook can replace the subject by yielding an object of the same type. Any other yielded value,
+    such as a tracing span, is ignored.
+    """
+    return yielded if type(yielded) is type(subject) else subject
 
 
 def _parts(hook: Function) -> Iterator[Function]:
-    """The hook, and what is below its decorators and `functools.partial`."""
-    for one in layers(hook):
-        yield one
-        if isinstance(one, functools.partial):
-            yield from _parts(one.func)
+    """Yields the hook, and each function inside its decorators and `functools.partial` objects."""
+    for layer in layers(hook):
+        yield layer
+        if isinstance(layer, functools.partial):
+            yield from _parts(layer.func)
 
 
 def _is_manager(hook: Function) -> bool:
+    """Returns whether a hook is written as a generator or a context manager."""
     return any(
-        inspect.isgeneratorfunction(one)
-        or _is_async_manager(one)
-        or (isinstance(one, type) and hasattr(one, "__enter__"))
-        for one in _parts(hook)
+        inspect.isgeneratorfunction(layer)
+        or _is_async_manager(layer)
+        or (isinstance(layer, type) and hasattr(layer, "__enter__"))
+        for layer in _parts(hook)
     )
 
 
@@ -285,5 +304,5 @@ def _takes(hook: Function, *parameters: str) -> bool:
     except TypeError:
         return False
     except ValueError:
-        pass  # some functions written in C do not tell
+        pass  # Some functions written in C have no signature to check.
     return True
