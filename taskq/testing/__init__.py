@@ -1,6 +1,7 @@
-"""A broker in memory for the tests of your programs. It has the real state machine and the real
-client, and its time moves only when the test says so. It needs no process, no disk and not the
-extra [broker].
+"""Provides an in-memory broker for testing programs that use taskq.
+
+The broker uses the real state machine and the real client, but its clock moves only when the test
+advances it. It needs no server process or disk, and works without the `[broker]` extra.
 
     from taskq.testing import Broker
 
@@ -13,7 +14,7 @@ extra [broker].
         worker.complete(task, b"sent")
         assert handle.result() == b"sent"
 
-With pytest, `pytest_plugins = ["taskq.testing.fixtures"]` in `conftest.py` gives the fixtures
+With pytest, add `pytest_plugins = ["taskq.testing.fixtures"]` to `conftest.py` to get the fixtures
 `taskq_broker` and `taskq_url`.
 """
 

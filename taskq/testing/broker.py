@@ -1,4 +1,4 @@
-"""The broker in memory that a test uses: it makes clients, moves the time, and opens a port."""
+"""Defines `Broker`, the in-memory broker that tests use in place of a real cluster."""
 
 from __future__ import annotations
 
@@ -22,27 +22,30 @@ from taskq.testing.transport import URL, BrokerEnd, memory_channel
 
 
 class Broker:
-    """A broker that lives in the test's own process.
+    """An in-memory broker with a virtual clock, which runs in the test's own process.
 
-    Its time stands still until `advance` is called. Leases, delays, retries, TTLs and retention all
-    use it. A request that waits (`claim(wait=)`, `result(timeout=)`) also ends after that much real
-    time, so that no test hangs. So does the pause after which a workflow looks at a lock again, if
-    its worker is connected by `url`.
+    The clock stands still until you call `advance`. Leases, delays, retries, TTLs and retention all
+    follow that clock. The broker can be used from several threads and event loops.
 
-    `start`: the date at which its time begins, with a time zone; default: now. `settings`: limits
-    by their names in `taskq.machine.settings.Settings`, with times in milliseconds, for example
-    `{"queue_depth_threshold": 2}`. Raises ValueError for an unknown name.
+    Two kinds of waits also end in real time, so that tests do not hang. The first is a request such
+    as `claim(wait=...)` or `result(timeout=...)`. The second is a workflow's pause before it polls
+    a lock again, if its worker is connected through `url`.
 
-    It can be used from several threads and event loops.
+    - `start`: the clock's initial time, as a timezone-aware datetime. It defaults to now.
+    - `settings`: overrides for the fields of `taskq.machine.settings.Settings`, such as
+      `{"queue_depth_threshold": 2}`. Durations are in milliseconds.
+
+    Raises ValueError for an unknown setting.
     """
 
     def __init__(
         self, *, start: datetime | None = None, settings: Mapping[str, int] | None = None
     ) -> None:
         start_ms = wall_ms(start or datetime.now(UTC), "start")
-        # Blocking clients run on an event loop in another thread than the test.
+        # The lock is needed because blocking clients run their event loop in another thread.
         self._lock = threading.RLock()
         self._engine = Engine(start_ms, settings or {}, self._cancel)
+        # The open connections, oldest first. The dict serves as an ordered set.
         self._sessions: dict[MemorySession, None] = {}
         self._clients: list[Client] = []
         self._runners: dict[App, Runner] = {}
@@ -56,22 +59,26 @@ class Broker:
         self.close()
 
     def close(self) -> None:
-        """Closes the blocking clients and all connections. A second close does nothing."""
+        """Closes the blocking clients and all connections. Calling it again has no effect."""
         while self._runners:
-            self._runners.popitem()[1].close()
+            _, runner = self._runners.popitem()
+            runner.close()
         self._closed = True
-        clients, self._clients = self._clients, []
+        clients = self._clients
+        self._clients = []
         for client in clients:
             client.close()
-        port, self._port = self._port, None
+        port = self._port
+        self._port = None
         if port is not None:
             port.close()
         self.disconnect()
 
-    # --- clients ----------------------------------------------------------------------------------
-
     def client(self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None) -> Client:
-        """A blocking client. It is closed together with the broker."""
+        """Returns a new blocking client, which is closed together with the broker.
+
+        `timeout` and `name` have the same meaning as for `Client`.
+        """
         client = Client(URL)
         client.core = self.async_client(timeout=timeout, name=name)
         self._clients.append(client)
@@ -80,32 +87,38 @@ class Broker:
     def async_client(
         self, *, timeout: Duration = TIMEOUT_SECONDS, name: str | None = None
     ) -> AsyncClient:
-        """An asyncio client. Close it on the event loop that uses it (`async with`)."""
+        """Returns a new asyncio client. Close it on its own event loop, as `async with` does.
+
+        `timeout` and `name` have the same meaning as for `AsyncClient`.
+        """
         client = AsyncClient(URL)
         client.channel = memory_channel(self.connect, timeout, name)
         return client
 
     @property
     def url(self) -> str:
-        """A url for programs that connect by themselves: a worker, the command line, a client that
-        the code under test makes. The first use opens a free port on 127.0.0.1."""
+        """The URL for code that makes its own connection, such as a worker or the command line.
+
+        The first access opens a free port on 127.0.0.1.
+        """
         if self._port is None:
             self._port = LoopbackPort(self.connect)
         return self._port.url
 
     def disconnect(self) -> None:
-        """Breaks all connections, as a restart of a node would. Clients connect again by
-        themselves, and nothing is lost."""
+        """Drops all connections, as a node's restart would.
+
+        Clients reconnect automatically, and no data is lost.
+        """
         with self._lock:
-            sessions, self._sessions = self._sessions, {}
+            sessions = self._sessions
+            self._sessions = {}
             for session in sessions:
                 session.close()
 
-    # --- time -------------------------------------------------------------------------------------
-
     @property
     def now(self) -> datetime:
-        """The broker's date, in UTC."""
+        """The current time on the broker's clock, in UTC."""
         with self._lock:
             moment = datetime_of(self._engine.wall_ms)
         assert moment is not None
@@ -113,36 +126,38 @@ class Broker:
 
     @property
     def elapsed(self) -> float:
-        """Seconds that have passed since the broker was made."""
+        """The number of seconds by which the broker's clock has been advanced."""
         with self._lock:
             return self._engine.elapsed_ms / 1000
 
     def advance(self, duration: Duration) -> None:
-        """Moves the time forward by `duration` (seconds, or a timedelta). Everything that becomes
-        due happens in order, at its own moment: a lease ends, a waiting claim gets its task, a
-        result expires."""
+        """Moves the clock forward by `duration`, which is a number of seconds or a timedelta.
+
+        Events in that period happen in order, each at its due time. For example, leases expire, and
+        delayed tasks become ready.
+        """
         ms = duration_ms(duration, "duration")
         with self._lock:
             self._engine.advance(ms)
         forget_fetched()
 
     def run(self, app: App, *, replay: bool = False) -> int:
-        """Runs the app's tasks until none is ready, one at a time, and returns the number of runs.
-        Time stands still, so sleeps, delays and retries wait for `advance`.
+        """Runs an app's tasks one at a time until none is ready. Returns the number of runs.
 
-        With `replay`, a workflow starts again from the top after each step. That shows code which
-        works only in its first run. The app must use this broker: see `url`.
+        The clock does not move, so sleeps, delays and retries wait until you call `advance`.
+
+        - `app`: the app, which must be connected to this broker's `url`.
+        - `replay`: whether to replay each workflow from the start after every step. This reveals
+          workflow code that is not deterministic.
         """
         if app not in self._runners:
             self._runners[app] = Runner(app, self.client(), lambda: self.now, self.advance)
         return self._runners[app].run(replay=replay)
 
     def check(self) -> None:
-        """Asserts that no task is missing: submitted = sum over all states + removed."""
+        """Asserts that every submitted task is either still stored or counted as removed."""
         with self._lock:
             self._engine.machine.check()
-
-    # --- connections ------------------------------------------------------------------------------
 
     def connect(
         self,
@@ -152,12 +167,19 @@ class Broker:
         *,
         ends_pauses: bool = False,
     ) -> BrokerEnd:
-        """A connection of a client: for `taskq.testing.transport` and `port`."""
+        """Opens a connection for one of this package's transports, and returns the broker's end.
+
+        `MemorySession` describes the arguments.
+        """
+
+        def later_with_lock(secs: float, callback: Callable[[], None]) -> object:
+            return later(secs, partial(self._locked, callback))
+
         session = MemorySession(
             self._engine,
             send,
             hang_up,
-            lambda secs, act: later(secs, lambda: self._locked(act)),
+            later_with_lock,
             ends_pauses=ends_pauses,
         )
         with self._lock:
@@ -166,23 +188,23 @@ class Broker:
             session.close()
         return BrokerEnd(partial(self.receive, session), partial(self.forget, session))
 
-    def _locked(self, act: Callable[[], None]) -> None:
+    def _locked(self, callback: Callable[[], None]) -> None:
         with self._lock:
-            act()
+            callback()
 
     def receive(self, session: MemorySession, data: bytes) -> None:
-        """Bytes of a client."""
+        """Handles bytes that a client has sent."""
         with self._lock:
             session.receive(data)
 
     def forget(self, session: MemorySession) -> None:
-        """A client has hung up."""
+        """Removes the session of a client that has disconnected."""
         with self._lock:
             self._sessions.pop(session, None)
             session.lose()
 
     def _cancel(self, wanted: CancelWanted) -> None:
-        """Sends it over the connection on which the worker was heard last."""
+        """Tells a worker to stop a task, using the worker's newest connection."""
         for session in reversed(self._sessions):
             if wanted.worker_id in session.workers:
                 session.cancel(wanted.task_id, wanted.token)

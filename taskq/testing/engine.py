@@ -1,16 +1,17 @@
-"""The state machine, its time, and waiting requests: a leader without log and network.
+"""Executes requests for the in-memory test broker, like a leader without a log or a network.
 
-    request --> an entry of its own --> its answer, then answers to waiting requests
-    advance --> an entry at each moment when something is due
+The engine wraps the real state machine. Each command is applied at once, as a log entry of its own.
+Long-polling requests, such as a claim on an empty queue, are kept until they can be answered.
 
-Pure: no sockets, no threads, no clock. It is not thread-safe; `Broker` has a lock.
+Time is virtual, and moves only in `advance`. The engine uses no sockets or threads. It is not
+thread-safe, so `Broker` guards it with a lock.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from taskq import commands
 from taskq.checks import check_schedules, check_tasks
@@ -51,23 +52,41 @@ from taskq.results import (
 
 NODE_ID = "memory"
 CLUSTER_ID = "in-memory-broker"
+_HISTORY_STEP_MS = 60_000
 
 
 @dataclass(eq=False)
 class WaitingRequest:
-    """A request that waits for its answer: until it can be fulfilled, at most until `until_ms` in
-    cluster time."""
+    """A long-polling request that has not been answered yet."""
 
     command: Any
     answer: Callable[[Any], None]
+    # The request times out when `Engine.elapsed_ms` reaches this value.
     until_ms: int
 
 
-class Engine:
-    """Carries out requests as the only node of a cluster would, each in an entry of its own.
+class _DueState(NamedTuple):
+    """The deadlines and task counts that can change when due work is processed."""
 
-    It checks them with the functions that nodes use (`taskq/checks.py`). `on_cancel` is called for
-    running tasks that should stop. Raises ValueError for an unknown setting.
+    # The next deadline in elapsed time, such as the end of a lease.
+    due_elapsed_ms: int
+    # The next deadline in Unix time, such as that of a task scheduled for a date.
+    due_wall_ms: int
+    # When the next finished task is old enough to be deleted, on the clock of `Engine._age_ms`.
+    retention_due_ms: int
+    # Whether a cleanup is due regardless of age, for example to free space.
+    is_retention_due: bool
+    # The task counts from `GetStats`. They are only compared, to detect progress.
+    states: object
+    totals: object
+
+
+class Engine:
+    """Executes requests as a single-node cluster would, with the same validation.
+
+    - `start_wall_ms`: the initial Unix time, in milliseconds.
+    - `settings`: overrides for the state machine's settings. An unknown name raises ValueError.
+    - `on_cancel`: called for each running task that its worker should stop.
     """
 
     def __init__(
@@ -82,61 +101,61 @@ class Engine:
         self._start_wall_ms = start_wall_ms
         self._on_cancel = on_cancel
         self._planner = Planner()
-        # By arrival: first come, first served.
+        # The waiting requests, oldest first. The dicts serve as ordered sets.
         self._claims: dict[WaitingRequest, None] = {}
         self._queries: dict[WaitingRequest, None] = {}
         size_max = CONTENT_SIZE_DEFAULT
-        known = Settings(payload_size_max=size_max, result_size_max=size_max).as_map()
+        defaults = Settings(payload_size_max=size_max, result_size_max=size_max).as_map()
         for name in settings:
-            if name not in known:
-                raise ValueError(f"settings: {name!r} is not one of {', '.join(sorted(known))}")
-        # Like a new cluster, it has the highest feature level, and its limits in the state.
-        self._carry_out(commands.RaiseLevel(LEVEL_MAX), _nobody)
-        self._carry_out(commands.Configure({**known, **settings}), _nobody)
+            if name not in defaults:
+                raise ValueError(f"settings: {name!r} is not one of {', '.join(sorted(defaults))}")
+        # Start like a new cluster: enable all features, and store the settings in the state.
+        self._carry_out(commands.RaiseLevel(LEVEL_MAX), _ignore_reply)
+        self._carry_out(commands.Configure({**defaults, **settings}), _ignore_reply)
 
     @property
     def wall_ms(self) -> int:
-        """Unix time in milliseconds, as far as tasks are concerned."""
+        """The virtual Unix time, in milliseconds."""
         return self._start_wall_ms + self.elapsed_ms
-
-    # --- requests ---------------------------------------------------------------------------------
 
     def take(
         self, command: Any, timeout_ms: int, answer: Callable[[Any], None]
     ) -> WaitingRequest | None:
-        """Carries out a request and calls `answer` with its reply or a `Refusal`. If the request
-        has to wait, it is returned, and `answer` is called later. It waits at most `timeout_ms`;
-        0: as long as the request says.
+        """Executes a request, and calls `answer` with the reply or a `Refusal`.
+
+        If the request has to wait, this returns a `WaitingRequest`, and `answer` is called later.
+        The wait is limited by the command's `wait_ms`, and by `timeout_ms` unless that is 0.
         """
-        shape = type(command)
-        if shape is commands.ClaimTask:
+        kind = type(command)
+        if kind is commands.ClaimTask:
             return self._claim(command, timeout_ms, answer)
-        if MESSAGE_OF[shape].may_wait:
+        if MESSAGE_OF[kind].may_wait:
             return self._query(command, timeout_ms, answer)
-        if shape is commands.GetCluster:
+        if kind is commands.GetCluster:
             answer(self._status())
-        elif shape is commands.GetHistory:
-            series = [HistorySeries(name, *[[]] * 6) for name in command.queues or [""]]
-            answer(History(60_000, [], series))
-        elif shape is commands.BeginBackup:
+        elif kind is commands.GetHistory:
+            series = [_empty_series(name) for name in command.queues or [""]]
+            answer(History(_HISTORY_STEP_MS, [], series))
+        elif kind is commands.BeginBackup:
             answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker cannot be backed up"))
-        elif shape in (commands.ReadBackup, commands.EndBackup):
+        elif kind in (commands.ReadBackup, commands.EndBackup):
             answer(refuse(ErrorCode.NOT_FOUND, "no such backup"))
-        elif shape is commands.UpgradeCluster:
+        elif kind is commands.UpgradeCluster:
             answer(self._level(command.level))
-        elif shape is commands.TransferLeadership:
+        elif kind is commands.TransferLeadership:
             answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker has no other member"))
-        elif shape in (commands.AddMember, commands.RemoveMember):
+        elif kind in (commands.AddMember, commands.RemoveMember):
             answer(refuse(ErrorCode.WRONG_STATE, "the in-memory broker cannot change its members"))
-        elif shape is ActOnTasks:
+        elif kind is ActOnTasks:
             self._act(command, answer)
-        elif MESSAGE_OF[shape].sort is Sort.READ:
+        elif MESSAGE_OF[kind].sort is Sort.READ:
             answer(self._read(command))
         else:
             self._command(command, answer)
         return None
 
     def _command(self, command: Any, answer: Callable[[Any], None]) -> None:
+        """Validates and executes a command that changes the state."""
         command = check_tasks(command, new_task_id, why_never_called)
         command = check_schedules(command, self.machine.state, self.wall_ms, why_never_called)
         if type(command) is Refusal:
@@ -147,15 +166,15 @@ class Engine:
         self._carry_out(command, answer)
         if type(command) is StopWorker:
             self._refuse_claims_of(command.worker_id)
-        self._fire()
+        self._fire_schedules()
 
     def drop(self, waiting: WaitingRequest) -> None:
-        """Drops a waiting request whose client has gone."""
+        """Removes a waiting request without answering it."""
         self._claims.pop(waiting, None)
         self._queries.pop(waiting, None)
 
     def expire(self, waiting: WaitingRequest) -> None:
-        """Answers a request that still waits with what there is now."""
+        """Answers a request from the current state, if it is still waiting."""
         if waiting not in self._claims and waiting not in self._queries:
             return
         self.drop(waiting)
@@ -170,39 +189,50 @@ class Engine:
             answer(refusal)
             return None
         self.machine.note_claim(command.worker_id, command.queues)
-        known = self.machine.has_claim(command.worker_id, command.claim_number)
-        known = known or self.machine.refuses_claims_of(command.worker_id)
-        if known or not command.wait_ms or self.machine.has_ready(command.queues):
-            value, applied = self._apply(command)
-            self.machine.note_claim(command.worker_id, command.queues)  # known by now
-            if known or not command.wait_ms or type(value) is Refusal or value.tasks:
-                answer(value)
+        is_repeat = self.machine.has_claim(command.worker_id, command.claim_number)
+        must_answer_now = (
+            is_repeat or self.machine.refuses_claims_of(command.worker_id) or not command.wait_ms
+        )
+        if must_answer_now or self.machine.has_ready(command.queues):
+            reply, applied = self._apply(command)
+            # Note the claim again, because applying it may just have registered the worker.
+            self.machine.note_claim(command.worker_id, command.queues)
+            if must_answer_now or type(reply) is Refusal or reply.tasks:
+                answer(reply)
                 self._settle(applied)
                 return None
-            self._settle(applied)  # the TTL of the ready tasks had ended
+            self._settle(applied)  # The ready tasks had all expired, so the claim has to wait.
         return self._wait(self._claims, command, timeout_ms, answer)
 
+    def _claims_of(self, worker_id: bytes) -> list[WaitingRequest]:
+        return [claim for claim in self._claims if claim.command.worker_id == worker_id]
+
     def _withdraw(self, worker_id: bytes) -> None:
-        """Ends the waiting claims of a worker that deregisters. A later one would register it
-        again.
+        """Gives an empty reply to the waiting claims of a worker that is deregistering.
+
+        Applying such a claim later would register the worker again.
         """
         count_max = self.machine.settings.max_batch_claim
-        for waiting in [w for w in self._claims if w.command.worker_id == worker_id]:
+        for waiting in self._claims_of(worker_id):
             self.drop(waiting)
             waiting.answer(Claimed([], min(waiting.command.max_tasks, count_max)))
 
     def _refuse_claims_of(self, worker_id: bytes) -> None:
         """Ends the waiting claims of a worker that was stopped."""
         if self.machine.refuses_claims_of(worker_id):
-            for waiting in [w for w in self._claims if w.command.worker_id == worker_id]:
+            for waiting in self._claims_of(worker_id):
                 self.expire(waiting)
 
     def _act(self, command: ActOnTasks, answer: Callable[[Any], None]) -> None:
+        """Applies a bulk action, such as a cancellation, to the matching tasks in batches."""
         selection = TaskSelection(command, self.machine.ask, None)
-        while isinstance(step := selection.step(self.machine), ActOnIds):
+        # Each step returns the command for the next batch, or else the final reply.
+        step = selection.step(self.machine)
+        while isinstance(step, ActOnIds):
             self._carry_out(step, selection.add)
+            step = selection.step(self.machine)
         answer(step)
-        self._fire()
+        self._fire_schedules()
 
     def _query(
         self, command: Any, timeout_ms: int, answer: Callable[[Any], None]
@@ -212,26 +242,29 @@ class Engine:
             return None
         return self._wait(self._queries, command, timeout_ms, answer)
 
-    def _has_answer(self, question: Any) -> bool:
-        return not self.machine.awaited(question)
+    def _has_answer(self, query: Any) -> bool:
+        return not self.machine.awaited(query)
 
     def _wait(
         self,
-        line: dict[WaitingRequest, None],
+        requests: dict[WaitingRequest, None],
         command: Any,
         timeout_ms: int,
         answer: Callable[[Any], None],
     ) -> WaitingRequest:
         wait_ms = min(command.wait_ms, timeout_ms or command.wait_ms)
         waiting = WaitingRequest(command, answer, self.elapsed_ms + wait_ms)
-        line[waiting] = None
+        requests[waiting] = None
         return waiting
 
     def _read(self, command: Any) -> Any:
+        """Answers a read-only request, and fills in the fields that a real node would add."""
         reply = self.machine.ask(command)
         if type(reply) in (Explained, TaskDetails):
             return reply._replace(wall_ms=self.wall_ms)
-        if type(reply) is StepPage and reply.may_linger:  # in virtual time, it would wait for ever
+        if type(reply) is StepPage and reply.may_linger:
+            # `may_linger` lets a workflow stay on its worker while it waits for a signal. In
+            # virtual time, that wait would never end.
             return reply._replace(may_linger=False)
         if type(reply) is QueuePage:
             return aged(reply, self.wall_ms - self.machine.wall_ms)
@@ -246,6 +279,7 @@ class Engine:
         return reply
 
     def _level(self, wanted: int) -> Upgraded | Refusal:
+        """Answers an upgrade request. The engine always runs at the highest feature level."""
         level = self.machine.level
         if wanted in (0, level):
             return Upgraded(level, level)
@@ -279,16 +313,16 @@ class Engine:
             level_possible=self.machine.level,
         )
 
-    # --- entries ----------------------------------------------------------------------------------
-
     def _carry_out(self, command: Any, answer: Callable[[Any], None]) -> None:
+        """Applies a command, answers it, and then serves any requests that it has unblocked."""
         value, applied = self._apply(command)
         answer(value)
         self._settle(applied)
 
     def _apply(self, command: Any) -> tuple[Any, Applied]:
+        """Applies a command as a log entry. Returns the reply and the entry's effects."""
         if type(command) in (commands.ClaimTask, commands.Heartbeat):
-            # As on a node, a worker that was taken for dead gets its registration back first.
+            # Like a real node, first restore the registration of a worker that was presumed dead.
             for registration in self.machine.recall_worker(command.worker_id):
                 self._apply(registration)
         level = command.level if type(command) is commands.RaiseLevel else self.machine.level
@@ -298,60 +332,66 @@ class Engine:
         return self.machine.reply(applied.results[0]), applied
 
     def _settle(self, applied: Applied) -> None:
-        """Answers the requests that waited for what an entry did. Their claims make entries, too,
-        and these are settled in turn."""
-        done = [applied]
-        while done:
-            one = done.pop()
-            for wanted in one.cancels:
-                self._on_cancel(wanted)
-            queries = self._queries if one.ended or one.written else ()
-            for waiting in [w for w in queries if self._has_answer(w.command)]:
-                self.drop(waiting)
-                waiting.answer(self._read(waiting.command))
+        """Sends an entry's cancellations, and answers the requests that it has unblocked.
+
+        Serving a claim applies another entry, whose effects are handled in the same way.
+        """
+        pending = [applied]
+        while pending:
+            effects = pending.pop()
+            for cancellation in effects.cancels:
+                self._on_cancel(cancellation)
+            if effects.ended or effects.written:
+                answerable = [query for query in self._queries if self._has_answer(query.command)]
+                for waiting in answerable:
+                    self.drop(waiting)
+                    waiting.answer(self._read(waiting.command))
             for waiting in list(self._claims):
                 if not self.machine.has_ready(waiting.command.queues):
                     continue
-                value, more = self._apply(waiting.command)
-                if type(value) is Refusal or value.tasks:
+                reply, claim = self._apply(waiting.command)
+                if type(reply) is Refusal or reply.tasks:
                     self.drop(waiting)
-                    waiting.answer(value)
-                if more.ended or more.readied or more.opened or more.written:
-                    done.append(more)
-
-    # --- time -------------------------------------------------------------------------------------
+                    waiting.answer(reply)
+                if claim.ended or claim.readied or claim.opened or claim.written:
+                    pending.append(claim)
 
     def advance(self, ms: int) -> None:
-        """Moves the time forward. Everything that becomes due happens in order, at its own
-        moment."""
+        """Moves the clock forward, and processes each event on the way at its due time."""
         end = self.elapsed_ms + ms
         self._act_on_due()
-        while (moment := self._next_moment()) <= end:
+        while True:
+            moment = self._next_moment()
+            if moment > end:
+                break
             self.elapsed_ms = moment
             self._act_on_due()
             for waiting in [*self._claims, *self._queries]:
                 if waiting.until_ms <= moment:
                     self.expire(waiting)
         self.elapsed_ms = end
-        # The machine knows only the time of its last entry: this one sets it to now.
-        self._carry_out(commands.Advance(), _nobody)
+        # The state machine learns the time only from entries, so apply one at the final time.
+        self._carry_out(commands.Advance(), _ignore_reply)
         self._act_on_due()
 
     def end_pause(self, task_id: bytes, token: int) -> None:
-        """Makes a task ready if it still pauses after the wait of this run. The time stays.
+        """Resumes a paused workflow early, without moving the clock.
 
-        No command does that, and this machine has no replica that could differ. So it gets another
-        due time outside of an entry."""
+        `token` identifies the run that began the pause. Nothing happens if that pause is already
+        over.
+
+        No command can do this, so the task's due time is changed directly. That is safe only
+        because there are no replicas that could diverge.
+        """
         state = self.machine.state
         task = state.tasks.load(task_id)
-        if task and (task.token, task.outcome) == (token, DID_WAIT) and task.due_clock != NO_DUE:
+        if task and task.token == token and task.outcome == DID_WAIT and task.due_clock != NO_DUE:
             set_due(state, task, BY_ELAPSED, self.elapsed_ms)
             state.tasks.save(task)
-            self._carry_out(commands.Advance(), _nobody)
+            self._carry_out(commands.Advance(), _ignore_reply)
 
     def _next_moment(self) -> int:
-        """The next moment at which something is due, in cluster time. It is always later than
-        now."""
+        """Returns the `elapsed_ms` at which the next event is due. It is always in the future."""
         by_elapsed, by_wall = self.machine.next_due()
         kept_until, _ = self.machine.next_retention()
         moments = [by_elapsed, by_wall - self._start_wall_ms]
@@ -361,36 +401,44 @@ class Engine:
         return max(min(moments), self.elapsed_ms + 1)
 
     def _act_on_due(self) -> None:
-        """Does what a leader's monitors do, until nothing is due or nothing changes any more."""
-        before, now = None, self._account()
-        chores = self.machine.state.memory(Workflows).chores  # their progress shows in no count
-        while now != before or chores.next() <= self.elapsed_ms:
-            (by_elapsed, by_wall), (kept_until, over) = now[:2]
-            if by_elapsed <= self.elapsed_ms or by_wall <= self.wall_ms:
-                self._carry_out(commands.Advance(), _nobody)
-            if over or kept_until <= self._age_ms():
-                self._carry_out(commands.Retain(), _nobody)
-            self._fire()
-            before, now = now, self._account()
+        """Processes the timers, cleanups and schedules that are due, until nothing changes."""
+        previous = None
+        current = self._due_state()
+        # The background cleanup of workflows changes no task counts, so it is checked separately.
+        cleanups = self.machine.state.memory(Workflows).chores
+        while current != previous or cleanups.next() <= self.elapsed_ms:
+            if current.due_elapsed_ms <= self.elapsed_ms or current.due_wall_ms <= self.wall_ms:
+                self._carry_out(commands.Advance(), _ignore_reply)
+            if current.is_retention_due or current.retention_due_ms <= self._age_ms():
+                self._carry_out(commands.Retain(), _ignore_reply)
+            self._fire_schedules()
+            previous = current
+            current = self._due_state()
 
-    def _fire(self) -> None:
-        """Moves on the schedules that are due."""
+    def _fire_schedules(self) -> None:
+        """Submits the tasks of all schedules that are due."""
         state = self.machine.state
         while self._planner.next_wake(state, self.wall_ms) <= self.wall_ms:
-            if (command := self._planner.plan(state, self.wall_ms)) is not None:
-                self._carry_out(command, _nobody)
+            command = self._planner.plan(state, self.wall_ms)
+            if command is not None:
+                self._carry_out(command, _ignore_reply)
 
     def _age_ms(self) -> int:
-        """The time that counts for the retention of finished and dead tasks."""
+        """Returns the time on the clock that measures the age of finished tasks for retention."""
         return self.machine.age_ms(self.elapsed_ms, self.wall_ms)
 
-    def _account(self) -> tuple[Any, ...]:
-        """Everything that can change when something due is handled: deadlines and counts of
-        tasks."""
+    def _due_state(self) -> _DueState:
         machine = self.machine
         stats = machine.ask(commands.GetStats())
-        return machine.next_due(), machine.next_retention(), stats.states, stats.totals
+        return _DueState(*machine.next_due(), *machine.next_retention(), stats.states, stats.totals)
 
 
-def _nobody(_: Any) -> None:
-    """Takes the answer to a command that no client sent."""
+def _empty_series(queue: str) -> HistorySeries:
+    """Returns a queue's history without data points. The engine records no history."""
+    return HistorySeries(
+        queue, waiting=[], running=[], oldest_secs=[], submitted=[], completed=[], failed=[]
+    )
+
+
+def _ignore_reply(_: object) -> None:
+    """Discards the reply to a command that the engine itself has issued."""

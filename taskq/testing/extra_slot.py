@@ -1,4 +1,9 @@
-"""Runs the tasks that a run of `Broker.run` waits for, as a worker's extra slot does."""
+"""Lets a task in `Broker.run` wait for the result of another task.
+
+`Broker.run` executes one task at a time, so such a wait would never end. An "extra slot" is a
+background thread that runs the awaited tasks in the meantime. Real workers do the same when all
+their slots are waiting.
+"""
 
 from __future__ import annotations
 
@@ -11,39 +16,41 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from taskq.client.runtime.current_run import WaitTarget
 from taskq.functions.context import TaskContext
 
-# The pause between two searches for a task, while a run waits and none is found.
+# How long to pause after a search has found no task to run.
 POLL_SECS = 0.02
-# A wait is hopeless if it lasts so long after the last task that could run for it.
+# A wait is considered hopeless if it continues this long after the slot last ran a task for it.
 HOPELESS_SECS = 0.5
 
 
 class ExtraSlot:
-    """The extra slot of one run. Its thread starts at the run's first wait for a task.
+    """The extra slot for one task, its owner. The thread starts when the owner first waits.
 
-    `run_needed(task_ids)` runs one task that these depend on. It returns how many runs that were,
-    or None if it has found nothing to do. Without `run_needed`, the run gets no extra slot.
+    `run_needed(task_ids)` runs one of the awaited tasks, or a task that they depend on. It returns
+    the number of runs, or None if there was nothing to do. If `run_needed` is None, the slot is
+    disabled.
     """
 
-    # The run. The caller sets it before the run starts.
+    # The owner's context. The caller must set it before the owner starts.
     context: TaskContext
 
     def __init__(self, run_needed: Callable[[list[bytes]], int | None] | None) -> None:
         self._run_needed = run_needed
         self._changed = threading.Condition()
+        # The number of the owner's ongoing waits for each task id.
         self._awaited: Counter[bytes] = Counter()
         self._is_closed = False
-        # The number of runs in this slot, once its thread has ended.
+        # Resolves to the number of runs when the thread ends. None until the thread starts.
         self._run_count: Future[int] | None = None
-        # When the slot last did something for the present waits; None if it has not.
+        # When the slot last ran a task for the current waits, or None if it has not run any.
         self._worked_at: float | None = None
 
     def changed(self, _token: int, begins: bool, awaited: WaitTarget) -> None:
-        """The run begins or ends a wait. Any thread may call it."""
+        """Records that the owner has begun or ended a wait. Any thread may call this."""
         if self._run_needed is None or not awaited.task_id:
             return
         with self._changed:
             self._awaited[awaited.task_id] += 1 if begins else -1
-            self._awaited = +self._awaited
+            self._awaited = +self._awaited  # Unary plus drops the ids whose count is zero.
             self.context.gets_extra_slot = bool(self._awaited)
             self.context.is_wait_hopeless = False
             self._worked_at = None
@@ -54,13 +61,13 @@ class ExtraSlot:
             self._changed.notify()
 
     def close(self) -> None:
-        """The run has ended, so nothing more starts."""
+        """Stops the slot from starting more tasks. Call this when the owner has finished."""
         with self._changed:
             self._is_closed = True
             self._changed.notify()
 
     def join(self) -> int:
-        """Waits for the task that still runs in a closed slot. Returns the number of its runs."""
+        """Waits for the thread of a closed slot, and returns the slot's total number of runs."""
         return 0 if self._run_count is None else self._run_count.result()
 
     def _serve(self, run_needed: Callable[[list[bytes]], int | None]) -> int:
@@ -77,7 +84,7 @@ class ExtraSlot:
         return total
 
     def _next_awaited(self) -> list[bytes]:
-        """Blocks until the run waits for tasks, and returns their ids. Empty after `close`."""
+        """Blocks until the owner waits, and returns the awaited ids. Returns [] after `close`."""
         with self._changed:
             self._changed.wait_for(lambda: self._is_closed or self._awaited)
             return [] if self._is_closed else list(self._awaited)
@@ -87,9 +94,11 @@ class ExtraSlot:
             self._worked_at = time.monotonic()
 
     def _note_idle(self) -> None:
-        """The awaited task has run, but now sleeps or waits for a retry, and time stands still.
+        """Marks the wait as hopeless if the slot ran a task for it, but has been idle since.
 
-        If nothing has run for a wait, another thread or worker of the test may be about to end it.
+        The awaited task is then sleeping or waiting for a retry, while the broker's clock stands
+        still. If the slot has run nothing, the wait continues, because another thread or worker may
+        end it.
         """
         if self._worked_at is not None and time.monotonic() - self._worked_at >= HOPELESS_SECS:
             self.context.is_wait_hopeless = True

@@ -1,9 +1,9 @@
-"""Fixtures for pytest. In `conftest.py`:
+"""Provides pytest fixtures for the in-memory broker. Enable them in `conftest.py`:
 
     pytest_plugins = ["taskq.testing.fixtures"]
 
-There is no entry point for pytest. With one, pytest would import taskq in every run of every
-project that has it installed, whether it is used or not, and before coverage is measured.
+The plugin deliberately has no entry point. An entry point would make pytest import taskq in every
+project that has it installed, and before coverage measurement starts.
 """
 
 from __future__ import annotations
@@ -20,15 +20,17 @@ except ImportError as error:
 
 @pytest.fixture
 def taskq_broker() -> Iterator[Broker]:
-    """A new broker in memory, closed at the end of the test."""
+    """Provides a new in-memory broker, and closes it at the end of the test."""
     with Broker() as broker:
         yield broker
 
 
 @pytest.fixture
 def taskq_url(taskq_broker: Broker, monkeypatch: pytest.MonkeyPatch) -> str:
-    """The url of `taskq_broker`, for code that makes its own client. During the test it is also in
-    `TASKQ_URL`, and apps use it in place of the url in their code."""
+    """Returns the URL of `taskq_broker`, for code that creates its own client.
+
+    During the test, the URL is also set in `TASKQ_URL`, and it overrides the URL of every app.
+    """
     monkeypatch.setenv("TASKQ_URL", taskq_broker.url)
     monkeypatch.setenv("TASKQ_APP_URL", taskq_broker.url)
     return taskq_broker.url

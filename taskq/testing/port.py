@@ -1,4 +1,4 @@
-"""A real port on 127.0.0.1 for the broker in memory, for programs that connect by a url."""
+"""Exposes the in-memory test broker on a local TCP port, for programs that connect by URL."""
 
 from __future__ import annotations
 
@@ -15,18 +15,22 @@ HOST = "127.0.0.1"
 
 
 class LoopbackPort:
-    """Listens on the event loop of the process's blocking clients. `url` has the address."""
+    """A TCP server on a free port of 127.0.0.1. Its address is in `url`.
+
+    It runs on the background event loop that blocking clients share. `connect` is `Broker.connect`.
+    """
 
     def __init__(self, connect: Connect) -> None:
         self._connect = connect
         self._connections: set[_PortConnection] = set()
         self._server = loop_thread().run(self._listen())
-        self.url = f"taskq://{HOST}:{self._server.sockets[0].getsockname()[1]}"
+        _, port = self._server.sockets[0].getsockname()
+        self.url = f"taskq://{HOST}:{port}"
 
     async def _listen(self) -> asyncio.Server:
         loop = asyncio.get_running_loop()
-        make = partial(_PortConnection, loop, self._connect, self._connections)
-        return await loop.create_server(make, HOST, 0)
+        protocol_factory = partial(_PortConnection, loop, self._connect, self._connections)
+        return await loop.create_server(protocol_factory, HOST, port=0)
 
     def close(self) -> None:
         """Closes the port and its connections."""
@@ -36,26 +40,30 @@ class LoopbackPort:
         self._server.close()
         for connection in tuple(self._connections):
             connection.hang_up()
-        await real_sleep_async(0)  # transports close their sockets in the next round
+        await real_sleep_async(0)  # Transports close their sockets in the loop's next iteration.
 
 
 class _PortConnection(asyncio.Protocol):
-    """One connection from outside."""
+    """Relays bytes between one TCP connection and the broker."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, connect: Connect, all_: set[_PortConnection]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        connect: Connect,
+        open_connections: set[_PortConnection],
     ) -> None:
         self._loop = loop
         self._connect = connect
-        self._all = all_
-        self._line: BrokerEnd | None = None
+        self._open_connections = open_connections
+        self._broker_end: BrokerEnd | None = None
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._all.add(self)
+        self._open_connections.add(self)
+        # The broker may reply from any thread, but the transport must be used on its own loop.
         on_loop: Callable[..., object] = self._loop.call_soon_threadsafe
-        self._line = self._connect(
+        self._broker_end = self._connect(
             partial(on_loop, self._transport.write),
             partial(on_loop, self._transport.close),
             self._loop.call_later,
@@ -63,15 +71,15 @@ class _PortConnection(asyncio.Protocol):
         )
 
     def data_received(self, data: bytes) -> None:
-        assert self._line is not None
-        self._line.receive(data)
+        assert self._broker_end is not None
+        self._broker_end.receive(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        assert self._line is not None
-        self._all.discard(self)
-        self._line.lose()
+        assert self._broker_end is not None
+        self._open_connections.discard(self)
+        self._broker_end.lose()
 
     def hang_up(self) -> None:
-        """Closes it, on the loop."""
+        """Closes the connection. This must be called on the event loop."""
         assert self._transport is not None
         self._transport.close()

@@ -1,6 +1,12 @@
-"""Runs the tasks of an app for `Broker.run`: one at a time, in the thread of the test.
+"""Implements `Broker.run`, which runs an app's tasks one at a time in the test's thread.
 
-While a run waits for another task, that task runs in a thread of its own.
+If a task blocks on the result of another task, that other task runs in a background thread, called
+an extra slot.
+
+A workflow does not block. It ends its run with a `Wait` command, and the broker resumes it later.
+To save replays, a `Wait` can ask to resume only after several child tasks have ended, or else after
+a pause. The pause would never end in virtual time. So the runner defers such waits until no other
+task is ready.
 """
 
 from __future__ import annotations
@@ -42,8 +48,10 @@ if TYPE_CHECKING:
 
 
 class Runner:
-    """A worker for one app. Its process hooks run when it is made and closed. `now` and `advance`
-    read and move the broker's time."""
+    """A minimal worker for one app. `now` and `advance` read and move the broker's clock.
+
+    Creating it runs the app's `on_process_start` hooks.
+    """
 
     def __init__(
         self, app: App, client: Client, now: Callable[[], datetime], advance: Callable[[int], None]
@@ -51,59 +59,70 @@ class Runner:
         self._client = client
         self._advance = advance
         self._shared = SharedLoop()
-        # By token, the id of the task that runs now.
+        # The ids of the running tasks, by lease token.
         self._running: dict[int, bytes] = {}
-        # Waits for several children or a pause. Time stands still, so they are sent last.
-        self._merged: list[tuple[ClaimedTask, Wait]] = []
+        # The deferred `Wait` commands, each with its workflow.
+        self._deferred_waits: list[tuple[ClaimedTask, Wait]] = []
         self._output = OutputSender(loop_thread().loop, self._client.core.send, self._running.get)
         self._host = Host(self._send, now=now, outlet=self._output)
         self._workload = Workload(app, repr(app))
         self._workload.start(self._shared.loop)
 
     def close(self) -> None:
-        """Ends what the app's tasks have left in the background."""
+        """Runs the app's stop hooks, and ends any background work that its tasks have left."""
         self._workload.stop()
         self._shared.close()
 
     def run(self, *, replay: bool) -> int:
-        """See `Broker.run`."""
+        """Runs tasks until none is ready, and returns the number of runs. See `Broker.run`."""
         self._workload.reload()
         filter_replays()
         self._host.replays = replay
         session = self._client.worker(name="Broker.run")
         session.register()
-        count, queues = 0, self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
+        count = 0
+        queues = self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
         try:
             while True:
-                if not (tasks := session.claim(queues)):
-                    self._advance(0)
+                tasks = session.claim(queues)
+                if not tasks:
+                    self._advance(0)  # This processes the timers that are already due.
                     queues = self._queues_with_work()
-                    if not (tasks := session.claim(queues)):
-                        if not self._merged:
-                            return count
-                        self._wake_merged()
-                        continue
-                count += self._run(session, tasks[0], 0)
+                    tasks = session.claim(queues)
+                if tasks:
+                    count += self._run(session, tasks[0], depth=0)
+                elif self._deferred_waits:
+                    self._send_deferred_waits()
+                else:
+                    return count
         finally:
             session.deregister()
 
-    def _wake_merged(self) -> None:
-        """Nothing else is ready, so no further child will end. Each of these runs once more."""
+    def _send_deferred_waits(self) -> None:
+        """Sends the deferred waits, changed so that one ended child resumes each workflow.
+
+        No other task is ready at this point, so no more children will end.
+        """
         self._host.merges_wakes = False
-        while self._merged:
-            task, wait = self._merged.pop(0)
+        while self._deferred_waits:
+            task, wait = self._deferred_waits.pop(0)
             self._report(task, wait._replace(ended=1))
 
     def _queues_with_work(self) -> list[str]:
-        """`options(queue=...)` may put a task into a queue that the app does not name."""
+        """Returns the app's queues, and any other queues in which its tasks are ready.
+
+        `options(queue=...)` can put a task into a queue that the app does not declare.
+        """
         ready = self._client.tasks(state=TaskState.READY)
-        own, find = self._workload.queues, self._workload.find
-        others = [task.queue for task in ready if find(task.name)]
-        return list(dict.fromkeys(others + own))[:CLAIM_QUEUE_COUNT_MAX]
+        ready_queues = [task.queue for task in ready if self._workload.find(task.name)]
+        distinct = list(dict.fromkeys(ready_queues + self._workload.queues))
+        return distinct[:CLAIM_QUEUE_COUNT_MAX]
 
     def _run_needed(self, session: WorkerSession, depth: int, awaited: list[bytes]) -> int | None:
-        """Runs one task that the awaited ones depend on. Returns how many runs that were, or None
-        if there is nothing to do."""
+        """Runs one of the `awaited` tasks, or a task that they depend on.
+
+        Returns the number of runs, or None if there was nothing to do.
+        """
         queues = self._workload.queues[:CLAIM_QUEUE_COUNT_MAX]
         needed = self._find_needed(awaited, queues)
         if needed is None:
@@ -113,70 +132,73 @@ class Runner:
         if needed is not None:
             tasks = loop_thread().run(session.core.claim_by_id(queues, needed))
             return self._run(session, tasks[0], depth) if tasks else None
-        if not self._merged:
+        if not self._deferred_waits:
             return None
-        self._wake_merged()
+        self._send_deferred_waits()
         return 0
 
     def _find_needed(self, awaited: list[bytes], queues: list[str]) -> bytes | None:
         for start in range(0, len(awaited), AWAITED_COUNT_MAX):
-            question = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], queues)
-            task_id: bytes | None = self._client.call(question).task_id
+            query = FindNeededTask(awaited[start : start + AWAITED_COUNT_MAX], queues)
+            task_id: bytes | None = self._client.call(query).task_id
             if task_id is not None:
                 return task_id
         return None
 
     def _run(self, session: WorkerSession, claimed: ClaimedTask, depth: int) -> int:
-        """Runs a task, and the tasks that it waits for. Returns how many runs that were.
+        """Runs a task and the tasks that it waits for. Returns the total number of runs.
 
         `depth` is the number of extra slots in use, including that of this task.
         """
         task = self._workload.accept(claimed)
         if task is None:
-            known = self._workload.names, self._workload.encryption
-            self._report(claimed, unknown_release(claimed, *known))
+            # This app cannot run the task, so give it back to the broker.
+            release = unknown_release(claimed, self._workload.names, self._workload.encryption)
+            self._report(claimed, release)
             return 0
-        found = self._workload.find(task.name)
-        assert found is not None, "an accepted task has a function"
+        runnable = self._workload.find(task.name)
+        assert runnable is not None, "an accepted task has a function"
         run_needed = partial(self._run_needed, session, depth + 1)
         extra_slot = ExtraSlot(run_needed if depth < EXTRA_SLOTS_MAX else None)
         try:
-            ended = self._run_function(found, task, extra_slot)
+            ended = self._run_function(runnable, task, extra_slot)
         finally:
             extra_slot.close()
-        self._report_end(found, task, ended)
+        self._report_end(runnable, task, ended)
         return 1 + extra_slot.join()
 
-    def _run_function(self, found: Runnable, task: ClaimedTask, extra_slot: ExtraSlot) -> Ended:
-        run = TaskRun(as_one([task]) if found.rules.batch else task, 0.0, None)
-        waits = on_shared_loop(extra_slot.changed) if found.is_async else extra_slot.changed
+    def _run_function(self, runnable: Runnable, task: ClaimedTask, extra_slot: ExtraSlot) -> Ended:
+        run = TaskRun(as_one([task]) if runnable.rules.batch else task, 0.0, None)
+        waits = on_shared_loop(extra_slot.changed) if runnable.is_async else extra_slot.changed
         queues = [task.queue, *self._workload.queues]
-        context = extra_slot.context = run.context(self._extend(task), waits, self._host, queues)
-        # Only the tasks that it waits for can run before it has ended.
-        context.set_stuck(True, context.served_queues)
+        context = run.context(self._extend(task), waits, self._host, queues)
+        extra_slot.context = context
+        # Act like a worker whose slots are all taken. Only awaited tasks can run before this ends.
+        context.set_stuck(stuck=True, queues=context.served_queues)
         self._running[task.token] = task.task_id
         try:
-            return self._workload.clean.run(self._call, found, context, run.task.payload)
+            return self._workload.clean.run(self._call, runnable, context, run.task.payload)
         finally:
             loop_thread().run(self._end(task.token))
 
-    def _report_end(self, found: Runnable, task: ClaimedTask, ended: Ended) -> None:
+    def _report_end(self, runnable: Runnable, task: ClaimedTask, ended: Ended) -> None:
+        """Reports the outcome of a run to the broker, unless it is a wait that must be deferred."""
         if ended.error.startswith(KeyboardInterrupt.__name__):
             raise KeyboardInterrupt
-        (ended,) = outcomes_of(ended, 1) if found.rules.batch else [ended]
+        if runnable.rules.batch:
+            (ended,) = outcomes_of(ended, 1)
         report = report_of(task, ended, 0.0)
-        if (
-            isinstance(report, Wait)
-            and report.ended
-            and report.pause_ms
-            and self._host.merges_wakes
-        ):
-            self._merged.append((task, report))
+        if not isinstance(report, Wait):
+            self._report(task, report)
+            # Tasks are ending again, so workflows may again wait for several children at once.
+            self._host.merges_wakes = True
+        elif report.ended and report.pause_ms and self._host.merges_wakes:
+            self._deferred_waits.append((task, report))
         else:
             self._report(task, report)
-            self._host.merges_wakes |= not isinstance(report, Wait)
 
     async def _end(self, token: int) -> None:
+        """Closes a run's output, and waits until the output is stored."""
         stored = self._output.end(token)
         del self._running[token]
         if stored is not None:
@@ -187,15 +209,16 @@ class Runner:
         self._output.flush(token, stored.set)
         await stored.wait()
 
-    def _call(self, found: Runnable, context: TaskContext, payload: bytes) -> Ended:
+    def _call(self, runnable: Runnable, context: TaskContext, payload: bytes) -> Ended:
         enter(context)
-        if not found.is_async:
+        if not runnable.is_async:
             with sparing_open_connections():
-                return found.run(payload, context.headers, None)
-        running = found.run_async(payload, context.headers, lambda: context.stop_reason)
+                return runnable.run(payload, context.headers, None)
+        running = runnable.run_async(payload, context.headers, lambda: context.stop_reason)
         return asyncio.run_coroutine_threadsafe(running, self._shared.loop()).result()
 
     def _report(self, task: ClaimedTask, report: Report | None) -> None:
+        """Sends an outcome to the broker, and any further report that the reply requires."""
         while report is not None:
             reply = self._ask(report)
             warn_of_unread(task.task_id, getattr(reply, "unread_signals", 0))
@@ -203,6 +226,8 @@ class Runner:
             report = answered(Counter(), Holding(task, LeasePhase.SENDING, None), report, answer)
 
     def _extend(self, task: ClaimedTask) -> Extend:
+        """Returns the callback through which a task extends its lease."""
+
         def extend(token: int, lease_ms: int | None) -> Future[int]:
             future: Future[int] = Future()
             future.set_result(
@@ -213,11 +238,13 @@ class Runner:
         return extend
 
     def _send(self, command: Any, done: Done) -> None:
+        """Sends a workflow's command after its pending output, and passes the reply to `done`."""
         if self._output.may_have(command.token):
             loop_thread().run(self._flush(command.token))
         done(self._ask(command))
 
     def _ask(self, command: Any) -> Any:
+        """Sends a command and returns the reply. An error is returned instead of raised."""
         try:
             return self._client.call(command)
         except TaskqError as error:

@@ -1,4 +1,4 @@
-"""The node's end of one connection to the broker in memory."""
+"""Implements the server side of one connection to the in-memory test broker."""
 
 from __future__ import annotations
 
@@ -16,18 +16,21 @@ from taskq.protocol.connection import ServerConnection
 from taskq.results import Done, HelloReply, PingReply
 from taskq.testing.engine import CLUSTER_ID, NODE_ID, Engine, WaitingRequest
 
-# No client is dropped for silence: a test may be stopped in a debugger.
+# The idle timeout is announced but never enforced, because a test may be paused in a debugger.
 IDLE_TIMEOUT_MS = 3_600_000
 REQUESTS_IN_FLIGHT_MAX = 10_000
-_OF_WORKERS = (commands.RegisterWorker, commands.ClaimTask, commands.Heartbeat)
+_WORKER_COMMANDS = (commands.RegisterWorker, commands.ClaimTask, commands.Heartbeat)
 
 
 class MemorySession:
-    """Reads the requests of one client, passes them to the engine, and packs its answers.
+    """Decodes one client's requests, passes them to the engine, and encodes the replies.
 
-    `send` takes frames for the client, `hang_up` closes the connection, and `later(seconds, act)`
-    calls `act` after that time. `workers` are the workers that were heard here. With `ends_pauses`,
-    the pause of a `Wait` also ends after that much real time.
+    - `engine`: executes the requests.
+    - `send`: sends bytes to the client.
+    - `hang_up`: closes the connection.
+    - `later`: `later(seconds, callback)` schedules a callback in real time.
+    - `ends_pauses`: whether a workflow's pause (`Wait.pause_ms`) also ends in real time. Otherwise,
+      it ends only when the test advances the broker's clock.
     """
 
     def __init__(
@@ -39,6 +42,7 @@ class MemorySession:
         *,
         ends_pauses: bool = False,
     ) -> None:
+        # The ids of the workers that have used this connection.
         self.workers: set[bytes] = set()
         self._engine = engine
         self._send = send
@@ -50,12 +54,12 @@ class MemorySession:
         self._closed = False
 
     def receive(self, data: bytes) -> None:
-        """Carries out the requests that `data` completes."""
+        """Accepts bytes from the client, and executes every request that is now complete."""
         try:
             for request in self._connection.receive(data):
                 if isinstance(request, Rejected):
                     self._send(self._connection.reply(0, request.request_id, request.refusal))
-                    if not self._connection.opened:  # a connection has only one Hello
+                    if not self._connection.opened:  # A failed handshake cannot be retried.
                         self._hang_up()
                 else:
                     self._take(request)
@@ -69,28 +73,29 @@ class MemorySession:
         self._send(self._connection.push(commands.CancelRequested(task_id, token)))
 
     def lose(self) -> None:
-        """Called when the connection is gone. Its waiting requests are dropped."""
+        """Marks the connection as lost, and drops its waiting requests."""
         self._closed = True
         for waiting in self._waiting:
             self._engine.drop(waiting)
         self._waiting.clear()
 
     def close(self) -> None:
-        """Ends the connection from the node's side."""
+        """Closes the connection from the broker's side."""
         self.lose()
         self._hang_up()
 
     def _take(self, request: Request) -> None:
+        """Handles requests about the connection itself, and passes all others to the engine."""
         command = request.command
         if isinstance(command, commands.Hello):
             self._greet(request)
         elif isinstance(command, commands.Ping):
-            self._answer(request, PingReply(NODE_ID, 1))
+            self._answer(request, PingReply(NODE_ID, term=1))
         elif isinstance(command, commands.Withdraw):
             self._withdraw(command.request_id)
             self._answer(request, Done())
         else:
-            if isinstance(command, _OF_WORKERS):
+            if isinstance(command, _WORKER_COMMANDS):
                 self.workers.add(command.worker_id)
             self._carry_out(request)
             if self._ends_pauses and isinstance(command, Wait) and command.pause_ms:
@@ -98,6 +103,7 @@ class MemorySession:
                 self._later(command.pause_ms / 1000, end)
 
     def _withdraw(self, request_id: int) -> None:
+        """Cancels a waiting request, because the client has asked for that."""
         for waiting, request in self._waiting.items():
             if request.request_id == request_id:
                 del self._waiting[waiting]
@@ -117,11 +123,12 @@ class MemorySession:
         waiting = self._engine.take(request.command, request.deadline_ms, answer)
         if waiting is not None:
             self._waiting[waiting] = request
+            # Also time out in real time, in case the test never advances the clock.
             secs = (waiting.until_ms - self._engine.elapsed_ms) / 1000
-            expiring = waiting
-            self._later(secs, lambda: self._engine.expire(expiring))
+            self._later(secs, partial(self._engine.expire, waiting))
 
     def _greet(self, request: Request) -> None:
+        """Answers the `Hello` handshake that opens a connection."""
         if refusal := why_no_session(request.command):
             self._answer(request, refusal)
             self._hang_up()

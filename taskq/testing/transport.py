@@ -1,5 +1,7 @@
-"""Connects a client to the broker in memory. All code is the client's own, except that it opens no
-socket."""
+"""Connects a client to the in-memory test broker without a socket.
+
+Only the asyncio transport is replaced. The rest of the client is the same code as in production.
+"""
 
 from __future__ import annotations
 
@@ -12,24 +14,29 @@ from typing import Any, NamedTuple
 from taskq.client.calls.moment import Duration, seconds_of
 from taskq.client.network.channel import Channel
 
-# No connection is made to it, but a client needs a url, and shows it.
+# A client needs a URL to display. Nothing ever connects to this address.
 URL = "taskq://in-memory"
 
 
 class BrokerEnd(NamedTuple):
-    """The broker's end of a connection, made by `Broker.connect`. Any thread may call it."""
+    """The broker's end of a connection, as returned by `Broker.connect`. It is thread-safe."""
 
-    receive: Callable[[bytes], None]  # bytes of the client
-    lose: Callable[[], None]  # the client has hung up
+    # Passes bytes from the client to the broker.
+    receive: Callable[[bytes], None]
+    # Tells the broker that the client has disconnected.
+    lose: Callable[[], None]
 
 
-# `Broker.connect`: opens a connection.
+# The type of `Broker.connect`.
 Connect = Callable[..., BrokerEnd]
 
 
 class MemoryTransport(asyncio.Transport):
-    """The client's end of a connection. The broker may answer from any thread. The protocol gets
-    the answer on its own loop, and never from inside `write`."""
+    """The client's end of an in-memory connection.
+
+    The broker may reply from any thread. Replies are delivered to the protocol on its own event
+    loop, and never from inside `write`.
+    """
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, protocol: asyncio.Protocol, connect: Connect
@@ -37,16 +44,17 @@ class MemoryTransport(asyncio.Transport):
         super().__init__()
         self._loop = loop
         self._protocol = protocol
-        self._arrived: deque[bytes | None] = deque()  # None: the broker hangs up
+        # The undelivered data from the broker. None means that it has closed the connection.
+        self._arrived: deque[bytes | None] = deque()
         self._closing = False
         self._lost = False
-        self._line = connect(self._arrive, partial(self._arrive, None), loop.call_later)
+        self._broker_end = connect(self._arrive, partial(self._arrive, None), loop.call_later)
         protocol.connection_made(self)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Hands the bytes to the broker, which has carried them out when this returns."""
+        """Passes the bytes to the broker, which processes them before this method returns."""
         if not self._closing:
-            self._line.receive(bytes(data))
+            self._broker_end.receive(bytes(data))
 
     def is_closing(self) -> bool:
         return self._closing
@@ -57,7 +65,7 @@ class MemoryTransport(asyncio.Transport):
     def abort(self) -> None:
         if not self._closing:
             self._closing = True
-            self._line.lose()
+            self._broker_end.lose()
             self._loop.call_soon(self._lose)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -67,17 +75,21 @@ class MemoryTransport(asyncio.Transport):
         return 0
 
     def _arrive(self, data: bytes | None) -> None:
+        """Queues data from the broker, and schedules its delivery. Any thread may call this."""
         self._arrived.append(data)
         if len(self._arrived) == 1 and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._hand_over)
 
     def _hand_over(self) -> None:
+        """Delivers all the queued data to the protocol."""
         data = b""
         ended = False
         while self._arrived:
             chunk = self._arrived.popleft()
-            ended = ended or chunk is None
-            data += chunk or b""
+            if chunk is None:
+                ended = True
+            else:
+                data += chunk
         if data and not self._closing:
             self._protocol.data_received(data)
         if ended:
@@ -90,9 +102,9 @@ class MemoryTransport(asyncio.Transport):
 
 
 def memory_channel(connect: Connect, timeout: Duration, name: str | None) -> Channel:
-    """A client's channel whose links reach one broker in memory."""
+    """Returns a client channel that opens its connections with `connect` instead of TCP."""
 
-    async def reach(make: Callable[[], Any]) -> None:
-        MemoryTransport(asyncio.get_running_loop(), make(), connect)
+    async def reach(protocol_factory: Callable[[], Any]) -> None:
+        MemoryTransport(asyncio.get_running_loop(), protocol_factory(), connect)
 
     return Channel(URL, seconds_of(timeout, "timeout"), name, None, reach=reach)
