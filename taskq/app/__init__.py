@@ -1,4 +1,4 @@
-"""The library that most programs use: functions become tasks, and results come back."""
+"""The high-level API, which turns functions into tasks, submits them and reads their results."""
 
 from taskq.app.application import App
 from taskq.app.handle import AsyncHandle, Handle

@@ -1,4 +1,6 @@
-"""`taskq.App`: the tasks of a program, by name; submits them, and tells workers what to run.
+"""Defines `taskq.App`, the registry of a program's tasks.
+
+Programs submit tasks through an app, and workers load the app to find the tasks' functions.
 
     import taskq
 
@@ -7,10 +9,15 @@
     @app.task(queue="images", timeout=60)
     def resize(path, width): ...
 
-    handle = resize.submit("a.png", 200)     taskq worker images:app --concurrency 4
+    handle = resize.submit("a.png", 200)
     handle.result(timeout=30)
 
-Importing starts nothing; the connection is made at the first submit, one for the process.
+If this module is `images.py`, the command `taskq worker images:app` runs its tasks.
+
+A *run* is one execution of a task by a worker. A *spec* (`TaskSpec`) is a task with its arguments
+and options that has not been submitted yet.
+
+Creating an app does not connect. The first submit opens a connection, which all threads share.
 """
 
 from __future__ import annotations
@@ -76,7 +83,8 @@ from taskq.typed.decorators import innermost, layers
 from taskq.typed.signature import Types
 from taskq.warning import warn_caller
 
-# `taskq.Worker` and `taskq.Graph` are loaded at their first use, which may be by `get_type_hints`.
+# `taskq.Worker` and `taskq.Graph` are imported lazily. Annotations refer to them through the root
+# package, so that `typing.get_type_hints` can still resolve them.
 if TYPE_CHECKING:
     import taskq
 else:
@@ -91,33 +99,43 @@ _UNKNOWN_TYPES = Types(None)
 
 
 class MakesTask(Protocol):
-    """What `@app.task(...)` gives: makes a task of the function below it."""
+    """The type of the decorator that `app.task(...)` returns."""
 
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]:
-        """The task."""
+        """Registers the function, and returns its task."""
 
 
 def _abandon(client: Client) -> None:
-    """Closes without waiting: garbage is collected in any thread, which may hold any lock."""
+    """Closes a client without waiting.
+
+    The garbage collector may call this in any thread, and that thread may hold any lock. Waiting
+    could therefore deadlock.
+    """
     link = client.core.channel.end()
     if link is not None:
         link.loop.call_soon_threadsafe(link.end)
 
 
 class App:
-    """The tasks of a program.
+    """A collection of tasks, and the connection through which they are submitted.
 
-    `url` is `taskq://KEY@host1:6379,host2:6379`, default `TASKQ_URL`, else
-    `taskq://127.0.0.1:6379`. `queue`, `codec` ("json" or "msgpack") are those of tasks that name
-    none. With `codec=Encrypted([key])`, all tasks are [encrypted](encryption.md). `include` are
-    modules with tasks, which a worker imports. `timeout` is the deadline of each request, repeats
-    included. The variable `TASKQ_APP_URL` overrides `url`.
+        app = taskq.App("taskq://127.0.0.1:6379", queue="shop")
 
-    The context variables in `carry` have the same values in a run as at its submit. They are part
-    of unique keys, except for those in `unique_ignores`, such as a request id. With `strict_types`,
-    arguments must fit plain annotations such as `int`, too. `name` and `version` tell the cluster
-    whose schedules these are, and which code is newer. `keep_logs` is the default of that
-    [option](output.md#kept-logs) of a task.
+    - `url`: the cluster's address, as in `taskq://KEY@host1:6379,host2:6379`. The default is the
+      environment variable `TASKQ_URL`, or else `taskq://127.0.0.1:6379`. The variable
+      `TASKQ_APP_URL` overrides this argument.
+    - `queue`: the default queue for this app's tasks.
+    - `codec`: how arguments and results are serialized by default: "json" or "msgpack". With
+      `Encrypted([key])`, all tasks are [encrypted](encryption.md).
+    - `include`: the names of further modules that define tasks. A worker imports them.
+    - `timeout`: the time limit of each request to the cluster, including its retries.
+    - `carry`: context variables whose values are copied from the submitting code to the task's run.
+      Their values are part of unique keys.
+    - `unique_ignores`: the carried variables to leave out of unique keys, such as a request id.
+    - `strict_types`: also check arguments against plain annotations such as `int`.
+    - `name`: the name under which the cluster stores this app's schedules.
+    - `version`: the version of the code. The cluster uses it to tell which schedules are newer.
+    - `keep_logs`: whether tasks [store their logs](output.md#kept-logs) in the cluster by default.
     """
 
     @hides_variables
@@ -146,14 +164,16 @@ class App:
         self._include = [include] if isinstance(include, str) else list(include)
         self._timeout = timeout
         self._tasks: dict[str, Task[..., Any]] = {}
-        # By the id of their list, and their index in it.
+        # Where each hook was defined. The key is the `id()` of its list, and its index in the list.
         self._defined_hooks: dict[tuple[int, int], Registration] = {}
-        # The program may still submit with a definition that another one has replaced.
+        # The queues of tasks that were replaced by a later definition. Workers serve these queues,
+        # too, because the program may still submit through the old task object.
         self._replaced_queues: list[str] = []
+        # The client, which is created at its first use, and the URL that it was created with.
         self._client: Client | None = None
         self._client_url: str | None = None
-        # The module that makes the app: pool processes of a worker find it there. Frame 1 is
-        # that of the decorator.
+        # The name of the module that creates the app. A worker's pool processes import the app from
+        # there. The caller is in frame 2, because frame 1 belongs to `hides_variables`.
         self.home: str | None = sys._getframe(2).f_globals.get("__name__")
         self._periodic = Periodic(name, version, self.home)
         APPS[self] = None
@@ -168,15 +188,18 @@ class App:
         self.close()
 
     def close(self) -> None:
-        """Closes the connection; the next submit makes a new one. At the end of the program this
-        happens by itself."""
-        client, self._client = self._client, None
+        """Closes the connection. The next submit opens a new one.
+
+        The connection is closed automatically when the program exits.
+        """
+        client = self._client
+        self._client = None
         if client is not None:
             client.close()
 
     @property
     def client(self) -> Client:
-        """The client that the app submits with; for everything else that clusters can do."""
+        """The client through which the app submits. Use it for any other request."""
         client = self._client
         if client is None or self.worker_url() != self._client_url:
             return self._replace_client(client)
@@ -189,7 +212,8 @@ class App:
         url = self.worker_url()
         client = Client(url, timeout=self._timeout)
         weakref.finalize(self, _abandon, client)
-        self._client_url, self._client = url, client
+        self._client_url = url
+        self._client = client
         return client
 
     @property
@@ -204,30 +228,38 @@ class App:
 
     @property
     def lanes(self) -> Lanes:
-        """The lanes of the cluster, and their weights."""
+        """The cluster's lanes and their weights. A lane holds one tenant's tasks within a queue."""
         return self.client.lanes
 
     @property
     def blocks(self) -> Blocks:
-        """The kinds of task that the cluster holds back."""
+        """The cluster's blocks, which are rules that prevent certain tasks from starting."""
         return self.client.blocks
 
     @property
     def schedules(self) -> Schedules[Handle]:
-        """The schedules of the cluster: tasks that it submits periodically."""
+        """The schedules by which the cluster submits tasks periodically."""
         client = self.client
         return Schedules(client.core.schedules, partial(self._handle, Handle, client))
 
     @property
     def periodic(self) -> Periodic:
-        """Gives a task a schedule, which workers declare when they start: `@app.periodic(cron=...)`
-        above `@app.task`, or `app.periodic(task.s(7), every=600, name=...)`. The options are those
-        of `Schedules.put`."""
+        """Gives a task a schedule. Workers send the schedule to the cluster when they start.
+
+        Write `@app.periodic(cron=...)` above `@app.task`. To pass arguments to the task, call
+        `app.periodic(task.s(7), every=600, name=...)`. It takes the options of `Schedules.put`.
+        """
         return self._periodic
 
     def sync_schedules(self, *, force: bool = False) -> Declared:
-        """Declares the schedules in code as a worker does: for tests and deploys. With `force`
-        the app has only this code's schedules and published functions, whatever the cluster had."""
+        """Sends the app's schedules to the cluster, as a worker does when it starts.
+
+        This is meant for tests and deployment scripts.
+
+        - `force`: replace all schedules and published functions that the cluster has for this app.
+
+        Returns the cluster's reply.
+        """
         from taskq.app.publishing import send_publication
 
         release = self.worker_schedules()._replace(force=force)
@@ -253,14 +285,19 @@ class App:
 
     @documents(BatchOptions)
     def task(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
-        """Makes a function a task: `@app.task` or `@app.task(queue="mails", max_retries=5)`.
+        """Registers a function as a task, and returns the `Task`.
 
-        The keywords are the [options of a task](reference.md#options-of-a-task). They are the
-        defaults for its submits; `Task.options` overrides them. `timeout` is another name for
-        `run_timeout`, the limit of one run.
+            @app.task(queue="mails", max_retries=5)
+            def send_mail(address): ...
 
-        Defining a function again, as a notebook does, replaces its task. Raises ValueError or
-        TypeError, naming the task and the argument, also if another function has the name.
+        The keywords are the [options of a task](reference.md#options-of-a-task). They apply to
+        every submit, unless `Task.options` overrides them. `timeout` is an alias of `run_timeout`,
+        the time limit of one run. Without options, write `@app.task`.
+
+        Defining a function again, as a notebook does, replaces its task.
+
+        Raises TypeError or ValueError if an option is invalid, and ValueError if a different
+        function is already registered under the name.
         """
         return self._decorate(Task, function, options)
 
@@ -273,10 +310,13 @@ class App:
 
     @documents(DecoratorOptions)
     def workflow(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
-        """Makes a function a [workflow](workflows.md): a task that may make steps and children,
-        sleep, and wait for signals. It takes the options of `task`, except for `batch`.
+        """Registers a function as a [workflow](workflows.md), and returns the `Task`.
 
-        Each step has the task's retries, and `timeout` limits one run, not the waits between runs.
+        A workflow is a task that can run steps, submit child tasks, sleep, and wait for signals.
+
+        The options and errors are the same as for `task`, except that `batch` is not allowed. The
+        retry options apply to each step separately. `timeout` limits one run, and does not include
+        the waits between runs.
         """
         from taskq.app.workflow import Workflow
 
@@ -286,36 +326,44 @@ class App:
 
     def _decorate(
         self,
-        kind: type[Task[..., Any]],
+        task_class: type[Task[..., Any]],
         function: Callable[..., Any] | None,
         options: Mapping[str, Any],
     ) -> Any:
-        def make(function: Callable[..., Any]) -> Task[..., Any]:
+        """Registers `function`. If it is None, returns a decorator that registers a function."""
+
+        def register(function: Callable[..., Any]) -> Task[..., Any]:
             name = exact(options.get("name")) or _name_of(function)
             try:
                 if not isinstance(name, str):
                     raise TypeError(f"name: must be a string, not {type(name).__name__}")
-                given = decorator_options(options, self._queue)
-                rules = run_rules(given, self._log_level)
-                settings = GivenOptions.of_decorator(given)
-                codec = self._codec if given["codec"] is None else codec_named(given["codec"])
+                all_options = decorator_options(options, self._queue)
+                rules = run_rules(all_options, self._log_level)
+                settings = GivenOptions.of_decorator(all_options)
+                codec = self._codec
+                if all_options["codec"] is not None:
+                    codec = codec_named(all_options["codec"])
             except (TypeError, ValueError) as error:
                 title = name if isinstance(name, str) else _name_of(function)
                 raise type(error)(f"{title}: {error}") from None
-            made = self._make(kind, function, name, codec, settings, rules, is_raw=given["raw"])
-            made._registration = Registration(function, {**given, "decorator": kind})
-            known = self._tasks.get(name)
-            if known is not None and made._registration.replace_task(known._registration, name):
-                self._replaced_queues.append(known.queue)
-            self._tasks[name] = made
+            task = self._create_task(
+                task_class, function, name, codec, settings, rules, is_raw=all_options["raw"]
+            )
+            task._registration = Registration(function, {**all_options, "decorator": task_class})
+            previous = self._tasks.get(name)
+            if previous is not None:
+                has_warned = task._registration.replace_task(previous._registration, name)
+                if has_warned:
+                    self._replaced_queues.append(previous.queue)
+            self._tasks[name] = task
             note_own_code(innermost(function))
-            return made
+            return task
 
-        return make if function is None else make(function)
+        return register if function is None else register(function)
 
-    def _make(
+    def _create_task(
         self,
-        kind: type[Task[..., Any]],
+        task_class: type[Task[..., Any]],
         function: Callable[..., Any],
         name: str,
         codec: Codec,
@@ -324,66 +372,99 @@ class App:
         *,
         is_raw: bool,
     ) -> Task[..., Any]:
+        """Validates the function and its name, and returns a new task or workflow."""
         if isinstance(function, Task) or not callable(function):
             raise TypeError(f"{name}: a task must be a function, not {function!r}")
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(
                 f"{name}: a generator would never run; return a list in place of `yield`"
             )
-        size_max = TASK_NAME_SIZE_MAX if kind is Task else WORKFLOW_NAME_SIZE_MAX
+        size_max = TASK_NAME_SIZE_MAX if task_class is Task else WORKFLOW_NAME_SIZE_MAX
         if len(name.encode()) > size_max:
             raise ValueError(f"name: must have at most {size_max} bytes, not {name!r}")
         types = Types(function, strict=self._strict_types, batched=bool(rules.batch))
         if rules.batch and types.signature and len(types.signature.parameters) != 1:
             raise TypeError(f"{name}: with batch, the function must take one argument, the list")
         rules = rules._replace(types=types, encryption=self.encryption)
-        return kind(self, name, raw(function) if is_raw else function, codec, settings, rules)
+        if is_raw:
+            function = raw(function)
+        return task_class(self, name, function, codec, settings, rules)
 
-    # --- hooks: each may be a plain function or async, whatever the task is -----------------------
+    # --- hooks (plain and async hooks both work with plain and async tasks) -----------------------
 
     def around_submit(self, hook: Hook) -> Hook:
-        """Adds `hook(submission, call_next)` around each submit. It gets a PendingSubmit, and
-        returns `call_next(submission)`: the handle, or for `Task.spec` the TaskSpec. It may also
-        be a context manager that takes the submission."""
+        """Registers a hook that wraps each submit, and returns the hook.
+
+        - `hook`: a function `hook(submission, call_next)`, or a context manager that takes the
+          submission. `submission` is a `PendingSubmit`.
+
+        The function must return the result of `call_next(submission)`. That result is the task's
+        handle, or a `TaskSpec` if the caller used `Task.spec`.
+        """
         return self._add_hook(self.hooks.around_submit, hook, around_hook(hook, "submission"))
 
     def around_run(self, hook: Hook) -> Hook:
-        """Adds `hook(run, call_next)` around each run. It gets a TaskContext, and returns
-        `call_next()`, the result. The hook that was added first is the outermost. It may also be a
-        context manager that takes the run."""
+        """Registers a hook that wraps each run of a task, and returns the hook.
+
+        - `hook`: a function `hook(run, call_next)`, or a context manager that takes the run. `run`
+          is a `TaskContext`.
+
+        The function must return the task's result, which it gets from `call_next()`. The hook that
+        was registered first is the outermost.
+        """
         return self._add_hook(self.hooks.around_run, hook, around_hook(hook, "run"))
 
     def on_failure(self, hook: Hook) -> Hook:
-        """Adds `hook(run, error)`, which is called for each failed run. `run.is_last_try` is
-        false if a retry follows."""
+        """Registers a hook that is called for each failed run, and returns the hook.
+
+        - `hook`: a function `hook(run, error)`. `run.is_last_try` is false if a retry follows.
+        """
         return self._add_hook(self.hooks.on_failure, hook, plain_hook(hook, "run", "error"))
 
     def on_process_start(self, hook: Hook) -> Hook:
-        """Adds `hook()`, which each process of a worker calls before its first run. If it has a
-        `yield` or is a context manager, the rest runs when the process ends."""
+        """Registers a hook that each worker process calls before its first run. Returns the hook.
+
+        - `hook`: a function without arguments. If it is a generator or a context manager, its
+          clean-up part runs when the process ends.
+        """
         return self._add_hook(self.hooks.on_process_start, hook, called_with(hook))
 
     def on_process_stop(self, hook: Hook) -> Hook:
-        """Adds `hook()`, which each process of a worker calls after its last run."""
+        """Registers a hook that each worker process calls after its last run. Returns the hook.
+
+        - `hook`: a function without arguments.
+        """
         return self._add_hook(self.hooks.on_process_stop, hook, plain_hook(hook))
 
     def _add_hook(
-        self, hooks: list[Callable[..., Any]], hook: Hook, called: Callable[..., Any]
+        self, hooks: list[Callable[..., Any]], hook: Hook, adapter: Callable[..., Any]
     ) -> Hook:
-        """Adds `called`, which stands for `hook`. A hook that is defined again replaces itself."""
+        """Adds `adapter`, through which the user's `hook` is called, to the list `hooks`.
+
+        If the hook is being redefined, for example by a reload, it replaces its earlier version.
+        """
         definition = Registration(hook, {})
-        known = (self._defined_hooks.get((id(hooks), at)) for at in range(len(hooks)))
-        replaced = (at for at, one in enumerate(known) if one and definition.replaces_hook(one))
-        index = next(replaced, len(hooks))
-        hooks[index : index + 1] = [called]
+        for index in range(len(hooks)):
+            previous = self._defined_hooks.get((id(hooks), index))
+            if previous and definition.replaces_hook(previous):
+                hooks[index] = adapter
+                break
+        else:
+            index = len(hooks)
+            hooks.append(adapter)
         self._defined_hooks[id(hooks), index] = definition
         return hook
 
     # --- submitting -------------------------------------------------------------------------------
 
     def by_name(self, name: str) -> Submission[..., Any]:
-        """The task of this name, for `options` and `submit`. Its function may be in another
-        program. Then it has the app's queue and the default options."""
+        """Returns the task with this name, on which you can call `options` and `submit`.
+
+        - `name`: the task's name. Its function may be defined in another program. In that case the
+          task gets this app's queue and the default options.
+
+        Raises TypeError if `name` is empty or is not a string.
+        """
         name = exact(name)
         if type(name) is not str or not name:
             raise TypeError(f"name: must be the name of a task, such as 'shop.add', not {name!r}")
@@ -393,36 +474,44 @@ class App:
         return Submission(self, name, arguments, GivenOptions({"queue": self._queue}))
 
     def submit(self, name: str, /, *args: Any, **kwargs: Any) -> Handle:
-        """Short for `app.by_name(name).submit(...)`."""
+        """Submits a task by its name. This is short for `app.by_name(name).submit(...)`."""
         return self.by_name(name).submit(*args, **kwargs)
 
     async def submit_async(self, name: str, /, *args: Any, **kwargs: Any) -> AsyncHandle:
-        """`submit` for asyncio code."""
+        """The async version of `submit`."""
         return await self.by_name(name).submit_async(*args, **kwargs)
 
     @takes(CallOptions, default=UNCHANGED)
     def graph(self, **options: Any) -> taskq.Graph[None]:
-        """A new, empty [graph](graphs.md). The keywords are options of the graph's own task."""
+        """Returns a new, empty [graph](graphs.md) of tasks.
+
+        A graph is itself submitted as one task. The keywords are the options of that task.
+        """
         graph: taskq.Graph[None] = taskq.Graph(self)
         return graph.options(**options) if options else graph
 
     def submit_spec(self, spec: TaskSpec, arguments: Arguments) -> Handle:
-        """What `Task.submit` does."""
+        """Submits a spec on behalf of `Task.submit`. `arguments` decodes the task's result."""
         client = self.client
-        made = client.submit_spec(spec)
+        client_handle = client.submit_spec(spec)
         if any(map(is_coroutine, self.hooks.around_submit)):
-            _ = made.id  # such a hook runs on the client's loop, where it cannot wait for that
-        return self._handle(Handle, client, made, arguments.result)
+            # Reading the id may block, so read it now. An async hook runs on the client's event
+            # loop, where it could not wait for the id.
+            _ = client_handle.id
+        return self._handle(Handle, client, client_handle, arguments.result)
 
     async def submit_spec_async(self, spec: TaskSpec, arguments: Arguments) -> AsyncHandle:
-        """What `Task.submit_async` does."""
+        """The async version of `submit_spec`."""
         client = self.client
-        made = await awaited(client).submit_spec(spec)
-        return self._handle(AsyncHandle, client, made, arguments.result)
+        client_handle = await awaited(client).submit_spec(spec)
+        return self._handle(AsyncHandle, client, client_handle, arguments.result)
 
     def pipeline(self, *, timeout: Duration | None = None, retry_full: bool = False) -> Pipeline:
-        """`with app.pipeline():` makes the submits of the app's tasks in the block return at once.
-        All are on disk when the block ends; see `Client.pipeline`."""
+        """Returns a context manager in which submits do not wait for the cluster's reply.
+
+        All tasks are on disk when the `with` block ends. `Client.pipeline` describes `timeout`,
+        `retry_full` and the errors.
+        """
         refuse_in_workflow("pipeline")
         return self.client.pipeline(timeout=timeout, retry_full=retry_full)
 
@@ -433,9 +522,17 @@ class App:
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> list[Handle | TaskqError]:
-        """Submits many tasks, made by `Task.spec`, in few frames; for each, in order, its handle or
-        what went wrong. `timeout` (default: the app's) is for all of them together; `retry_full`
-        waits for room within it instead of giving QueueFull for those that found none."""
+        """Submits many tasks in a few requests.
+
+            handles = app.submit_many(resize.spec(path, 200) for path in paths)
+
+        - `specs`: the tasks, as returned by `Task.spec`.
+        - `timeout`: the time limit for the whole call. The default is the app's timeout.
+        - `retry_full`: if a queue is full, wait for capacity until the timeout. By default, the
+          tasks that do not fit get `QueueFull` at once.
+
+        Returns a handle or an error for each spec, in the same order.
+        """
         refuse_in_workflow("submit_many")
         client = self.client
         outcomes = client.submit_many(specs, timeout=timeout, retry_full=retry_full)
@@ -448,114 +545,151 @@ class App:
         timeout: Duration | None = None,
         retry_full: bool = False,
     ) -> list[AsyncHandle | TaskqError]:
-        """`submit_many` for asyncio code."""
+        """The async version of `submit_many`."""
         refuse_in_workflow("submit_many_async")
         client = self.client
         outcomes = await awaited(client).submit_many(specs, timeout=timeout, retry_full=retry_full)
         return self._handles(AsyncHandle, client, outcomes)
 
     def _handle(
-        self, kind: type[H], client: Client, made: BaseHandle[Any], decode: Decode | None = None
+        self,
+        handle_class: type[H],
+        client: Client,
+        client_handle: BaseHandle[Any],
+        decode: Decode | None = None,
     ) -> H:
-        return kind(client, source_of(made) or made.id.bytes, decode, self)
+        """Converts a handle of the client to a handle of the app, which decodes the result."""
+        source = source_of(client_handle) or client_handle.id.bytes
+        return handle_class(client, source, decode, self)
 
-    def _handles(self, kind: type[H], client: Client, outcomes: list[Any]) -> list[H | TaskqError]:
-        return [
-            one if isinstance(one, TaskqError) else self._handle(kind, client, one)
-            for one in outcomes
-        ]
+    def _handles(
+        self,
+        handle_class: type[H],
+        client: Client,
+        outcomes: Sequence[BaseHandle[Any] | TaskqError],
+    ) -> list[H | TaskqError]:
+        """Converts the handles among `outcomes`, and keeps the errors in their positions."""
+        converted: list[H | TaskqError] = []
+        for outcome in outcomes:
+            if isinstance(outcome, TaskqError):
+                converted.append(outcome)
+            else:
+                converted.append(self._handle(handle_class, client, outcome))
+        return converted
 
     def handle(self, task_id: TaskIdLike) -> Handle:
-        """The handle of a task that was submitted before, perhaps elsewhere. Asks nothing yet."""
-        return Handle(self.client, task_id_bytes(task_id), None, self)
+        """Returns a handle for an existing task, without contacting the cluster.
+
+        - `task_id`: the task's id. Any program may have submitted the task.
+        """
+        return Handle(self.client, task_id_bytes(task_id), decode=None, app=self)
 
     def async_handle(self, task_id: TaskIdLike) -> AsyncHandle:
-        """`handle` for asyncio code."""
-        return AsyncHandle(self.client, task_id_bytes(task_id), None, self)
+        """Like `handle`, but returns a handle for asyncio code."""
+        return AsyncHandle(self.client, task_id_bytes(task_id), decode=None, app=self)
 
     # --- working ----------------------------------------------------------------------------------
 
     def worker(
         self, queues: str | Sequence[str] | Mapping[str, int] = (), **options: Any
     ) -> taskq.Worker:
-        """A worker for the app's tasks; `options` as for `taskq.Worker`. `.run()` starts it."""
+        """Returns a worker for the app's tasks. Call its `run()` method to start it.
+
+        - `queues`: the queues to serve. The default is all queues of the app's tasks.
+        - `options`: further keywords of `taskq.Worker`.
+        """
         return taskq.Worker(None, self, queues, **options)
 
     def worker_functions(self) -> dict[str, Callable[..., Any]]:
-        """The functions by task name, those of `include` among them. Raises WorkerError."""
-        load_all()  # before the worker forks or runs a task
+        """Imports the modules in `include`, and returns the functions of all tasks by task name.
+
+        Raises WorkerError if an import fails.
+        """
+        load_all()  # Finish taskq's lazy imports before the worker forks or runs a task.
         in_main = self.home == "__main__"
         if in_main:
-            share_main()
+            share_main()  # Importing the main script by its name must not execute it again.
         for module in self._include:
             try:
                 prepare_django()
                 importlib.import_module(module)
             except Exception as error:
-                why = describe_import(error)
-                raise WorkerError(f"Cannot include {module}:\n{why}") from error
+                reason = describe_import(error)
+                raise WorkerError(f"Cannot include {module}:\n{reason}") from error
         if in_main:
             self._tasks = {**self._tasks_of_twin(), **self._tasks}
         return {name: task.function for name, task in self._tasks.items()}
 
     def _tasks_of_twin(self) -> dict[str, Task[..., Any]]:
-        """The tasks of the same app in a second copy of the module that runs as `__main__`: other
-        modules have imported it by its name before the worker was started. Takes over the hooks
-        and schedules that they have added."""
-        main, twin = sys.modules["__main__"], share_main()
-        for name, value in list(vars(main).items()):
-            other = getattr(twin, name, None)
-            if value is self and isinstance(other, App):
-                for ours, theirs in zip(self.hooks.lists(), other.hooks.lists(), strict=True):
-                    ours += [
-                        hook
-                        for hook in theirs
-                        if hook not in ours and place_of(hook)[0] != other.home
-                    ]
-                self._periodic.adopt(other._periodic)
-                return other._tasks
+        """Returns the tasks of this app's twin, and copies the twin's hooks and schedules.
+
+        If another module imports the main script by its name, Python executes the script again.
+        That creates a second app, the twin, on which the other module registers its tasks.
+        """
+        main_module = sys.modules["__main__"]
+        twin_module = share_main()
+        for name, value in list(vars(main_module).items()):
+            twin = getattr(twin_module, name, None)
+            if value is self and isinstance(twin, App):
+                self._adopt_hooks(twin)
+                self._periodic.adopt(twin._periodic)
+                return twin._tasks
         return {}
 
+    def _adopt_hooks(self, twin: App) -> None:
+        """Copies the hooks that modules other than the main script have registered on `twin`."""
+        for own_hooks, twin_hooks in zip(self.hooks.lists(), twin.hooks.lists(), strict=True):
+            missing_hooks = [hook for hook in twin_hooks if hook not in own_hooks]
+            for hook in missing_hooks:
+                module_name = place_of(hook)[0]
+                if module_name != twin.home:
+                    own_hooks.append(hook)
+
     def worker_rules(self, name: str) -> Rules:
-        """What the task of this name says about its runs."""
+        """Returns the options that a worker applies when it runs the named task."""
         return self._tasks[name].rules
 
     def worker_graph(self) -> Task[..., Any]:
-        """The built-in workflow that runs graphs."""
+        """Returns the built-in workflow that runs graphs."""
         from taskq.app.graph_run import graph_workflow
 
         return graph_workflow(self)
 
     def worker_hooks(self) -> Hooks:
-        """The hooks of all tasks."""
+        """Returns the app's hooks, which apply to all its tasks."""
         return self.hooks
 
     def worker_schedules(self) -> DeclareRelease:
-        """The schedules in code."""
-        self.worker_functions()
+        """Returns the command that declares the app's schedules to the cluster."""
+        self.worker_functions()  # The included modules may define further schedules.
         return self._periodic.declaration(self, self._tasks)
 
     def worker_catalogue(self, release: DeclareRelease) -> PublishFunctions:
-        """The options and types of the tasks. `release` is what `worker_schedules` returns."""
+        """Returns the command that publishes the options and types of the app's tasks.
+
+        `release` is the result of `worker_schedules`.
+        """
         from taskq.app.publishing import publication
 
         return publication(list(self._tasks.values()), release)
 
     def worker_queues(self) -> list[str]:
-        """The queues that the tasks name, in the order of the tasks."""
+        """Returns the queues of the app's tasks, in the order in which the tasks were defined."""
         queues = [task.queue for task in self._tasks.values()]
         return list(dict.fromkeys(queues + self._replaced_queues))
 
     def worker_url(self) -> str | None:
-        """Where the cluster is, if the app says so."""
+        """Returns the cluster's URL, or None if the app uses the default."""
         return os.environ.get(APP_URL_VARIABLE) or self._url
 
 
 def _name_of(function: Callable[..., Any]) -> str:
-    # A wrapper without `functools.wraps` has the same name for all the functions below it.
-    named = (
-        one
-        for one in layers(function)
-        if "<locals>" not in getattr(one, "__qualname__", "<locals>")
-    )
-    return import_path(next(named, function))
+    """Returns the default task name of a function, "module.function".
+
+    Wrappers that lack `functools.wraps` are skipped, because such a wrapper has the same name for
+    every function that it decorates.
+    """
+    for layer in layers(function):
+        if "<locals>" not in getattr(layer, "__qualname__", "<locals>"):
+            return import_path(layer)
+    return import_path(function)

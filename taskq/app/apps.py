@@ -1,4 +1,8 @@
-"""The apps of this process. A name of a task, or the key that a signal goes to, names no app."""
+"""Keeps track of the `App` objects in this process.
+
+Some calls identify a task only by its name, id or unique key. The functions here find the app that
+such a call should use.
+"""
 
 from __future__ import annotations
 
@@ -18,28 +22,41 @@ if TYPE_CHECKING:
     from taskq.functions.encryption import Encrypted
     from taskq.workflows.runs.run import Run
 
-# In the order in which they were made.
+# All live apps, oldest first. The dictionary serves as an ordered set.
 APPS: WeakKeyDictionary[App, None] = WeakKeyDictionary()
 
 
 def find_task(app: App | None, name: str) -> Task[..., Any] | None:
-    """The task of this name: that of `app`, or else of the latest app that has one."""
+    """Returns the task with this name, or None if no app defines it.
+
+    `app` is searched first, and then all apps from the newest to the oldest.
+    """
     if app is not None and name in app._tasks:
         return app._tasks[name]
     if app is not None and name == GRAPH_NAME:
         return app.worker_graph()
-    return next((one._tasks[name] for one in reversed(list(APPS)) if name in one._tasks), None)
+    for other_app in reversed(list(APPS)):
+        if name in other_app._tasks:
+            return other_app._tasks[name]
+    return None
 
 
 def task_of(app: App | None, spec: TaskSpec[Any]) -> Submission[..., Any] | None:
-    """The task that has made a spec. For a copy, or one made by hand, that of its name."""
+    """Returns the task whose `spec()` method created `spec`.
+
+    If the spec was copied or constructed directly, the task is looked up by its name.
+    """
     return maker_of(spec) or find_task(app, spec.name)
 
 
-def app_for(given: App | None) -> App:
-    """The app to send with: `given`, that of the running workflow, or one that speaks for all.
-    Raises TypeError if the apps use several clusters."""
-    if (app := given or _running_app()) is not None:
+def app_for(explicit_app: App | None) -> App:
+    """Returns the app through which to send a request.
+
+    The first choice is `explicit_app`, and the second is the app of the running workflow. Otherwise
+    the newest app is used, provided that all apps use the same cluster. If not, raises TypeError.
+    """
+    app = explicit_app or _running_app()
+    if app is not None:
         return app
     apps = list(APPS)
     if len({app.worker_url() for app in apps}) != 1:
@@ -47,21 +64,30 @@ def app_for(given: App | None) -> App:
     return apps[-1]
 
 
-def encryption_for(given: App | None) -> Encrypted | None:
-    """The keys to send with, from the same app. Raises TypeError if the apps differ in them."""
-    if (app := given or _running_app()) is not None:
+def encryption_for(explicit_app: App | None) -> Encrypted | None:
+    """Returns the encryption keys for a request, or None if it is not encrypted.
+
+    The keys come from `explicit_app`, or else from the app of the running workflow. If there is
+    neither, all apps must encrypt with the same key. Raises TypeError if their keys differ.
+    """
+    app = explicit_app or _running_app()
+    if app is not None:
         return app.encryption
-    by_key = {one.encryption and one.encryption.first.id: one.encryption for one in list(APPS)}
-    if len(by_key) > 1:
+    by_key_id: dict[str | None, Encrypted | None] = {}
+    for app in list(APPS):
+        key_id = app.encryption.first.id if app.encryption else None
+        by_key_id[key_id] = app.encryption
+    if len(by_key_id) > 1:
         raise TypeError("app: pass the app of the workflow; the apps differ in their encryption")
-    return next(iter(by_key.values()), None)
+    return next(iter(by_key_id.values()), None)
 
 
 def _running_app() -> App | None:
-    scope = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
-    return None if scope is None else app_of(cast("Run", scope))
+    """Returns the workflow's app if the caller is a workflow or one of its steps."""
+    run = current_workflow.get(None) or getattr(current_step.get(None), "run", None)
+    return None if run is None else app_of(cast("Run", run))
 
 
 def app_of(run: Run) -> App:
-    """The app of a running workflow."""
+    """Returns the app that defines a running workflow."""
     return cast("Workflow[..., Any]", run.definition).app

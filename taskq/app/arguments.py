@@ -1,4 +1,12 @@
-"""A call's arguments as a task's payload. What cannot be carried is named before it is sent."""
+"""Serializes the arguments of a task into its payload, and decodes its result.
+
+Arguments are first converted to *plain data* (numbers, strings, lists, dicts and so on). The
+conversion is done by *shapes*, which are built from the function's annotations. A codec then
+encodes the data as JSON or msgpack. An unsupported argument raises TypeError before anything is
+sent.
+
+In a graph of tasks, an argument may be a *placeholder* for the future result of another task.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +29,19 @@ from taskq.typed.untyped import UNTYPED
 from taskq.workflows.runs.values import Schema, schema_of_task
 
 CONTENT_TYPE_BYTES = "application/octet-stream"
-_NAMED = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+# The kinds of parameter that can be passed by keyword.
+_KEYWORD_KINDS = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
 
 
 class Arguments:
-    """The arguments that a function with these `types` takes, and how `codec` writes them.
+    """Validates and serializes the calls of one task's function.
 
-    `title` begins the messages. A `raw` function takes one argument, the bytes. Payloads and
-    results are in clear here; `encryption` is what the app applies to them.
+    - `title`: the prefix of error messages, usually the task's name.
+    - `types`: the function's signature and annotations. `types.doubt` is the name of a decorator
+      that might change the function's arguments, if there is such a decorator.
+    - `codec`: the format of payloads and results.
+    - `raw`: whether the function takes the payload's bytes as its only argument.
+    - `encryption`: the app's keys. This class only stores them. Its callers do the encryption.
     """
 
     def __init__(
@@ -42,6 +55,7 @@ class Arguments:
     ) -> None:
         self.raw = raw
         self.encryption = encryption
+        # The task headers that tell a worker how to decode the payload. JSON needs no header.
         self.headers: dict[str, str] = {}
         if self.raw:
             self.headers = {CONTENT_TYPE_HEADER: CONTENT_TYPE_BYTES}
@@ -54,12 +68,16 @@ class Arguments:
         self.parameters = dict(types.signature.parameters) if types.signature else {}
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """The payload. Raises TypeError where the function does not take such arguments, or where
-        the codec cannot carry one, whose name and place the message says; HasPlaceholders if that
-        is all that is wrong."""
+        """Returns the payload for a call.
+
+        Raises TypeError if the arguments do not match the function or cannot be serialized. Raises
+        HasPlaceholders if they are valid but contain a placeholder.
+        """
         bound = self.by_name(args, kwargs)
         if self.raw:
-            (payload,) = bound.values() if len(bound) == 1 else (None,)
+            payload = None
+            if len(bound) == 1:
+                (payload,) = bound.values()
             if isinstance(payload, Placeholder):
                 raise HasPlaceholders(self._title, payload)
             if not isinstance(payload, bytes | bytearray | memoryview):
@@ -68,7 +86,7 @@ class Arguments:
         if not (args or kwargs):
             return b""
         if self._types.doubt:
-            self._check_places(args)
+            self._warn_of_shifted_arguments(args)
         args, kwargs = self.data(args, kwargs)
         body: dict[str, Any] = {}
         if args:
@@ -77,46 +95,56 @@ class Arguments:
             body["kwargs"] = kwargs
         try:
             return self.codec.encode(body)
-        except TypeError:  # `data` has refused all else
+        except TypeError:
+            # `self.data` has already rejected every unsupported value except placeholders.
             raise HasPlaceholders(self._title, body) from None
 
     def data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
-        """The arguments as plain data. Raises TypeError."""
-        call = self._types.shape(self.codec.key_types)
+        """Converts arguments to plain data. Raises TypeError for an unsupported value."""
+        call_shape = self._types.shape(self.codec.key_types)
 
-        def write(place: str, shape: Shape, value: Any) -> Any:
-            if shape is UNTYPED and not self.codec.flaw(value, place):
+        def write(label: str, shape: Shape, value: Any) -> Any:
+            # `codec.flaw` describes why a value cannot be encoded, if there is a reason.
+            if shape is UNTYPED and not self.codec.flaw(value, label):
                 return value
             try:
-                data = call.write(place, shape, value)
+                data = call_shape.write(label, shape, value)
             except Mismatch as mismatch:
                 raise TypeError(f"{self._title}: argument {mismatch}{self._hint()}") from None
-            if flaw := self.codec.flaw(data, place):
+            flaw = self.codec.flaw(data, label)
+            if flaw:
                 raise TypeError(f"{self._title}: argument {flaw}")
             return data
 
         if current_workflow.get(None) is None:
-            return call.each(write, args, kwargs)
-        return Reading(checks_time=False)(call.each, write, args, kwargs)  # alike in every run
+            return call_shape.each(write, args, kwargs)
+        # A workflow's code is replayed later, so validation must not depend on the current time.
+        reading = Reading(checks_time=False)
+        return reading(call_shape.each, write, args, kwargs)
 
     def with_defaults(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
-        """A call that `pack` has taken, with the defaults of the arguments that it leaves out."""
-        given, args, kwargs = self.by_name(args, kwargs), list(args), dict(kwargs)
-        for place, (name, parameter) in enumerate(self.parameters.items()):
-            if name in given or parameter.default is parameter.empty:
+        """Returns the arguments of a valid call, with defaults added for the omitted ones."""
+        passed = self.by_name(args, kwargs)
+        args = list(args)
+        kwargs = dict(kwargs)
+        for position, (name, parameter) in enumerate(self.parameters.items()):
+            if name in passed or parameter.default is parameter.empty:
                 continue
-            with contextlib.suppress(TypeError):  # a default that no submit could give
-                if parameter.kind in _NAMED:
+            # Skip a default that cannot be serialized. `self.data` raises TypeError for it.
+            with contextlib.suppress(TypeError):
+                if parameter.kind in _KEYWORD_KINDS:
                     self.data((), {name: parameter.default})
                     kwargs[name] = parameter.default
-                elif place == len(args):
+                elif position == len(args):
                     self.data([*args, parameter.default], {})
                     args.append(parameter.default)
         return args, kwargs
 
     def normalized(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
-        """Returns a call in which each argument is passed by position if it can be, so that
-        `f(17)` and `f(number=17)` are equal. An invalid call is returned as it is."""
+        """Returns a call in which as many arguments as possible are positional.
+
+        This makes `f(17)` and `f(number=17)` equal. An invalid call is returned unchanged.
+        """
         if kwargs and self._signature is not None:
             with contextlib.suppress(TypeError):
                 bound = self._signature.bind(*args, **kwargs)
@@ -124,35 +152,57 @@ class Arguments:
         return list(args), dict(kwargs)
 
     def received(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> CallArguments:
-        """The values that the function gets for this plain data; the data itself if it does not
-        fit."""
+        """Converts plain data to the values that the function would receive on a worker.
+
+        If the conversion fails, the data is returned unchanged. The task reports the error when it
+        runs.
+        """
         try:
             call = self.codec.decode(self.codec.encode([args, kwargs]))
             return self._types.shape(self.codec.key_types).read(*call)
-        except Exception:  # noqa: BLE001 - a class may raise anything; the task's run reports it
+        except Exception:  # noqa: BLE001 - a user's class may raise any exception
             return list(args), dict(kwargs)
 
-    def _check_places(self, args: Sequence[Any]) -> None:
-        """Warns of a value that loses its type if a decorator moves it to a later parameter."""
-        places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
-        call = self._types.shape(self.codec.key_types)
-        for index, value in enumerate(args if len(args) < len(places) else ()):
-            is_bare = places[index].annotation is Parameter.empty
-            if is_bare and call.converts_later(index) and self.codec.flaw(value, ""):
-                name, kind = places[index].name, kind_of(value)
+    def _positional_parameters(self) -> list[Parameter]:
+        kinds = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
+        return [parameter for parameter in self.parameters.values() if parameter.kind in kinds]
+
+    def _warn_of_shifted_arguments(self, args: Sequence[Any]) -> None:
+        """Warns about values that may lose their type because of a decorator.
+
+        A decorator that inserts an argument shifts the caller's values to later parameters. A value
+        is then serialized without the annotation of the parameter that really receives it.
+        """
+        parameters = self._positional_parameters()
+        call_shape = self._types.shape(self.codec.key_types)
+        if len(args) >= len(parameters):
+            return
+        for index, value in enumerate(args):
+            if parameters[index].annotation is not Parameter.empty:
+                continue
+            if call_shape.converts_later(index) and self.codec.flaw(value, ""):
+                name = parameters[index].name
                 self.warn_once(
-                    name, f"argument {name} is {kind}, but has no annotation{self._hint()}"
+                    name,
+                    f"argument {name} is {kind_of(value)}, but has no annotation{self._hint()}",
                 )
 
     def is_certain(
         self, option: str, names: Sequence[str], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bool:
-        """False, with a warning, if one of `names` seems to have its default, but gets the last of
-        `args` if a decorator passes a first argument of its own."""
-        places = [one for one in self.parameters.values() if one.kind <= one.POSITIONAL_OR_KEYWORD]
-        if not (self._types.doubt and 0 < len(args) < len(places)) or places[0].name in names:
+        """Returns whether this call leaves no doubt about the values of the parameters `names`.
+
+        Take `f(session, user=None)`, submitted with one positional argument. `user` appears to have
+        its default. But if a decorator supplies `session`, then `user` receives the argument. In
+        such a case, this method logs a warning about `option` and returns False.
+        """
+        parameters = self._positional_parameters()
+        may_be_shifted = self._types.doubt and 0 < len(args) < len(parameters)
+        if not may_be_shifted or parameters[0].name in names:
             return True
-        if (name := places[len(args)].name) not in names or name in kwargs:
+        # After a shift, this parameter would receive the last positional argument.
+        name = parameters[len(args)].name
+        if name not in names or name in kwargs:
             return True
         self.warn_once(
             (option, name),
@@ -162,10 +212,11 @@ class Arguments:
         return False
 
     def warn_once(self, subject: object, text: str) -> None:
-        """Logs the first warning about `subject` of this task."""
+        """Logs a warning, unless this task has already logged one about `subject`."""
         self._types.shape(self.codec.key_types).warn_once(subject, text)
 
     def _hint(self) -> str:
+        """Returns advice to append to a message if a decorator may have caused the problem."""
         if not self._types.doubt:
             return ""
         return (
@@ -176,26 +227,36 @@ class Arguments:
     def call(
         self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> Any:
-        """Calls another function with the arguments of a submit. It gets those that it names, or
-        else all, in the order of the task's function. Defaults are filled in."""
+        """Calls a callback, such as the function in `unique=`, with the arguments of a submit.
+
+        If the callback's parameters are named like parameters of the task, it receives these
+        arguments by keyword. Otherwise it is called exactly like the task's function. In both
+        cases, omitted arguments get the task's defaults.
+        """
         if self._signature is None:
             return function(*args, **kwargs)
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        wanted, values = Types(function).signature, {**kwargs, **bound.arguments}
-        if wanted is not None and all(
-            one.kind is one.VAR_KEYWORD or (name in values and one.kind in _NAMED)
-            for name, one in wanted.parameters.items()
-        ):
-            if all(one.kind in _NAMED for one in wanted.parameters.values()):
-                values = {name: values[name] for name in wanted.parameters}
-            return function(**values)
-        return function(*bound.args, **bound.kwargs)
+        signature = Types(function).signature
+        if signature is None:
+            return function(*bound.args, **bound.kwargs)
+        values = {**kwargs, **bound.arguments}
+        takes_any_keyword = False
+        for name, parameter in signature.parameters.items():
+            if parameter.kind is Parameter.VAR_KEYWORD:
+                takes_any_keyword = True
+            elif name not in values or parameter.kind not in _KEYWORD_KINDS:
+                return function(*bound.args, **bound.kwargs)
+        if not takes_any_keyword:
+            values = {name: values[name] for name in signature.parameters}
+        return function(**values)
 
     def takes(self, name: object) -> bool:
-        """Whether the function takes an argument of this name."""
-        takes_any = any(one.kind is one.VAR_KEYWORD for one in self.parameters.values())
-        return name in self.parameters or (takes_any and isinstance(name, str))
+        """Returns whether the function accepts an argument with this name."""
+        takes_any_keyword = any(
+            parameter.kind is parameter.VAR_KEYWORD for parameter in self.parameters.values()
+        )
+        return name in self.parameters or (takes_any_keyword and isinstance(name, str))
 
     def check_name(self, option: str, name: object) -> None:
         """Raises ValueError if the function takes no argument of this name."""
@@ -210,23 +271,28 @@ class Arguments:
 
     @cached_property
     def form(self) -> Schema:
-        """How a workflow reads the result."""
-        form = Schema(None) if self.raw else schema_of_task(self.codec, self._types)
-        return form if self.encryption is None else form._replace(encryption=self.encryption)
+        """The schema with which a parent workflow decodes this task's result."""
+        schema = Schema(None) if self.raw else schema_of_task(self.codec, self._types)
+        if self.encryption is None:
+            return schema
+        return schema._replace(encryption=self.encryption)
 
     def result(self, data: bytes) -> Any:
-        """What the function has returned."""
+        """Decodes a stored result into the function's return value."""
         return data if self.raw else self.result_of(self.codec.decode_result(data))
 
     def result_of(self, data: Any) -> Any:
-        """The same from decoded data."""
+        """Converts a result from plain data to the function's return type."""
         return data if self.raw else self._types.shape(self.codec.key_types).read_result(data)
 
     def by_name(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments by their parameters; `*args` is a tuple, `**kwargs` a dict. Raises
-        TypeError."""
+        """Returns the arguments of a call by parameter name.
+
+        The value of `*args` is a tuple, and the value of `**kwargs` is a dict. Raises TypeError if
+        the call does not match the signature.
+        """
         if self._signature is None:
-            return {f"args[{place}]": value for place, value in enumerate(args)} | dict(kwargs)
+            return {f"args[{index}]": value for index, value in enumerate(args)} | dict(kwargs)
         try:
             return self._signature.bind(*args, **kwargs).arguments
         except TypeError as error:
@@ -237,12 +303,12 @@ class Arguments:
 
 
 def read_result(data: bytes, codec: Codec, types: Types) -> Any:
-    """A result as the type that its function has annotated."""
+    """Decodes a stored result, and converts it to the return type in `types`."""
     return types.shape(codec.key_types).read_result(codec.decode_result(data))
 
 
 class HasPlaceholders(TypeError):
-    """A call cannot be packed yet. `body` is its payload as data."""
+    """Raised when a call contains placeholders. `body` is the payload before encoding."""
 
     def __init__(self, title: str, body: Any) -> None:
         super().__init__(
@@ -253,21 +319,20 @@ class HasPlaceholders(TypeError):
 
 @dataclass(slots=True, kw_only=True)
 class OpenSpec(TaskSpec[Any]):
-    """A spec whose arguments have placeholders. Only a graph can submit it.
+    """A task whose arguments contain placeholders. Only a graph can submit it."""
 
-    `body` stands for the payload. If the unique key, lane or tags depend on the arguments, `keys`
-    has those of their options that differ from the task's definition.
-    """
-
+    # The payload before encoding, including the placeholders.
     body: Any
+    # None, unless the unique key, lane or tags depend on the arguments. In that case they must be
+    # computed later, and this holds the related options that differ from the task's decorator.
     keys: dict[str, Any] | None
 
     @staticmethod
     def of(spec: TaskSpec, body: Any, keys: dict[str, Any] | None) -> OpenSpec:
-        """With the fields of a spec."""
-        given = {one.name: getattr(spec, one.name) for one in fields(spec)}
-        return OpenSpec(**given, body=body, keys=keys)
+        """Returns an `OpenSpec` that copies its other fields from `spec`."""
+        values = {field.name: getattr(spec, field.name) for field in fields(spec)}
+        return OpenSpec(**values, body=body, keys=keys)
 
     def command(self) -> NoReturn:
-        """Raises TypeError."""
+        """Always raises HasPlaceholders, because this task cannot be submitted directly."""
         raise HasPlaceholders(self.name, self.body)

@@ -1,6 +1,12 @@
-"""Submits a task from the code of a workflow, where it becomes a child.
+"""Submits a task from inside a workflow, which makes the task a *child* of the workflow.
 
-This is separate from `task.py` so that a program without workflows does not import their engine.
+A workflow's function runs again from the top whenever the workflow resumes. Each child is therefore
+recorded as a named *step*. A later run finds that step, and does not submit the child again.
+
+In an async workflow, the *conductor* makes the coroutines run in the same order each time.
+
+This is separate from `task.py` so that programs without workflows do not import the workflow
+engine.
 """
 
 from __future__ import annotations
@@ -28,10 +34,10 @@ if TYPE_CHECKING:
 
 
 def submit_child(pending: PendingSubmit) -> Handle:
-    """Makes a child of the running workflow, or finds the stored one, and returns its handle."""
+    """Submits a child, unless an earlier run has already done so. Returns the child's handle."""
     run = workflow_run("submit")
     submission = pending._submission
-    name = _step_in(submission, run, pending.args, pending.kwargs)
+    name = _reserve_step_name(submission, run, pending.args, pending.kwargs)
     child = _ChildSubmit(run, name, submission, Handle)
 
     def send(changed: PendingSubmit) -> Any:
@@ -45,20 +51,23 @@ def submit_child(pending: PendingSubmit) -> Handle:
 
 
 async def submit_child_async(pending: PendingSubmit) -> AsyncHandle:
-    """`submit_child` for an async workflow."""
+    """The async version of `submit_child`."""
     run = workflow_run("submit_async")
     submission = pending._submission
     pauses = conductor_of("submit_async").pauses
-    name = _step_in(submission, run, pending.args, pending.kwargs)
-    return await pauses.submit(name, lambda: _child_async(submission, run, name, pending))
+    name = _reserve_step_name(submission, run, pending.args, pending.kwargs)
+    return await pauses.submit(name, lambda: _submit_through_hooks(submission, run, name, pending))
 
 
-async def _child_async(
+async def _submit_through_hooks(
     submission: Submission[..., Any], run: Run, name: str, pending: PendingSubmit
 ) -> AsyncHandle:
+    """Returns the handle for the step `name`. Only a new child passes through the submit hooks."""
     handle: AsyncHandle
     child = _ChildSubmit(run, name, submission, AsyncHandle)
     hooks = submission._app.hooks.around_submit
+    # Other coroutines of the workflow can run while a hook awaits. Later runs skip the hooks. They
+    # must still pause wherever the hooks did, to keep the coroutines in the same order.
     detour = HookDetour(conductor_of("submit_async"), name)
     await detour.repeat_waits()
     if child.handle is not None:
@@ -70,40 +79,51 @@ async def _child_async(
 
     with _outside_workflow(run):
         sending = around_async(hooks, pending, send)
-        handle = await (detour.call(sending) if hooks else sending)
+        if hooks:
+            handle = await detour.call(sending)
+        else:
+            handle = await sending
     return handle
 
 
-def _step_in(
+def _reserve_step_name(
     submission: Submission[..., Any], run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> str:
-    """Takes the name of the step for a child with these arguments."""
-    name = step_of(run, submission._name) if submission._step is None else submission._step
-    if (
-        submission._name == GRAPH_NAME
-    ):  # A plan has headers and ciphertexts that differ in each run.
+    """Reserves and returns the step name for a child with these arguments."""
+    name = submission._step
+    if name is None:
+        name = step_of(run, submission._name)
+    if submission._name == GRAPH_NAME:
+        # A graph's arguments cannot identify it: their headers and ciphertexts differ in each run.
         return run.names.take(name, b"")
-    return run.names.take(
-        name, describe_call(None, *submission._arguments.normalized(args, kwargs))
-    )
+    args, kwargs = submission._arguments.normalized(args, kwargs)
+    return run.names.take(name, describe_call(None, args, kwargs))
 
 
 class _ChildSubmit:
-    """One submit. `handle` is set if the child is stored; else `send` makes it."""
+    """The submit of one child.
 
-    __slots__ = ("_is_shielded", "_kind", "_name", "_run", "_submission", "handle")
+    If an earlier run has submitted the child, `handle` is set at once. Otherwise it is None until
+    `send` is called.
+    """
+
+    __slots__ = ("_handle_class", "_is_shielded", "_name", "_run", "_submission", "handle")
 
     def __init__(
         self,
         run: Run,
         name: str,
         submission: Submission[..., Any],
-        kind: type[Handle | AsyncHandle],
+        handle_class: type[Handle | AsyncHandle],
     ) -> None:
-        stored = run.steps.use(name, CHILD, True)
-        child = submission._name, submission._settings.is_delayed
+        stored = run.steps.use(name, CHILD, is_checked=True)
+        child = (submission._name, submission._settings.is_delayed)
+        # Whether the child continues if the workflow is cancelled.
         self._is_shielded = run.cancel.spares_children(name, [child])
-        self._run, self._name, self._submission, self._kind = run, name, submission, kind
+        self._run = run
+        self._name = name
+        self._submission = submission
+        self._handle_class = handle_class
         self.handle: Any = None
         if stored is not None:
             self._make_handle(id_of(stored))
@@ -114,11 +134,13 @@ class _ChildSubmit:
         run.cancel.check(name, is_shielded=self._is_shielded)
 
     def send(self, spec: TaskSpec[Any]) -> Any:
-        """Makes the child, and returns its handle."""
-        if self.handle is None:  # a hook may call twice
-            run, name = self._run, self._name
-            (task_id,) = start(run, {name: spec}, is_shielded=self._is_shielded)
-            if name in run.history.dropped:  # the dead child may go on: the next run has its id
+        """Submits the child, and returns its handle."""
+        if self.handle is None:  # A hook may call `call_next` more than once.
+            run = self._run
+            (task_id,) = start(run, {self._name: spec}, is_shielded=self._is_shielded)
+            if self._name in run.history.dropped:
+                # The step belonged to a child that failed permanently. The cluster may resume that
+                # child instead of creating a new one, and only the next run learns the right id.
                 run.start_again()
             self._make_handle(task_id)
         return self.handle
@@ -126,18 +148,23 @@ class _ChildSubmit:
     def _make_handle(self, task_id: bytes) -> None:
         arguments = self._submission._arguments
         source = ChildOfRun(self._run, self._name, arguments.form, task_id)
-        self.handle = self._kind(None, source, arguments.result, self._submission._app)
+        self.handle = self._handle_class(None, source, arguments.result, self._submission._app)
 
 
 @contextmanager
 def _outside_workflow(run: Run) -> Iterator[None]:
-    """For `around_submit` hooks, which run only when the child is made: what they submit is no
-    child, and the run is not suspended meanwhile."""
+    """Runs the `around_submit` hooks as if they were outside the workflow.
+
+    The hooks are not replayed, so tasks that they submit must not become children. The workflow is
+    not suspended while the hooks run.
+    """
     token = current_workflow.set(None)
     try:
-        with nullcontext() if run.conductor is None else run.conductor.working():
+        prevent_suspension = nullcontext() if run.conductor is None else run.conductor.working()
+        with prevent_suspension:
             yield
-    except (TypeError, ValueError) as error:  # the arguments will not fit the next time either
+    except (TypeError, ValueError) as error:
+        # Do not retry the workflow, because the arguments would be invalid again.
         run.final(error)
         raise
     finally:

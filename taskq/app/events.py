@@ -1,19 +1,20 @@
-"""What a task publishes, as server-sent events.
+"""Streams the output, progress and published values of a task as server-sent events.
 
     event: piece      text that the task has written
-    event: again      a step or the task has run again: its earlier pieces are void
+    event: again      the task or a step was retried, so its earlier pieces are obsolete
     event: gap        pieces are missing here
-    event: progress   how far the task has come
-    event: value      the latest value under a name
+    event: progress   how much of its work the task has done
+    event: value      the latest content of a `taskq.Value`
     event: end        the task has ended
-    event: problem    the stream cannot go on, for example because the task was deleted
+    event: problem    the stream cannot continue, for example because the task was deleted
 
-An `id` is a cursor in the output. Progress and values need none, because every connection begins
-with the latest ones. The gateway's stream uses the same format, without values.
+An event's `id` is a *cursor*, which is a position in the output. Progress and value events need no
+id, because every connection begins with their latest state. The cluster's HTTP gateway uses the
+same format, but sends no values.
 
-A web server waits for its responses before it stops. So a response ends early when the server gets
-a stop signal, and the browser resumes with a new one. It never ends early for another reason,
-because not every reader can resume.
+A web server waits for its open responses before it stops. A response therefore ends early when the
+server gets a stop signal, and the browser resumes with a new request. A healthy response never ends
+early for another reason, because not every reader can resume.
 """
 
 from __future__ import annotations
@@ -61,16 +62,19 @@ from taskq.text.visible import visible_json
 
 log = logging.getLogger(__name__)
 
-# A comment is sent after so long a silence, so that proxies keep the connection.
+# After this long without an event, a comment is sent so that proxies keep the connection open.
 QUIET_SECONDS = 15.0
-# Follows the cursor in the id of the last event.
+_KEEP_ALIVE_COMMENT = b":\n\n"
+# Appended to the cursor in the id of the `end` event.
 END_SUFFIX = "-end"
-# When the response for a spec ends early, its last id is the cursor, this mark and the task's id.
-# The task may have ended, and so given up its unique key, before the browser is back.
+# Separates the two parts of an event id "CURSOR@TASK_ID". A task that was found by its unique key
+# may end and release that key before the browser reconnects. So if such a response ends early, its
+# last event id includes the task's id.
 _TASK_MARK = "@"
 
-# A browser connects again whenever a stream closes. These say after how many milliseconds. Only the
-# response's status could stop it for good, and that has been sent before the first event.
+# A browser reconnects whenever a stream closes, and `retry` sets the delay in milliseconds. Only an
+# HTTP status could prevent reconnecting, but the status is sent before the first event. So a
+# finished stream sets a very long delay.
 _RETRY_SOON = b"retry: 1000\n"
 _RETRY_TOMORROW = b"retry: 86400000\n"
 _JSON = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
@@ -82,52 +86,58 @@ def server_sent_events(
     *,
     values: Iterable[Value[Any]] = (),
 ) -> AsyncGenerator[bytes, None]:
-    """The output, progress and end of a task [for a browser](output.md#in-a-browser). Pass it to a
-    streaming response of the type `text/event-stream`.
+    """Streams the output, progress and end of a task [to a browser](output.md#in-a-browser).
 
-    - `task`: a handle, or a spec, which stands for the task that has its unique key.
+    - `task`: a handle or a spec. A spec selects the task that holds the spec's unique key.
     - `last_event_id`: the request's header `Last-Event-ID`, or None if it has none.
     - `values`: the `Value`s that the browser may see.
 
-    A response ends when the web server gets a signal to stop. The browser reconnects by itself,
-    and misses nothing.
+    Returns an async generator of bytes. Pass it to a streaming response of the type
+    `text/event-stream`. The response ends early if the web server gets a signal to stop. The
+    browser then reconnects by itself, and misses nothing.
 
-    The call raises TypeError or ValueError for invalid arguments. Later errors end the stream.
+    Raises TypeError or ValueError for invalid arguments. Later errors end the stream.
     """
-    _check("task", task, BaseHandle | TaskSpec, "be a handle or a spec")
-    _check("last_event_id", last_event_id, str | None, "be a string or None")
-    _check("values", values, Iterable, "be a list")
-    for value in (published := list(values)):
-        _check("values", value, Value, "contain only taskq.Value objects")
+    _check_type("task", task, BaseHandle | TaskSpec, "be a handle or a spec")
+    _check_type("last_event_id", last_event_id, str | None, "be a string or None")
+    _check_type("values", values, Iterable, "be a list")
+    published = list(values)
+    for value in published:
+        _check_type("values", value, Value, "contain only taskq.Value objects")
     names = [value.name for value in published]
-    return _EventStream(Addressee(task, None, None, "task"), names).events(last_event_id or "0")
+    addressee = Addressee(task, queue=None, app=None, argument="task")
+    return _EventStream(addressee, names).events(last_event_id or "0")
 
 
-def _check(argument: str, given: object, kind: Any, rule: str) -> None:
-    if not isinstance(given, kind):
-        raise TypeError(f"{argument}: must {rule}, not {type(given).__name__}")
+def _check_type(argument: str, value: object, expected_type: Any, requirement: str) -> None:
+    if not isinstance(value, expected_type):
+        raise TypeError(f"{argument}: must {requirement}, not {type(value).__name__}")
 
 
 class _EventStream:
-    """One response. It has at most two reads under way, one of the output and one of the values.
+    """Produces the events of one HTTP response.
 
-    A read is renewed only when the framework asks for more. So nothing piles up for a slow browser,
-    and nothing keeps running if a framework drops the generator without closing it.
+    At most two reads from the cluster are in progress: one for the output and one for the values. A
+    new read starts only when the web framework asks for more data. So nothing piles up for a slow
+    browser, and nothing keeps running if the framework drops the generator without closing it.
     """
 
     def __init__(self, addressee: Addressee, names: list[str]) -> None:
-        self._addressee, self._client = addressee, addressee.async_core()
-        self._follower = Follower(b"", 0, True, self._text)
-        # The version that was sent of each published value.
+        self._addressee = addressee
+        self._client = addressee.async_core()
+        # Tracks the position in the output. Its task id is empty until the task has been found.
+        self._follower = self._new_follower(task_id=b"", cursor=0)
+        # For each value's name, the version that was last sent to the browser.
         self._versions = dict.fromkeys(names, 0)
-        # The last reply about values; None before the first.
+        # The cluster's latest reply to a read of the values, if any.
         self._values: ValuePage | None = None
+        # The reads whose events have not been sent yet, under the keys "output" and "values".
         self._reads: dict[str, asyncio.Task[bytes]] = {}
         # The task that the browser's previous response followed, if the browser names one.
         self._previous_task: UUID | None = None
 
     async def events(self, last_event_id: str) -> AsyncGenerator[bytes, None]:
-        """Chunks of whole events."""
+        """Yields the response's body in chunks. An event is never split between chunks."""
         try:
             with server_stop() as stopped:
                 yield _RETRY_SOON + self._resume(last_event_id.removesuffix(END_SUFFIX))
@@ -136,91 +146,114 @@ class _EventStream:
                     if stopped.done():
                         yield self._hand_over()
                         return
-            yield await self._last_values() + _RETRY_TOMORROW + end_event(self._follower)
+            last_values = await self._last_values()
+            yield last_values + _RETRY_TOMORROW + end_event(self._follower)
         except (ConnectionFailed, OutcomeUnknown, Unavailable) as error:
             log.warning("A stream of events was closed, so that its client reconnects: %s", error)
         except NotFound:
             yield _problem(ErrorCode.NOT_FOUND, HTTPStatus.NOT_FOUND, "there is no such task")
         except Exception:
-            log.exception("A stream of events has failed.")  # its text is not for the public
+            # The error's text may be confidential, so it goes only to the log.
+            log.exception("A stream of events has failed.")
             yield _problem("INTERNAL", HTTPStatus.INTERNAL_SERVER_ERROR, "see the server's log")
         finally:
             for read in self._reads.values():
-                if not read.cancel() and not read.cancelled():
-                    read.exception()  # or asyncio would log it
+                was_pending = read.cancel()
+                if not was_pending and not read.cancelled():
+                    read.exception()  # Retrieve any exception, so that asyncio does not log it.
+
+    def _new_follower(self, task_id: bytes, cursor: int | str) -> Follower:
+        return Follower(task_id, cursor, progress=True, decode=self._text)
 
     def _resume(self, event_id: str) -> bytes:
+        """Moves to the position after the browser's last event, and returns the first chunk."""
         cursor, has_task, task_id = event_id.partition(_TASK_MARK)
         try:
-            self._follower = Follower(b"", cursor, True, self._text)
+            self._follower = self._new_follower(task_id=b"", cursor=cursor)
             if has_task:
                 self._previous_task = UUID(task_id)
                 cursor += f"{_TASK_MARK}{self._previous_task}"
         except ValueError:
             return self._start_over()
-        return f"id: {cursor}\n\n".encode()  # some clients forget it unless it is repeated
+        # Some clients forget the last id unless the new response repeats it.
+        return f"id: {cursor}\n\n".encode()
 
     def _hand_over(self) -> bytes:
-        """The last chunk of a response that ends before its task does."""
-        chunk = self._take_events() + _RETRY_SOON  # the cursor has already passed these events
-        if not isinstance(self._addressee.to, UUID) and self._follower.state is not None:
+        """Returns the last chunk of a response that ends before its task does."""
+        # Finished reads have already advanced the cursor, so their events must be sent now.
+        chunk = self._take_events() + _RETRY_SOON
+        is_found_by_key = not isinstance(self._addressee.to, UUID)
+        if is_found_by_key and self._follower.state is not None:
             task_id = UUID(bytes=self._follower.task_id)
             chunk += f"id: {self._follower.cursor}{_TASK_MARK}{task_id}\n".encode()
         return chunk + b"\n"
 
     def _start_over(self) -> bytes:
-        """For a cursor that is no place in this output: the browser discards what it shows."""
-        self._follower = Follower(self._follower.task_id, 0, True, self._text)
+        """Rewinds after an invalid cursor. Returns an event that clears the browser's text."""
+        self._follower = self._new_follower(self._follower.task_id, cursor=0)
         return item_event(Again(cursor="0"))
 
     async def _next(self, stopped: asyncio.Future[None]) -> bytes:
-        """The next events, or a comment if there are none."""
+        """Waits for the next events and returns them. Returns a comment if none arrive."""
         reads = self._reads
         if "output" not in reads:
             reads["output"] = asyncio.create_task(self._read_output())
         if "values" not in reads and self._may_values_change():
-            reads["values"] = asyncio.create_task(self._read_values(None))
+            reads["values"] = asyncio.create_task(self._read_values(timeout=None))
         awaited: list[asyncio.Future[Any]] = [stopped, *reads.values()]
         await asyncio.wait(awaited, timeout=QUIET_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-        return self._take_events() or b":\n\n"
+        return self._take_events() or _KEEP_ALIVE_COMMENT
 
     def _take_events(self) -> bytes:
-        """The events of the reads that have finished."""
+        """Removes the reads that have finished, and returns their events."""
         reads = self._reads
         done = [name for name in ("output", "values") if name in reads and reads[name].done()]
         return b"".join(reads.pop(name).result() for name in done)
 
     def _may_values_change(self) -> bool:
-        """A read of an ended task does not wait, so it must not be renewed."""
+        """Returns whether to start another read of the values.
+
+        Once the task has ended, such a read returns immediately. Repeating it would be a busy loop.
+        """
         has_ended = self._values is not None and self._values.state in FINAL_STATES
-        return bool(self._versions) and self._follower.state is not None and not has_ended
+        is_task_found = self._follower.state is not None
+        return bool(self._versions) and is_task_found and not has_ended
 
     async def _read_output(self) -> bytes:
-        follower, channel = self._follower, self._client.channel
+        """Waits for new output or progress, and returns it as events."""
+        follower = self._follower
+        channel = self._client.channel
         if not follower.task_id:
             follower.task_id = await self._find_task()
-        # The first read does not wait, because that of the values begins after it.
-        wait = 0 if follower.state is None else channel.wait_seconds(WAIT_SECONDS, follower.task_id)
-        request = follower.request(math.ceil(wait * 1000))
+        if follower.state is None:
+            # The first read must return at once, because the values are only read after it.
+            wait_seconds = 0.0
+        else:
+            wait_seconds = channel.wait_seconds(WAIT_SECONDS, follower.task_id)
+        request = follower.request(math.ceil(wait_seconds * 1000))
         try:
-            page = await self._client.call(request, wait + channel.timeout)
+            page = await self._client.call(request, wait_seconds + channel.timeout)
         except RequestRefused as error:
             if error.code != ErrorCode.WRONG_STATE:
                 raise
             return self._start_over()
-        if self._values is not None:  # after a redrive, they may change again
+        if self._values is not None:
+            # A failed task can be redriven (started again), and then its values may change again.
             self._values = self._values._replace(state=page.state)
         return b"".join(map(item_event, follower.take(page)))
 
     async def _find_task(self) -> bytes:
+        """Returns the id of the task to stream, preferring the task of the previous response."""
         previous = self._previous_task
         if previous is not None and await self._has_the_key(previous):
             return previous.bytes
         return await self._addressee.task_id(self._client, TimeLimit(None))
 
     async def _has_the_key(self, task_id: UUID) -> bool:
-        """Whether a task was submitted with the spec's unique key. The id comes from the browser,
-        which must not get the output of any other task."""
+        """Returns whether a task was submitted with the spec's queue and unique key.
+
+        The id comes from the browser, which must not be able to read the output of other tasks.
+        """
         try:
             details: TaskDetails = await self._client.call(DescribeTask(task_id.bytes))
         except NotFound:
@@ -228,32 +261,44 @@ class _EventStream:
         return (details.tasks[0].queue, details.terms.get("unique")) == self._addressee.to
 
     def _text(self, data: bytes, content_type: str) -> str | None:
-        place = sealed.OUTPUT, self._follower.task_id
-        clear = opened_output(self._addressee.encryption, data, content_type, *place)
+        """Decrypts and decodes one piece of output."""
+        clear = opened_output(
+            self._addressee.encryption, data, content_type, sealed.OUTPUT, self._follower.task_id
+        )
         return None if clear is None else plain_text(clear, content_type)
 
     async def _read_values(self, timeout: float | None) -> bytes:
-        only = next(iter(self._versions)) if len(self._versions) == 1 else ""
+        """Waits for the task's values to change, and returns an event for each changed value."""
+        name_filter = ""  # An empty name requests all values.
+        if len(self._versions) == 1:
+            (name_filter,) = self._versions
         version = 0 if self._values is None else self._values.version
-        question = ReadValues(self._follower.task_id, only, version, reveal=True)
-        self._values = page = await TimeLimit(timeout).wait(self._client, question)
+        query = ReadValues(self._follower.task_id, name_filter, version, reveal=True)
+        page: ValuePage = await TimeLimit(timeout).wait(self._client, query)
+        self._values = page
         values = list(page.values)
+        # Values that did not fit into the reply are fetched individually.
         for name in page.omitted:
             if name in self._versions:
-                single: ValuePage = await self._client.call(question._replace(name=name))
+                single: ValuePage = await self._client.call(query._replace(name=name))
                 values += single.values
         events = []
         for name, version, data in values:
-            if self._versions.get(name, version) != version:
+            if name in self._versions and self._versions[name] != version:
                 self._versions[name] = version
-                clear = opened_value(self._addressee, question.task_id, name, data)
+                clear = opened_value(self._addressee, query.task_id, name, data)
                 events.append(event("value", {"name": name, "value": json.loads(clear)}))
         return b"".join(events)
 
     async def _last_values(self) -> bytes:
-        """A read that is under way may have been answered before the task's last `set`."""
-        earlier = await self._reads.pop("values") if "values" in self._reads else b""
-        return earlier + await self._read_values(0) if self._versions else b""
+        """Returns the remaining value events after the task has ended."""
+        events = b""
+        if "values" in self._reads:
+            events = await self._reads.pop("values")
+        if not self._versions:
+            return b""
+        # Read once more, because the previous reply may predate the task's last `Value.set`.
+        return events + await self._read_values(timeout=0)
 
 
 def _problem(code: str, status: HTTPStatus, detail: str) -> bytes:
@@ -265,9 +310,9 @@ def _problem(code: str, status: HTTPStatus, detail: str) -> bytes:
 
 
 def item_event(item: Item) -> bytes:
-    """The event for an item of a stream."""
+    """Returns the event for one item of a task's output stream."""
     if isinstance(item, Piece):
-        return piece_event(item, item)
+        return piece_event(item, text=item)  # A piece is itself a string.
     if isinstance(item, Progress):
         return event("progress", {"done": item.done, "of": item.of})
     if isinstance(item, Again):
@@ -276,19 +321,20 @@ def item_event(item: Item) -> bytes:
 
 
 def piece_event(piece: Piece, text: str) -> bytes:
-    """The event for a piece that is shown as this text."""
+    """Returns the event for a piece of output, with `text` as its content."""
     return event("piece", {"text": text, **step_fields(piece)}, piece.cursor)
 
 
 def end_event(follower: Follower) -> bytes:
-    """The last event, once the follower is over."""
+    """Returns the `end` event. The follower must have reached the end of the output."""
     assert follower.state is not None
     return event("end", {"state": STATE_WORDS[follower.state]}, follower.cursor + END_SUFFIX)
 
 
 def event(kind: str, data: dict[str, Any], event_id: str | None = None) -> bytes:
-    """One event, with its data as one line of JSON."""
-    where = "" if event_id is None else f"id: {event_id}\n"
-    # Some clients also end a line at U+0085 and U+2028, which JSON need not escape.
-    text = f"event: {kind}\n{where}data: {visible_json(_JSON.encode(data))}\n\n"
-    return text.encode("utf-8", "backslashreplace")  # a lone surrogate, as JSON escapes it
+    """Formats one event, with its data as one line of JSON."""
+    id_line = "" if event_id is None else f"id: {event_id}\n"
+    # `visible_json` escapes U+0085 and U+2028, which some clients treat as line breaks.
+    text = f"event: {kind}\n{id_line}data: {visible_json(_JSON.encode(data))}\n\n"
+    # UTF-8 cannot encode a lone surrogate. "backslashreplace" turns it into a valid JSON escape.
+    return text.encode("utf-8", "backslashreplace")

@@ -1,4 +1,12 @@
-"""The options that a task of an app has been given, and the `TaskSpec` that they make."""
+"""Holds the options that were set for a task, and builds a `TaskSpec` from them.
+
+The options come from the `App.task` decorator and from `Task.options`. Most are copied to the spec
+unchanged. Three can be computed from the arguments of each call (see `keys.py`):
+
+- `unique`: a key that only one task in a queue can hold at a time.
+- `lane`: the tenant to which the task belongs within its queue.
+- `tags`: labels by which the task can be found.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +37,7 @@ from taskq.typed.order import sets_as_lists
 
 
 class Unchanged(Enum):
-    """The default in `Task.options`, where None is a value."""
+    """Marks an omitted argument of `Task.options`, where None means "clear this option"."""
 
     UNCHANGED = "keeps its value"
 
@@ -38,206 +46,267 @@ UNCHANGED: Final = Unchanged.UNCHANGED
 
 
 def _dependents(name: str) -> list[str]:
-    """The options that have no meaning without this one."""
-    direct = [
-        OPTION_OF_TERM[term] for term, one in RULES.items() if one.needs == OPTIONS[name].wire
-    ]
-    return direct + [further for other in direct for further in _dependents(other)]
+    """Returns the options that require the option `name`, directly or indirectly."""
+    wire_name = OPTIONS[name].wire
+    direct = [OPTION_OF_TERM[term] for term, rule in RULES.items() if rule.needs == wire_name]
+    indirect = []
+    for option in direct:
+        indirect += _dependents(option)
+    return direct + indirect
 
 
-_CALL = options_of(CallOptions)
+_CALL_OPTIONS = options_of(CallOptions)
 _DEPENDENTS = {name: _dependents(name) for name in OPTION_OF_TERM.values()}
-# These go into a spec only if its call has a unique key, or a lane.
-_OF_UNIQUE, _OF_LANE = ("unique", *_DEPENDENTS["unique"]), ("lane", *_DEPENDENTS["lane"])
-# These may depend on the arguments of a call.
-KEY_OPTIONS = (*_OF_UNIQUE, *_OF_LANE, "until_end", "tags")
-# These may be a function of the arguments, or name some.
+# Options that apply only if the call has a unique key.
+_UNIQUE_OPTIONS = ("unique", *_DEPENDENTS["unique"])
+# Options that apply only if the call has a lane.
+_LANE_OPTIONS = ("lane", *_DEPENDENTS["lane"])
+# Options whose value in a spec may depend on the arguments of the call.
+KEY_OPTIONS = (*_UNIQUE_OPTIONS, *_LANE_OPTIONS, "until_end", "tags")
+# Options that accept argument names, or a function of the arguments.
 MADE_OF_ARGUMENTS = ("unique", "lane", "tags")
-# These go into a spec as they are.
-_DIRECT = {"queue", *OPTIONS} - {"headers", *KEY_OPTIONS}
+# Options that are copied to a spec unchanged.
+_COPIED_OPTIONS = {"queue", *OPTIONS} - {"headers", *KEY_OPTIONS}
 
 
 class GivenOptions:
-    """Options of `Task.options`, without aliases. It is never changed."""
+    """An immutable set of task options, in which aliases have been resolved.
 
-    def __init__(self, given: Mapping[str, Any]) -> None:
-        self._given = given
-        self._direct = {name: given[name] for name in given if name in _DIRECT}
-        self._is_unique = any(given.get(name) is not None for name in _OF_UNIQUE)
-        self.has_keys = self._is_unique or any(given.get(name) is not None for name in _OF_LANE)
-        self.has_keys |= "until_end" in given
-        self.is_delayed = any(map(given.get, DELAYS))
-        self.queue: str = given["queue"]
-        self.headers: Mapping[str, str] = given.get("headers") or {}
-        self.unique, self.lane = given.get("unique"), given.get("lane")
-        self.tags = as_list(given.get("tags"))
+    Several methods take `title`, the task's name, which they use as the prefix of error messages.
+    """
+
+    def __init__(self, values: Mapping[str, Any]) -> None:
+        self._values = values
+        self._copied = {name: values[name] for name in values if name in _COPIED_OPTIONS}
+        self._has_unique_option = any(values.get(name) is not None for name in _UNIQUE_OPTIONS)
+        has_lane_option = any(values.get(name) is not None for name in _LANE_OPTIONS)
+        # Whether `add_keys` must be called for each spec.
+        self.has_keys = self._has_unique_option or has_lane_option or "until_end" in values
+        self.is_delayed = any(map(values.get, DELAYS))
+        self.queue: str = values["queue"]
+        self.headers: Mapping[str, str] = values.get("headers") or {}
+        self.unique = values.get("unique")
+        self.lane = values.get("lane")
+        self.tags = as_list(values.get("tags"))
 
     @staticmethod
-    def of_decorator(given: Mapping[str, Any]) -> GivenOptions:
-        """Those options of `App.task` that go with each submit. Workers apply `soft_timeout` from
-        their own definition of the task."""
-        names = [name for name in given if name in _CALL and name != "soft_timeout"]
-        kept = {name: given[name] for name in names if given[name] is not _CALL[name].default}
-        return GivenOptions(kept | {"queue": given["queue"]})
+    def of_decorator(values: Mapping[str, Any]) -> GivenOptions:
+        """Selects the options of `App.task` that are sent with each submit.
+
+        `soft_timeout` is not sent, because workers read it from their own definition of the task.
+        """
+        names = [name for name in values if name in _CALL_OPTIONS and name != "soft_timeout"]
+        kept = {
+            name: values[name] for name in names if values[name] is not _CALL_OPTIONS[name].default
+        }
+        return GivenOptions(kept | {"queue": values["queue"]})
 
     def of_function(self, title: str, arguments: Arguments) -> GivenOptions:
-        """As `App.task` means them: there, a string in `unique`, `lane` and `tags` names an
-        argument. Raises ValueError."""
+        """Returns a copy in which strings in `unique`, `lane` and `tags` refer to arguments.
+
+        This is how the `App.task` decorator interprets them. Raises ValueError if a tag names an
+        unknown argument.
+        """
         try:
-            given = {**self._given, "tags": check_names(self.tags, arguments)}
+            values = {**self._values, "tags": check_names(self.tags, arguments)}
         except ValueError as error:
             raise ValueError(f"{title}: {error}") from None
         if not arguments.parameters:
-            return GivenOptions(given)
+            return GivenOptions(values)
         unique = [self.unique] if isinstance(self.unique, str) else self.unique
         lane = LaneArgument(self.lane) if isinstance(self.lane, str) else self.lane
-        return GivenOptions({**given, "unique": unique, "lane": lane})
+        return GivenOptions({**values, "unique": unique, "lane": lane})
 
     def as_data(self) -> tuple[dict[str, Any], list[str]]:
-        """The options of a decorator as JSON data, and the names of those that have a function."""
-        computed = [
-            one for one in MADE_OF_ARGUMENTS if any(map(callable, as_list(self._given.get(one))))
-        ]
-        given = {**self._given, "tags": [one for one in self.tags if not callable(one)] or None}
-        data = {
-            name: _as_data(value, name)
-            for name, value in given.items()
-            if name != "queue" and value is not None and not callable(value)
-        }
+        """Serializes the decorator's options, so that a worker can publish them.
+
+        Returns the options as JSON data, and the names of the options that contain a function. The
+        functions themselves are left out of the data.
+        """
+        computed = []
+        for name in MADE_OF_ARGUMENTS:
+            items = as_list(self._values.get(name))
+            if any(map(callable, items)):
+                computed.append(name)
+        plain_tags = [tag for tag in self.tags if not callable(tag)]
+        values = {**self._values, "tags": plain_tags or None}
+        data = {}
+        for name, value in values.items():
+            if name != "queue" and value is not None and not callable(value):
+                data[name] = _as_data(value, name)
         return data, computed
 
     @staticmethod
     def of_data(data: Mapping[str, Any], queue: str, arguments: Arguments) -> GivenOptions:
-        """The reverse. Raises TypeError or ValueError."""
+        """Restores options that `as_data` has serialized. Raises TypeError or ValueError."""
         for name in data.keys() - options_of(AppOptions):
             raise unexpected("App.task", name)
-        lane = (
-            LaneArgument(**data["lane"]) if isinstance(data.get("lane"), dict) else data.get("lane")
-        )
+        lane = data.get("lane")
+        if isinstance(lane, dict):
+            lane = LaneArgument(**lane)
         tags = check_names(data.get("tags"), arguments)
         return GivenOptions({**data, "queue": queue, "lane": lane, "tags": tags})
 
     def names_in(self, option: str, arguments: Arguments) -> list[str] | None:
-        """The arguments that an option of `MADE_OF_ARGUMENTS` names; None for all."""
+        """Returns the argument names in the option "unique", "lane" or "tags".
+
+        Returns None if the option uses all arguments.
+        """
         if option == "tags":
             return [tag for tag in self.tags if is_name(tag, arguments)]
         if option == "lane":
             return [self.lane.argument] if isinstance(self.lane, LaneArgument) else []
-        if self.unique is True or (self.unique is None and self._is_unique):
+        if self.unique is True or (self.unique is None and self._has_unique_option):
             return None
         return self.unique if isinstance(self.unique, list) else []
 
     def safeguards(self) -> frozenset[str]:
-        """The options of a decorator without which a task may do harm. A function in `unique` may
-        give a call no key."""
-        found = {name for name in ("hide_args", "limits") if self._given.get(name)}
-        if self._is_unique and self.unique is not False and not callable(self.unique):
+        """Returns the names of the safety-related options that are set.
+
+        A submit that bypasses such an option could do harm, for example by running the task twice.
+        A function in `unique` does not count, because it may return None for some calls.
+        """
+        found = {name for name in ("hide_args", "limits") if self._values.get(name)}
+        if self._has_unique_option and self.unique is not False and not callable(self.unique):
             found.add("unique")
-        if self._given.get("max_retries", MAX_RETRIES_DEFAULT) < MAX_RETRIES_DEFAULT:
+        if self._values.get("max_retries", MAX_RETRIES_DEFAULT) < MAX_RETRIES_DEFAULT:
             found.add("max_retries")
         return frozenset(found)
 
     def changed(self, options: Mapping[str, Any], title: str) -> GivenOptions:
-        """With other values. Raises TypeError or ValueError."""
-        for name in options.keys() - _CALL:
+        """Returns a copy with the keywords of a `Task.options` call applied.
+
+        Tags are added to the existing tags. Setting an option to None also clears the options that
+        require it. Raises TypeError or ValueError.
+        """
+        for name in options.keys() - _CALL_OPTIONS:
             raise unexpected("Submission.options", name)
         try:
             changes = without_aliases(
-                {name: value for name, value in options.items() if value is not UNCHANGED}, _CALL
+                {name: value for name, value in options.items() if value is not UNCHANGED},
+                _CALL_OPTIONS,
             )
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None
         if changes.get("tags") is not None:
             changes["tags"] = self.tags + as_list(changes["tags"])
-        cleared = [name for name, value in changes.items() if value is None]
-        dropped = {other: None for name in cleared for other in _DEPENDENTS.get(name, ())}
-        given = {**self._given, **dropped, **changes}
-        has_no_slot = given.get("lane") is None and not given.get("limits")
-        if has_no_slot and self._given.get("until_end") and changes.keys() & {"lane", "limits"}:
-            given["until_end"] = changes.get("until_end", False)
-        return GivenOptions(given)
+        cleared: dict[str, None] = {}
+        for name, value in changes.items():
+            if value is None:
+                cleared |= dict.fromkeys(_DEPENDENTS.get(name, ()))
+        values = {**self._values, **cleared, **changes}
+        # `until_end` requires a lane or a limit. Reset it if this change removes the last of them.
+        has_lane_or_limit = values.get("lane") is not None or values.get("limits")
+        changes_lane_or_limit = "lane" in changes or "limits" in changes
+        if changes_lane_or_limit and not has_lane_or_limit and self._values.get("until_end"):
+            values["until_end"] = changes.get("until_end", False)
+        return GivenOptions(values)
 
-    def reads(self, arguments: Arguments) -> bool:
-        """Whether the unique key, the lane or a tag is made of the arguments."""
+    def depends_on_arguments(self, arguments: Arguments) -> bool:
+        """Returns whether the unique key, the lane or a tag is computed from the arguments."""
+        is_unique_fixed = self.unique in (None, False) or isinstance(self.unique, str)
         return (
-            not (self.unique in (None, False) or isinstance(self.unique, str))
+            not is_unique_fixed
             or any(map(callable, (self.lane, *self.tags)))
             or isinstance(self.lane, LaneArgument)
             or any(is_name(tag, arguments) for tag in self.tags)
         )
 
     def key_changes(self, defined: GivenOptions | None, title: str) -> dict[str, Any]:
-        """The options with which a task of this definition gets the same keys and tags. Raises
-        TypeError if another process could not make them."""
-        own, given = ({}, {}) if defined is None else (defined._given, self._given)
-        names = [name for name in (*KEY_OPTIONS, "hide_args") if name in given]
-        names += ["limits"] if given.get("until_end") and "limits" in given else []
-        changes = {name: given[name] for name in names if given[name] is not own.get(name)}
-        if defined is not None and changes.get("tags") is not None:
+        """Returns the options for keys and tags that differ from the decorator's (`defined`).
+
+        A graph stores these differences, so that a worker can compute the keys and tags once the
+        arguments are known. Raises TypeError if the task has no definition here, or if a changed
+        option is a function, which cannot be sent to the worker.
+        """
+        if defined is not None:
+            changes = self._key_options_differing_from(defined)
+            tags = changes.get("tags") or ()
+            items = (changes.get("unique"), changes.get("lane"), *tags)
+            if not any(map(callable, items)):
+                return changes
+        raise TypeError(
+            f"{title}: an argument is a placeholder, so pass fixed values for unique, lane and "
+            "tags, or set them in the task's decorator"
+        )
+
+    def _key_options_differing_from(self, defined: GivenOptions) -> dict[str, Any]:
+        names = [*KEY_OPTIONS, "hide_args"]
+        if self._values.get("until_end"):
+            names.append("limits")
+        changes = {}
+        for name in names:
+            if name in self._values and self._values[name] is not defined._values.get(name):
+                changes[name] = self._values[name]
+        if changes.get("tags") is not None:
             changes["tags"] = [tag for tag in self.tags if tag not in defined.tags]
-        values = (changes.get("unique"), changes.get("lane"), *(changes.get("tags") or ()))
-        if defined is None or any(map(callable, values)):
-            raise TypeError(
-                f"{title}: an argument is a placeholder, so pass fixed values for unique, lane and "
-                "tags, or set them in the task's decorator"
-            )
         return changes
 
     def check(self, title: str, arguments: Arguments) -> None:
-        """Raises TypeError or ValueError, naming the option, or InvalidRequest."""
+        """Validates the options by building a trial command from them.
+
+        Raises TypeError, ValueError or InvalidRequest.
+        """
         try:
             if CONTENT_TYPE_HEADER in self.headers:
                 raise ValueError(f"headers: {CONTENT_TYPE_HEADER} is set by the codec")
-            spec = self.spec("", b"", {})
+            spec = self.spec(name="", payload=b"", headers={})
             if self.has_keys:
                 check_keys(self.unique, self.lane, arguments)
-                # Those that depend on a call are not known yet.
+                # Use dummy values for a key or lane that depends on the arguments.
                 key = self.unique if isinstance(self.unique, str) else "key"
-                self._set_keys(spec, key, self.lane if isinstance(self.lane, str) else "lane")
+                lane = self.lane if isinstance(self.lane, str) else "lane"
+                self._set_keys(spec, key, lane)
             if self.tags:
-                hidden = bool(self._given.get("hide_args"))
+                hidden = bool(self._values.get("hide_args"))
                 spec.tags = fixed_tags(self.tags, arguments, hidden=hidden)
             spec.command()
         except (TypeError, ValueError) as error:
             raise type(error)(f"{title}: {error}") from None
 
     def spec(self, name: str, payload: bytes, headers: Mapping[str, str]) -> TaskSpec:
-        """What goes to the client."""
-        given = self._given
+        """Returns a spec with all options except for `KEY_OPTIONS`."""
+        values = self._values
         headers = {**self.headers, **headers}
-        if given.get("hide_args"):
+        if values.get("hide_args"):
             headers[HIDE_ARGS_HEADER] = "yes"
-        if "soft_timeout" in given:
-            limit_ms = part_ms(given["soft_timeout"], "soft_timeout", given.get("run_timeout"))
+        if "soft_timeout" in values:
+            limit_ms = part_ms(values["soft_timeout"], "soft_timeout", values.get("run_timeout"))
             headers[SOFT_TIMEOUT_HEADER] = str(limit_ms)
-        return TaskSpec(name=name, payload=payload, headers=headers, **self._direct)
+        return TaskSpec(name=name, payload=payload, headers=headers, **self._copied)
 
     def add_keys(self, spec: TaskSpec, keys: CallKeys) -> None:
-        """Gives a spec the unique key and the lane of its call. Raises TypeError or ValueError."""
+        """Computes a call's unique key and lane, and sets them on its spec.
+
+        Raises TypeError or ValueError.
+        """
         if self.lane is None:
-            for name in _OF_LANE:
-                if self._given.get(name) is not None:
+            for name in _LANE_OPTIONS:
+                if self._values.get(name) is not None:
                     raise ValueError(f"{keys.name}: {name}: requires lane")
-        unique = self._is_unique if self.unique is None else self.unique
+        # An option that requires `unique`, such as `unique_for`, implies `unique=True`.
+        unique = self._has_unique_option if self.unique is None else self.unique
         lane = None if self.lane is None else keys.lane(self.lane)
-        self._set_keys(spec, keys.unique(unique, hidden=bool(self._given.get("hide_args"))), lane)
+        hidden = bool(self._values.get("hide_args"))
+        self._set_keys(spec, keys.unique(unique, hidden=hidden), lane)
 
     def _set_keys(self, spec: TaskSpec, unique: str | None, lane: str | None) -> None:
-        # A call whose lane turns out to be None has no slot to keep, unless it has limits.
-        if lane is not None or self.lane is None or spec.limits:
-            spec.until_end = self._given.get("until_end", False)
-        for key, names in ((unique, _OF_UNIQUE), (lane, _OF_LANE)):
-            if key is not None:
-                setattr(spec, names[0], key)
-                for name in names[1:]:
-                    setattr(spec, name, self._given.get(name, OPTIONS[name].default))
+        """Sets the unique key and the lane on a spec, with the options that require them."""
+        # `until_end` requires a lane or a limit, but a computed lane may turn out to be None.
+        is_lane_missing = self.lane is not None and lane is None
+        if spec.limits or not is_lane_missing:
+            spec.until_end = self._values.get("until_end", False)
+        for option, value in (("unique", unique), ("lane", lane)):
+            if value is not None:
+                setattr(spec, option, value)
+                for name in _DEPENDENTS[option]:
+                    setattr(spec, name, self._values.get(name, OPTIONS[name].default))
 
 
 def _as_data(value: Any, option: str) -> Any:
+    """Converts the value of an option to JSON data."""
     if isinstance(value, LaneArgument):
         return {"argument": value.argument}
-    return (
-        value.total_seconds()
-        if isinstance(value, timedelta)
-        else json_data(sets_as_lists(value), option)
-    )
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return json_data(sets_as_lists(value), option)

@@ -1,7 +1,11 @@
-"""Graphs: tasks that need each other's results, as programs build them.
+"""Builds graphs, which are sets of tasks that depend on each other's results.
 
-Nothing is sent or checked against a cluster before the submit. Then the graph is written as a plan
-(`taskq/workflows/plan.py`), the payload of one built-in workflow (`graph_run.py`).
+Each task or nested graph in a graph is a *part*. A task is given as a *spec*, the result of
+`task.spec(...)`. Its arguments may contain *placeholders* for the results of earlier parts.
+
+Building a graph does not contact the cluster. On submit, the graph is flattened into a list of
+tasks called a *plan* (see `taskq/workflows/plan.py`). The plan is the payload of a built-in
+workflow, which submits the tasks (see `graph_run.py`).
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ from copy import copy
 from datetime import timedelta
 from functools import cached_property
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar, cast, overload
 from uuid import UUID
 
 from taskq.app.apps import APPS, app_for, encryption_for, task_of
@@ -52,10 +56,11 @@ Returned_co = TypeVar("Returned_co", covariant=True)
 
 
 class Part(Generic[Result]):
-    """A task in a graph, or a graph in a graph. Made by `Graph.add`."""
+    """A task or a nested graph within a graph. `Graph.add` returns it."""
 
     __module__ = "taskq"
     if not TYPE_CHECKING:
+        # At run time, accept any number of type arguments.
         __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(
@@ -65,14 +70,19 @@ class Part(Generic[Result]):
         name: str | None = None,
         fed: Part[Any] | None = None,
     ) -> None:
-        if isinstance(work, Graph):  # as it is now
+        if isinstance(work, Graph):
+            # Copy the graph, so that later additions to it do not affect this part.
             work = work._with(_parts=list(work._parts))
         elif not (isinstance(work, TaskSpec | Submission) or callable(work)):
             kind = type(work).__name__
             raise TypeError(f"a part of a graph must be task.spec(...) or a graph, not {kind}")
-        self._work, self._after, self._name = work, tuple(after), name
-        # The part whose result a task or function is called with.
-        self._fed = fed
+        # A spec, a graph, a task without arguments, or a function that returns a spec or a graph.
+        self._work = work
+        # The parts that must complete first, even if their results are not used.
+        self._after = tuple(after)
+        self._name = name
+        # In a chain, the previous part. Its result is passed to a task or function in `_work`.
+        self._input_part = fed
 
     def __repr__(self) -> str:
         name = self._name or getattr(self._work, "name", None)
@@ -80,29 +90,38 @@ class Part(Generic[Result]):
 
     @property
     def value(self) -> Result:
-        """A placeholder for the part's result. Pass it to the `spec` of later parts: as an
-        argument, or inside a list, dict or dataclass. It has no value of its own."""
+        """A placeholder for the part's future result.
+
+        Pass it to the `spec` of a later part, either as an argument or inside a list, dict or
+        dataclass. You cannot read the result from the placeholder.
+        """
         return cast("Result", Placeholder(self))
 
 
 @advises(SUBMIT_HABITS)
 class Graph(Generic[Result]):
-    """Tasks that need each other's results, submitted as one task. Made by `App.graph`, `chain`
-    and `group`; see [Graphs](graphs.md).
+    """A set of tasks that depend on each other's results, and are submitted together as one task.
 
-    `submit`, `spec` and `s` take the last part, whose result is that of the graph. They leave the
-    graph as it is, and raise TypeError or ValueError if it cannot be written or is too large.
+    Create a graph with `App.graph`, `chain` or `group`; see [Graphs](graphs.md).
+
+        graph = app.graph()
+        image = graph.add(fetch.spec(url))
+        handle = graph.submit(thumb.spec(image.value, 64))
+
+    Submitting a graph does not change it, so it can be submitted again.
     """
 
     __module__ = "taskq"
     if not TYPE_CHECKING:
+        # At run time, accept any number of type arguments.
         __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(self, app: App | None = None) -> None:
         self._app = app
         self._parts: list[Part[Any]] = []
-        # None, a placeholder, or a list of them.
+        # The graph's result: None, a placeholder, or a list of placeholders.
         self._result: Any = None
+        # The keywords of each `options` call, oldest first.
         self._options: tuple[Mapping[str, Any], ...] = ()
 
     def __repr__(self) -> str:
@@ -116,20 +135,31 @@ class Graph(Generic[Result]):
         after: Part[Any] | Iterable[Part[Any]] = (),
         name: str | None = None,
     ) -> Part[A]:
-        """Adds `task.spec(...)`, or the parts of another graph. It starts when the parts whose
-        `value` it takes have completed, and those in `after`. `name` is that of its step; by
-        default the task's name, with a number from its second use."""
+        """Adds a task or another graph, and returns the new part.
+
+        The part starts when all parts whose `value` it uses have completed.
+
+        - `work`: the result of `task.spec(...)`, or a graph.
+        - `after`: further parts that must complete first.
+        - `name`: the name of the part's step. The default is the task's name, with a number added
+          if the task occurs again.
+
+        Raises TypeError if `work` or `after` has the wrong type.
+        """
         earlier = [after] if isinstance(after, Part) else list(after)
-        for one in earlier:
-            if not isinstance(one, Part):
-                raise TypeError(f"after: must be parts of the graph, not {type(one).__name__}")
+        for dependency in earlier:
+            if not isinstance(dependency, Part):
+                raise TypeError(
+                    f"after: must be parts of the graph, not {type(dependency).__name__}"
+                )
         part: Part[A] = Part(work, earlier, name)
         self._parts.append(part)
         return part
 
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Graph[Result]:
-        checked = {name: one for name, one in options.items() if name != "step"}
+        # Reject unknown options now. The options are applied when the graph is submitted.
+        checked = {name: value for name, value in options.items() if name != "step"}
         GivenOptions({"queue": ""}).changed(checked, GRAPH_NAME)
         return self._with(_options=(*self._options, options))
 
@@ -139,7 +169,13 @@ class Graph(Generic[Result]):
     def submit(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> Handle[A]: ...
 
     def submit(self, last: Any = None, /) -> Handle:
-        """Submits the graph. In the code of a workflow it makes a child."""
+        """Submits the graph, and returns its handle. Inside a workflow, the graph becomes a child.
+
+        - `last`: the part whose result becomes the graph's result. It may be an existing part, or a
+          further spec or graph.
+
+        Raises TypeError or ValueError if the graph cannot be serialized or is too large.
+        """
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
         with oversize_as_value_error():
             return submission.submit(**plan)
@@ -150,7 +186,7 @@ class Graph(Generic[Result]):
     async def submit_async(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> AsyncHandle[A]: ...
 
     async def submit_async(self, last: Any = None, /) -> AsyncHandle:
-        """`submit` for asyncio code."""
+        """The async version of `submit`."""
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
         with oversize_as_value_error():
             return await submission.submit_async(**plan)
@@ -161,16 +197,20 @@ class Graph(Generic[Result]):
     def spec(self, last: TaskSpec[A] | Graph[A] | Part[A], /) -> TaskSpec[A]: ...
 
     def spec(self, last: Any = None, /) -> TaskSpec:
-        """The graph as one task, for `gather`, `App.submit_many` or another graph."""
+        """Returns the graph as one spec, for `gather`, `App.submit_many` or another graph.
+
+        `last` and the errors are the same as for `submit`.
+        """
         submission, plan = _PlanWriter(self._ending_with(last)).submission()
         return submission.spec(**plan)
 
     def s(self, last: TaskSpec | Graph | Part | None = None, /) -> TaskSpec:
-        """The graph as one task for a schedule; see `Task.s`."""
+        """Like `spec`, but returns a spec for a schedule; see `Task.s`."""
         submission, plan = _PlanWriter(self._ending_with(last), is_bare=True).submission()
         return submission.s(**plan)
 
     def _ending_with(self, last: Any) -> Graph[Any]:
+        """Returns a copy whose result comes from `last`. Without `last`, returns this graph."""
         if last is None:
             return self
         if isinstance(last, Part):
@@ -179,13 +219,18 @@ class Graph(Generic[Result]):
         return self._with(_parts=[*self._parts, part], _result=part.value)
 
     def _with(self, **changes: Any) -> Graph[Any]:
+        """Returns a shallow copy with some attributes replaced."""
         other = copy(self)
         vars(other).update(changes)
         return other
 
 
 class _TakesOne(Protocol[Argument_contra, Returned_co]):
-    """A task that can be called with one argument. A graph has such a `spec`, but no name."""
+    """A task that can be called with one argument.
+
+    `Graph` has a matching `spec` method. Requiring `_name` keeps graphs from matching this
+    protocol.
+    """
 
     _name: str
 
@@ -199,9 +244,9 @@ class _TakesNone(Protocol[Returned_co]):
 
 
 if TYPE_CHECKING:
-    # These begin a chain or are members of a group.
+    # The first link of a chain, or a member of a group. Its result has type A.
     _First = TaskSpec[A] | Graph[A] | _TakesNone[A]
-    # These follow a result of type A.
+    # A later link of a chain. It follows a result of type A, and its own result has type B.
     _Link = _TakesOne[A, B] | TaskSpec[B] | Graph[B] | Callable[[A], TaskSpec[B] | Graph[B]]
 
 
@@ -233,18 +278,27 @@ def chain(links: Iterable[Any] = (), /) -> Graph[Any]: ...
 
 
 def chain(*links: Any) -> Graph[Any]:
-    """A graph whose parts run one after the other. Its result is that of the last.
+    """Returns a graph whose parts run one after the other. Its result is the last part's result.
 
-    A task is called with the result before it, and so is a function that returns a spec or graph:
-    `chain(fetch.spec(url), lambda image: thumb.spec(image, 64), store)`. A spec has all its
-    arguments already. The links may also be passed as one iterable.
+        chain(fetch.spec(url), lambda image: thumb.spec(image, 64), store).submit()
+
+    Pass the `links` as separate arguments or as one iterable. Each link is one of these:
+
+    - A task, which is called with the previous result.
+    - A function, which takes a placeholder for the previous result and returns a spec or a graph.
+    - A spec, which already has all its arguments.
+    - Another graph.
+
+    Raises TypeError for any other link.
     """
     graph: Graph[Any] = Graph()
-    before: Part[Any] | None = None
+    previous: Part[Any] | None = None
     for link in _listed(links):
-        before = Part(link, () if before is None else [before], fed=before)
-        graph._parts.append(before)
-        graph._result = before.value
+        after = [] if previous is None else [previous]
+        part: Part[Any] = Part(link, after, fed=previous)
+        graph._parts.append(part)
+        graph._result = part.value
+        previous = part
     return graph
 
 
@@ -257,10 +311,14 @@ def group(*members: _Link[Any, A]) -> Graph[list[A]]: ...
 
 
 def group(*members: Any) -> Graph[list[Any]]:
-    """A graph whose parts run side by side. Its result is the list of theirs, in the same order.
+    """Returns a graph whose parts run in parallel. Its result lists their results in order.
 
-    The members are specs or graphs, and may be passed as one iterable. In a chain they may also be
-    tasks or functions, which all get the result before the group.
+        group(fetch.spec(url) for url in urls).submit()
+
+    - `members`: specs or graphs, as separate arguments or as one iterable. If the group is a link
+      of a chain, members may also be tasks or functions. These receive the previous link's result.
+
+    Raises TypeError for any other member.
     """
     graph: Graph[list[Any]] = Graph()
     graph._parts = [Part(member) for member in _listed(members)]
@@ -268,74 +326,99 @@ def group(*members: Any) -> Graph[list[Any]]:
     return graph
 
 
-def _listed(given: tuple[Any, ...]) -> Iterable[Any]:
-    is_iterable = len(given) == 1 and isinstance(given[0], Iterable)
-    return (
-        cast("Iterable[Any]", given[0]) if is_iterable and not isinstance(given[0], str) else given
-    )
+def _listed(args: tuple[Any, ...]) -> Iterable[Any]:
+    """Returns the items that were passed either as separate arguments or as one iterable."""
+    if len(args) == 1 and isinstance(args[0], Iterable) and not isinstance(args[0], str):
+        return args[0]
+    return args
 
 
 # --- from a graph to its plan ---------------------------------------------------------------------
 
-# Where a value comes from: the index of a part of the plan, a list of such, or None.
+# Where a result comes from. It is the index of a task in the plan, a list of origins (for a group),
+# or None if there is no result.
 _Origin = Any
 
 
+class _WrittenPart(NamedTuple):
+    """Where a part of a graph ended up in the flat plan."""
+
+    # Where the part's result comes from.
+    origin: _Origin
+    # The part is complete when the tasks at these indices are complete.
+    final_indices: list[int]
+
+
 def _plan(parts: Any, result: Any) -> None:
-    """The signature that hooks and unique keys see."""
+    """Defines the signature of a graph's task, for hooks and unique keys. It is never called."""
 
 
 _PLAN_TYPES = Types(_plan)
 
 
 class _PlanWriter:
-    """Writes one plan, with the graphs inside it flattened. With `is_bare`, no hook sees a part,
-    and no variable is carried.
+    """Flattens a graph and its nested graphs into a plan.
 
-    Raises TypeError or ValueError.
+    `is_bare` is set for schedules. The submit hooks are then skipped, and no context variables are
+    carried to the tasks. Raises TypeError or ValueError if the graph is invalid.
     """
 
     def __init__(self, graph: Graph[Any], *, is_bare: bool = False) -> None:
-        self._graph, self._is_bare = graph, is_bare
+        self._graph = graph
+        self._is_bare = is_bare
+        # The plan's entries, one for each task.
         self._parts: list[dict[str, Any]] = []
+        # For each entry, the task's definition, or None if no app in this process has it.
         self._sources: list[Submission[..., Any] | None] = []
+        # The plan's codec. It becomes msgpack if any task does not use JSON.
         self._codec = JSON
-        # For each encrypted part, the keys of its app.
+        # For each encrypted task, the keys of its app.
         self._encryptions: list[Encrypted] = []
+        # The explicit step names so far, as an ordered set.
         self._steps: dict[str, None] = {}
-        # The indices that later parts need.
+        # The indices of the entries on which a later entry depends.
         self._needed: set[int] = set()
-        # For each part of a graph: its value, and the indices that have ended when it has.
-        self._written: dict[Part[Any], tuple[_Origin, list[int]]] = {}
-        self._result, _ = self._add_graph(graph, [], None)
+        self._written: dict[Part[Any], _WrittenPart] = {}
+        self._result = self._add_graph(graph, after=[], input_part=None).origin
 
     def submission(self) -> tuple[Submission[..., Any], dict[str, Any]]:
-        """The graph as a task, and its keyword arguments."""
+        """Returns the task that runs the graph, and the keyword arguments to submit it with."""
         app = self._app()
-        given: dict[str, Any] = {"queue": self._queue(app)}
+        defaults: dict[str, Any] = {"queue": self._queue(app)}
         carried = {} if self._is_bare else app.hooks.carry.headers()
         for part in self._parts:
-            if headers := part.pop("headers", None):
-                if HIDE_ARGS_HEADER in headers:
-                    given["hide_args"] = True
-                # The graph passes its own on. So they are not part of its unique key twice.
-                if own := {key: one for key, one in headers.items() if carried.get(key) != one}:
-                    part["headers"] = own
+            headers = part.pop("headers", None) or {}
+            if HIDE_ARGS_HEADER in headers:
+                defaults["hide_args"] = True
+            # The graph passes the headers with context variables on to its parts. Omit them from
+            # the plan, or they would appear twice in the graph's unique key.
+            own_headers = {
+                key: value for key, value in headers.items() if carried.get(key) != value
+            }
+            if own_headers:
+                part["headers"] = own_headers
         arguments = _PlanArguments(self._codec, self._reader(self._result), app.encryption)
         submission: Submission[..., Any] = Submission(
-            app, GRAPH_NAME, arguments, GivenOptions(given)
+            app, GRAPH_NAME, arguments, GivenOptions(defaults)
         )
         for options in self._graph._options:
             submission = submission.options(**options)
-        return submission, {"parts": self._parts, "result": _marked(self._result)}
+        return submission, {"parts": self._parts, "result": _reference_to(self._result)}
 
     def _app(self) -> App:
-        apps = list(dict.fromkeys(one._app for one in self._sources if one is not None))
-        app = self._graph._app or (apps[0] if apps else self._any_app())
+        """Returns the app that submits the graph, after checking that it suits all parts."""
+        part_apps = (source._app for source in self._sources if source is not None)
+        apps = list(dict.fromkeys(part_apps))
+        if self._graph._app:
+            app = self._graph._app
+        elif apps:
+            app = apps[0]
+        else:
+            app = self._any_app()
         if any(other.worker_url() != app.worker_url() for other in apps):
             raise ValueError(f"{GRAPH_NAME}: its parts must be tasks of one cluster")
         key_id = "" if app.encryption is None else app.encryption.first.id
-        if not all(find_key(one, key_id) for one in self._encryptions):
+        if not all(find_key(encryption, key_id) for encryption in self._encryptions):
             raise ValueError(
                 f"{GRAPH_NAME}: its encrypted parts must have the first key of the graph's app; "
                 "add them to app.graph() of their own app"
@@ -343,7 +426,7 @@ class _PlanWriter:
         return app
 
     def _any_app(self) -> App:
-        """For a chain or group in which no app has a part."""
+        """Returns an app for a chain or group whose tasks belong to no app."""
         try:
             return app_for(None)
         except TypeError:
@@ -352,53 +435,76 @@ class _PlanWriter:
             return list(APPS)[-1]  # an empty graph has the same result in every cluster
 
     def _queue(self, app: App) -> str:
-        """A queue that workers of the app serve: another program could not run the graph."""
-        own = (part for part in self._parts if part["name"] in app._tasks)
-        queue: str = next((part["queue"] for part in own), "")
-        return queue or next(iter(app.worker_queues()), app._queue)
+        """Returns the default queue for the graph's own task.
+
+        This app's workers must serve the queue, because another program could not run the graph.
+        """
+        known_parts = (part for part in self._parts if part["name"] in app._tasks)
+        queue: str = next((part["queue"] for part in known_parts), "")
+        if queue:
+            return queue
+        app_queues = app.worker_queues()
+        return app_queues[0] if app_queues else app._queue
 
     def _reader(self, origin: _Origin) -> Callable[[Any], Any]:
-        """What makes the values of the result from its data."""
+        """Returns a function that converts a decoded result to the return types of its tasks."""
         if isinstance(origin, list):
-            readers = [self._reader(one) for one in origin]
-            return lambda data: [read(one) for read, one in zip(readers, data, strict=True)]
+            readers = [self._reader(member) for member in origin]
+            return lambda data: [read(item) for read, item in zip(readers, data, strict=True)]
         source = None if origin is None else self._sources[origin]
-        return (lambda data: data) if source is None else source._arguments.result_of
+        if source is None:
+            return lambda data: data
+        return source._arguments.result_of
 
     # --- flattening -------------------------------------------------------------------------------
 
     def _add_graph(
-        self, graph: Graph[Any], after: list[int], fed: Part[Any] | None
-    ) -> tuple[_Origin, list[int]]:
-        """`fed` is the part whose result goes to tasks that were given without arguments."""
-        first, own = len(self._parts), set(graph._parts)
+        self, graph: Graph[Any], after: list[int], input_part: Part[Any] | None
+    ) -> _WrittenPart:
+        """Adds all parts of a graph to the plan.
+
+        The graph starts after the entries whose indices are in `after`. Tasks that were given
+        without arguments receive the result of `input_part`.
+        """
+        first_index = len(self._parts)
+        own_parts = set(graph._parts)
         for part in graph._parts:
-            needs = [index for other in part._after for index in self._find(other)[1]]
-            if own.isdisjoint(part._after):  # else that one comes after them
+            needs = []
+            for dependency in part._after:
+                needs += self._find(dependency).final_indices
+            # A part that follows another part of this graph already waits for `after` indirectly.
+            if own_parts.isdisjoint(part._after):
                 needs += after
-            self._written[part] = self._add(part._work, part._name, needs, part._fed or fed)
-        ends = [index for index in range(first, len(self._parts)) if index not in self._needed]
-        return filled(graph._result, lambda part: self._find(part)[0]), ends or after
+            self._written[part] = self._add(
+                part._work, part._name, needs, part._input_part or input_part
+            )
+        new_indices = range(first_index, len(self._parts))
+        final_indices = [index for index in new_indices if index not in self._needed]
+        origin = filled(graph._result, lambda part: self._find(part).origin)
+        return _WrittenPart(origin, final_indices or after)
 
     def _add(
-        self, work: Any, name: str | None, after: list[int], fed: Part[Any] | None
-    ) -> tuple[_Origin, list[int]]:
-        args = () if fed is None else (Placeholder(fed),)
+        self, work: Any, name: str | None, after: list[int], input_part: Part[Any] | None
+    ) -> _WrittenPart:
+        """Adds one part to the plan. A nested graph is inlined unless it has a name or options."""
+        args = () if input_part is None else (Placeholder(input_part),)
         if isinstance(work, Submission):
             work = work.s(*args) if self._is_bare else work.spec(*args)
         elif callable(work):
-            work, fed = work(*args), None
+            work = work(*args)
+            input_part = None
         if isinstance(work, Graph):
             if name is None and not work._options:
-                return self._add_graph(work, after, fed)
+                return self._add_graph(work, after, input_part)
             work = work.s() if self._is_bare else work.spec()
         if not isinstance(work, TaskSpec):
             problem = f"must return task.spec(...) or a graph, not {type(work).__name__}"
             raise TypeError(f"a function in a chain {problem}; is it a task of an app?")
         self._add_spec(work, name, after)
-        return len(self._parts) - 1, [len(self._parts) - 1]
+        index = len(self._parts) - 1
+        return _WrittenPart(origin=index, final_indices=[index])
 
-    def _find(self, part: Part[Any]) -> tuple[_Origin, list[int]]:
+    def _find(self, part: Part[Any]) -> _WrittenPart:
         if part not in self._written:
             raise ValueError(
                 f"{part!r} belongs to another graph. A graph with a name or options of its own "
@@ -409,10 +515,12 @@ class _PlanWriter:
     # --- one part ---------------------------------------------------------------------------------
 
     def _add_spec(self, spec: TaskSpec[Any], name: str | None, after: list[int]) -> None:
+        """Appends the entry for one task to the plan."""
         source = task_of(self._graph._app, spec)
         part: dict[str, Any] = {"name": spec.name, "queue": spec.queue}
         encryption = None if source is None else source._arguments.encryption
-        if sealed.is_encrypted(spec.headers or {}):  # the plan is encrypted as a whole
+        if sealed.is_encrypted(spec.headers or {}):
+            # Decrypt the task's payload, because the plan is encrypted as a whole.
             encryption = encryption or encryption_for(self._graph._app)
             spec = opened_spec(encryption, spec)
         if encryption is not None:
@@ -422,40 +530,49 @@ class _PlanWriter:
             name = source._step
         if name is not None:
             check_step(name, self._steps)
-            part["step"], self._steps[name] = name, None
+            part["step"] = name
+            self._steps[name] = None
         inputs: set[int] = set()
         part |= self._body(spec, inputs)
-        if others := [index for index in dict.fromkeys(after) if index not in inputs]:
-            part["after"] = others
+        other_dependencies = [index for index in dict.fromkeys(after) if index not in inputs]
+        if other_dependencies:
+            part["after"] = other_dependencies
         if isinstance(spec, OpenSpec) and spec.keys is not None:
-            part["keys"] = _plain(spec.keys)
+            part["keys"] = _options_as_data(spec.keys)
         self._needed.update(inputs, after)
-        self._parts.append(part | _plain(options_set_in(spec)))
+        self._parts.append(part | _options_as_data(options_set_in(spec)))
         self._sources.append(source)
 
     def _body(self, spec: TaskSpec[Any], inputs: set[int]) -> dict[str, Any]:
-        """The fields with the arguments. Adds the parts whose results they take to `inputs`."""
+        """Returns the fields of a plan entry that hold the task's arguments.
+
+        If the arguments use the results of other entries, their indices are added to `inputs`.
+        """
         codec = codec_of((spec.headers or {}).get(CONTENT_TYPE_HEADER))
+        # `codec` is None for a task that takes raw bytes.
         if codec is not JSON:
             self._codec = MSGPACK
         body: dict[str, Any]
         if isinstance(spec, OpenSpec):
             body = spec.body if codec is not None else {"payload": spec.body}
         elif codec is None or maker_of(spec) is None:
-            spec.command()  # nothing has checked it yet
+            spec.command()  # This validates the spec, which may have been constructed directly.
             return {"payload_base64": base64.b64encode(spec.payload).decode()}
         else:
             body = codec.decode(spec.payload) if spec.payload else {}
             if spec.name == GRAPH_NAME or RESULT_KEY.encode() not in spec.payload:
                 return body
-        body = filled(body, lambda part: _marked(self._find(part)[0], inputs), escapes=True)
+        # Replace placeholders by references, and escape user data that looks like a reference.
+        body = filled(
+            body, lambda part: _reference_to(self._find(part).origin, inputs), escapes=True
+        )
         return body
 
 
-def _marked(origin: _Origin, indices: set[int] | None = None) -> Any:
-    """As a plan refers to a value."""
+def _reference_to(origin: _Origin, indices: set[int] | None = None) -> Any:
+    """Returns the plan's notation for a result, and adds the indices that it uses to `indices`."""
     if isinstance(origin, list):
-        return [_marked(one, indices) for one in origin]
+        return [_reference_to(member, indices) for member in origin]
     if origin is None:
         return None
     if indices is not None:
@@ -463,7 +580,8 @@ def _marked(origin: _Origin, indices: set[int] | None = None) -> Any:
     return {RESULT_KEY: origin}
 
 
-def _plain(options: Mapping[str, Any]) -> dict[str, Any]:
+def _options_as_data(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Converts task options to JSON data."""
     plain: dict[str, Any] = {}
     for name, value in options.items():
         if isinstance(value, timedelta):
@@ -472,14 +590,17 @@ def _plain(options: Mapping[str, Any]) -> dict[str, Any]:
             plain[name] = str(UUID(bytes=task_id_bytes(value)))
         elif isinstance(value, set | frozenset):
             plain[name] = json_data(sorted(value, key=str), name)
-        elif name != "headers":
+        elif name == "headers":
+            if value:
+                plain[name] = dict(value)
+        else:
             plain[name] = json_data(value, name)
-        elif value:
-            plain[name] = dict(value)
     return plain
 
 
 class _Results(Shape):
+    """Wraps a conversion function in a `Shape`, through which workflows read results."""
+
     def __init__(self, read: Callable[[Any], Any]) -> None:
         self._read = read
 
@@ -488,17 +609,18 @@ class _Results(Shape):
 
 
 class _PlanArguments(Arguments):
-    """The arguments of one graph. Its result has the types of the parts that it is made of."""
+    """Serializes the plan of one graph, and converts its result with the function `read`."""
 
     def __init__(
         self, codec: Codec, read: Callable[[Any], Any], encryption: Encrypted | None
     ) -> None:
         super().__init__(GRAPH_NAME, _PLAN_TYPES, codec, encryption=encryption)
         self._read = read
-        self._run = running_workflow()  # hooks and `pack` run outside of it
+        # Remember the submitting workflow now, because `pack` is called outside its context.
+        self._run = running_workflow()
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """The parts have been checked one by one."""
+        """Encodes the plan and checks its size. Each part's arguments are already validated."""
         payload = self.codec.encode({"kwargs": kwargs})
         overhead = 0 if self.encryption is None else sealed.OVERHEAD
         size = len(payload) + overhead
@@ -520,5 +642,6 @@ class _PlanArguments(Arguments):
     def result_of(self, data: Any) -> Any:
         try:
             return self._read(data)
-        except (TypeError, ValueError):  # it has joined another graph with its unique key
+        except (TypeError, ValueError):
+            # A different graph already held the unique key, and this is that graph's result.
             return data

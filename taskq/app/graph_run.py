@@ -1,7 +1,12 @@
-"""The built-in workflow that carries out a plan: each part is a child.
+"""The built-in workflow that executes a graph of tasks.
 
-Every run looks at all parts, starts those that can start, and waits for as many ends as the next
-part needs at least. So a stage takes one wake, however many parts it has.
+Its payload is a *plan*, which lists the graph's tasks (its *parts*) and their dependencies. The
+workflow submits each part as a child task. The cluster records each child as a named *step*, and
+gives the step a nonzero `number` when the child ends.
+
+Each time the workflow runs, it starts all parts whose dependencies have completed. It then suspends
+until enough children have ended that another part might be able to start. So the workflow resumes
+once for a group of parallel parts, and not once for each part.
 """
 
 from __future__ import annotations
@@ -42,12 +47,13 @@ if TYPE_CHECKING:
     from taskq.app.application import App
 
 _BASE64 = Base64(bytes)
-# Bytes of payloads that a run holds before it submits them. Many parts may take one large result.
+# Prepared parts are submitted as soon as their payloads exceed this many bytes in total. This
+# bounds memory use when many parts take the same large result.
 _HELD_SIZE_MAX = 4 * MIB
 
 
 def graph_workflow(app: App) -> Workflow[..., Any]:
-    """The workflow as a task of an app, whose hooks see its runs."""
+    """Returns `run_graph` as a workflow of `app`, so that the app's hooks apply to it."""
     settings = GivenOptions({"queue": app._queue})
     rules = Rules(types=Types(run_graph), encryption=app.encryption)
     return Workflow(app, GRAPH_NAME, run_graph, JSON, settings, rules)
@@ -55,10 +61,14 @@ def graph_workflow(app: App) -> Workflow[..., Any]:
 
 @raw
 def run_graph(payload: bytes) -> bytes:
-    """Runs the parts of a plan. It takes bytes, so that a later run need not decode them again."""
+    """Runs the parts of a plan, and returns the graph's encoded result.
+
+    The function takes raw bytes so that it can cache the decoded plan between runs.
+    """
     run = blocking_run("run_graph")
     codec = codec_of(sealed.clear_type(run.context.headers))
-    if run.is_direct and not payload.startswith(b"{"):  # a direct call has no headers
+    # A workflow that is called directly, without a cluster, has no header that names its codec.
+    if run.is_direct and not payload.startswith(b"{"):
         codec = MSGPACK
     try:
         plan = _read(payload, codec, run.context.queue)
@@ -73,34 +83,47 @@ def run_graph(payload: bytes) -> bytes:
 
 @lru_cache(maxsize=8)
 def _read(payload: bytes, codec: Codec | None, queue: str) -> GraphPlan:
-    parts = reading(payload, codec, queue)
+    """Parses a plan, by running the generator `reading` until it returns."""
+    parser = reading(payload, codec, queue)
     try:
         while True:
-            next(parts)
+            next(parser)
     except StopIteration as stop:
         plan: GraphPlan = stop.value
         return plan
 
 
 class _State(Enum):
-    WAITING = "needs a part that has not ended"
-    OPEN = "is a child that has not ended"
+    """The state of one part."""
+
+    WAITING = "depends on a part that has not ended"
+    OPEN = "was submitted and has not ended"
     COMPLETED = "has a result"
-    FAILED = "has none and will get none, perhaps because of a part that it needs"
+    FAILED = "has failed, or depends on a part that has failed"
 
 
 class _Stage(Waitable):
-    """Waits until `count` of these children have ended. It also ends if fewer have."""
+    """A wait for running parts.
+
+    A suspended workflow resumes when `count` of the `children` have ended. A workflow that is still
+    running continues as soon as any of them has ended.
+    """
 
     __slots__ = ("_children", "_count")
 
     def __init__(self, children: Sequence[str], count: int) -> None:
-        self.name = self.place = OUTLINE_STEP
-        self._children, self._count = children, count
+        self.name = OUTLINE_STEP
+        self.place = OUTLINE_STEP
+        self._children = children
+        self._count = count
 
     def number(self, run: Run) -> int:
-        steps = map(run.history.steps.get, self._children)
-        return next((step.number for step in steps if step is not None and step.number), 0)
+        """Returns the step number of a child that has ended, or 0 if none has."""
+        for name in self._children:
+            step = run.history.steps.get(name)
+            if step is not None and step.number:
+                return step.number
+        return 0
 
     def open_children(self, run: Run) -> int:
         return self._count
@@ -109,30 +132,41 @@ class _Stage(Waitable):
         return [Awaited(AwaitedKind.CHILD, name) for name in self._children]
 
     def note(self, run: Run) -> str:
+        """Describes the wait for the workflow's status."""
         return graph_note(self._children)
 
 
 class _Progress:
-    """What one run knows of the parts."""
+    """Tracks and starts the parts of a plan during one run of the workflow."""
 
     def __init__(self, run: Run, plan: GraphPlan) -> None:
-        self._run, self._plan = run, plan
+        self._run = run
+        self._plan = plan
+        # The step names of the parts that this run has submitted.
         self._started: set[str] = set()
+        # The parts that are prepared but not yet submitted, and the total size of their payloads.
         self._ready: dict[str, TaskSpec] = {}
         self._ready_size = 0
-        # By step, why a part could not be submitted.
+        # The error message for each part that could not be submitted, by step name.
         self._problems: dict[str, str] = {}
-        headers = run.context.headers
-        self._carried = {key: one for key, one in headers.items() if key.startswith(HEADER_PREFIX)}
+        # The headers that hold carried context variables. Every part inherits them.
+        self._carried = {
+            key: value
+            for key, value in run.context.headers.items()
+            if key.startswith(HEADER_PREFIX)
+        }
+        # The first run stores the outline, which describes the graph's structure for display.
         if plan.parts and run.steps.use(OUTLINE_STEP, OUTLINE_KIND) is None:
             outline = plan.outline()
             value = outline if len(outline) <= VALUE_SIZE_MAX else None
             run.exchange.pending.add_result(StepResult(OUTLINE_STEP, OUTLINE_KIND, value))
 
     def advance(self) -> _Stage | None:
-        """Starts the parts that can start. Returns what to wait for; None if nothing runs."""
+        """Starts all parts that can start. Returns the next wait, or None if no part is running."""
         self._run.cancel.check(OUTLINE_STEP)
-        steps, least = self._run.history.steps, len(self._plan.parts)
+        steps = self._run.history.steps
+        # The smallest number of children that must end before another part can start.
+        ends_needed = len(self._plan.parts)
         states: list[_State] = []
         running: list[str] = []
         for part in self._plan.parts:
@@ -141,29 +175,37 @@ class _Progress:
                 state = _State.COMPLETED if stored.outcome == OK else _State.FAILED
             elif stored is not None or part.step in self._started:
                 state = _State.OPEN
-            elif _State.FAILED in (needed := [states[index] for index in part.needs]):
-                state = _State.FAILED
-            elif _State.WAITING in needed:
-                state = _State.WAITING
-            elif count := needed.count(_State.OPEN):
-                state, least = _State.WAITING, min(least, count)
             else:
-                state = self._prepare(part)
+                dependency_states = [states[index] for index in part.needs]
+                if _State.FAILED in dependency_states:
+                    state = _State.FAILED
+                elif _State.WAITING in dependency_states:
+                    state = _State.WAITING
+                elif _State.OPEN in dependency_states:
+                    state = _State.WAITING
+                    ends_needed = min(ends_needed, dependency_states.count(_State.OPEN))
+                else:
+                    state = self._prepare(part)
             states.append(state)
             if state is _State.OPEN:
                 running.append(part.step)
         self._start_ready()
-        return _Stage(running, min(least, len(running))) if running else None
+        if not running:
+            return None
+        return _Stage(running, min(ends_needed, len(running)))
 
     def _prepare(self, part: Planned) -> _State:
+        """Adds a part to the next batch of submits, and returns the part's new state."""
         try:
-            spec = self._ready[part.step] = self._spec(part)
+            spec = self._spec(part)
         except (TypeError, ValueError, InvalidRequest) as error:
             self._problems[part.step] = str(error)
             return _State.FAILED
+        self._ready[part.step] = spec
         self._ready_size += len(spec.payload)
         if self._ready_size > _HELD_SIZE_MAX:
             self._start_ready()
+            # Send the submits to the cluster now, instead of at the next wait.
             self._run.exchange.wants_flush = True
             exchange(self._run)
         return _State.OPEN
@@ -172,23 +214,28 @@ class _Progress:
         if self._ready:
             start(self._run, self._ready)
             self._started.update(self._ready)
-            self._ready, self._ready_size = {}, 0
+            self._ready = {}
+            self._ready_size = 0
 
     def _filled(self, data: Any, value_of: Callable[[Planned], Any]) -> Any:
-        """Raises ValueError as soon as the results in it could not be sent any more."""
-        room = FRAME_SIZE_MAX
+        """Returns `data` with each placeholder for a part's result replaced by `value_of(part)`.
 
-        def counted(index: int) -> Any:
-            nonlocal room
+        Raises ValueError as soon as the results are too large to be sent in one request.
+        """
+        bytes_left = FRAME_SIZE_MAX
+
+        def result_at(index: int) -> Any:
+            nonlocal bytes_left
             part = self._plan.parts[index]
-            room -= len(self._run.history.steps[part.step].value or b"")
-            if room < 0:
+            bytes_left -= len(self._run.history.steps[part.step].value or b"")
+            if bytes_left < 0:
                 raise ValueError(f"the results that it takes exceed {FRAME_SIZE_MAX:,} bytes")
             return value_of(part)
 
-        return filled(data, counted)
+        return filled(data, result_at)
 
     def _spec(self, part: Planned) -> TaskSpec:
+        """Builds the task to submit for a part whose dependencies have completed."""
         body = part.body
         if part.has_placeholders:
             body = self._filled(body, lambda other: self._argument(other, part.codec))
@@ -203,19 +250,23 @@ class _Progress:
         if part.is_encrypted:
             seal_spec(spec, self._key())
         if part.has_placeholders:
-            spec.command()  # it may be too large now
+            spec.command()  # Validate again, because the results may have made the task too large.
         return spec
 
     def _key(self) -> Key:
+        """Returns the key with which to encrypt parts."""
         run = self._run
-        key = (
-            run.codec.encryption.first if run.is_direct and run.codec.encryption else run.state.key
-        )
+        key: Key | None
+        if run.is_direct and run.codec.encryption:
+            key = run.codec.encryption.first
+        else:
+            key = run.state.key
         if key is None:
             raise ValueError("only an encrypted graph can have encrypted parts")
         return key
 
     def _add_keys(self, spec: TaskSpec, part: Planned, body: Any) -> None:
+        """Computes a part's unique key, lane and tags, now that its arguments are known."""
         task = find_task(app_of(self._run), part.name)
         if task is None:
             raise ValueError(
@@ -223,15 +274,16 @@ class _Progress:
                 f"graph does not know {part.name}"
             )
         args, kwargs = task._arguments.received(*_call_in(body))
-        defined = task.options(**(part.keys or {})).bare_spec(args, kwargs, spec.headers)
+        submission = task.options(**(part.keys or {}))
+        spec_with_keys = submission.bare_spec(args, kwargs, spec.headers)
         for name in KEY_OPTIONS:
-            setattr(spec, name, getattr(defined, name))
+            setattr(spec, name, getattr(spec_with_keys, name))
 
     def _data(self, part: Planned, codec: Codec | None) -> Any:
-        """The result of a part, for a payload or result of this codec."""
+        """Returns the decoded result of a part, which the caller will encode with `codec`."""
         run = self._run
-        form = Schema(None, encryption=run.codec.encryption if part.is_encrypted else None)
-        value = run.steps.value(run.history.steps[part.step], form)
+        encryption = run.codec.encryption if part.is_encrypted else None
+        value = run.steps.value(run.history.steps[part.step], Schema(None, encryption=encryption))
         if value is None:
             return None
         try:
@@ -242,8 +294,14 @@ class _Progress:
         return _BASE64.write(value) if codec is JSON else value
 
     def _argument(self, part: Planned, codec: Codec | None) -> Any:
-        """The same as an argument. Codecs write bytes and the keys of dicts in different ways, so
-        between two of them it is converted by the part's annotation."""
+        """Returns the result of a part as an argument for another part, which uses `codec`.
+
+        Codecs represent bytes and dict keys differently. If the two parts use different codecs, the
+        result is therefore converted through its return annotation.
+
+        A result is *marked* if it did not match its annotation when it was stored. Such a result is
+        checked again, and raises ValueError if it still does not match.
+        """
         data = self._data(part, codec)
         if part.codec is None or (part.codec is codec and not is_marked(data)):
             return data
@@ -259,22 +317,35 @@ class _Progress:
         except Mismatch as error:
             raise ValueError(f"the result of {part.name}{error}") from None
         value = shape.read_result(data)
+        if not codec:
+            return value
         try:
-            return task.rules.types.shape(codec.key_types).result.write(value) if codec else value
+            return task.rules.types.shape(codec.key_types).result.write(value)
         except Mismatch:
             return data
 
     def result(self, codec: Codec) -> bytes:
-        """The result of the graph, once nothing runs. Raises an error if a part has failed."""
-        run, parts = self._run, self._plan.parts
-        stored = (run.history.steps.get(part.step) for part in parts)
-        failed = {step.name: error for step in stored if step and (error := error_of(step))}
+        """Returns the graph's encoded result. Call it when no part is running any more.
+
+        Raises TaskFailed if a part has failed. Raises PayloadError if a part could not be
+        submitted, or if the result cannot be encoded.
+        """
+        run = self._run
+        failed = {}
+        for part in self._plan.parts:
+            step = run.history.steps.get(part.step)
+            if step is None:
+                continue
+            error = error_of(step)
+            if error:
+                failed[step.name] = error
         if failed:
             name, error = next(iter(failed.items()))
             more = f" and {len(failed) - 1:,} more have" if len(failed) > 1 else " has"
             text = f"the part {name!r}{more} failed: {error.message}"
             raise run.final(TaskFailed(error.task_id, text), list(failed))
-        for name, problem in self._problems.items():
+        if self._problems:
+            name, problem = next(iter(self._problems.items()))
             raise PayloadError(f"The part {name!r} cannot be submitted: {problem}")
         try:
             result = self._filled(self._plan.result, lambda part: self._data(part, codec))
@@ -284,13 +355,16 @@ class _Progress:
 
 
 def _call_in(body: Any) -> CallArguments:
-    """The arguments in a payload. That of a raw task is its only argument."""
+    """Returns the `args` and `kwargs` in a decoded payload. Raw bytes are a single argument."""
     if isinstance(body, dict):
         return body.get("args", []), body.get("kwargs", {})
     return [body], {}
 
 
 def _encoded(data: Any, codec: Codec, title: str, *, is_plain: bool = False) -> bytes:
-    if not is_plain and (flaw := codec.flaw(data, title)):
-        raise ValueError(flaw)
+    """Encodes data, or raises ValueError. `is_plain` skips the check for unsupported values."""
+    if not is_plain:
+        flaw = codec.flaw(data, title)
+        if flaw:
+            raise ValueError(flaw)
     return codec.encode(data)

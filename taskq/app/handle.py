@@ -1,4 +1,8 @@
-"""A submitted task of an app: what became of it, with its result as a Python value."""
+"""Defines the handles that an app returns for submitted tasks.
+
+A handle reads a task's status, result, output and logs, and can cancel the task. Unlike the handles
+of the low-level client, these decrypt results and convert them to Python values.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +29,13 @@ if TYPE_CHECKING:
     from taskq.app.application import App
     from taskq.workflows.children import ChildOfRun
 
-# Reads a result. None: nobody knows how it was written, and the task's headers must be asked.
+# A function that converts a stored result to a Python value.
 Decode = Callable[[bytes], Any]
 
 
 @advises(HANDLE_HABITS)
 class _AppHandle(BaseHandle[Client], Generic[Result]):
-    """A handle that decodes the result."""
+    """The code that `Handle` and `AsyncHandle` share."""
 
     def __init__(
         self,
@@ -42,13 +46,21 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         joined: bool = False,
     ) -> None:
         self._given_client = client
+        # Holds the task's id. Subclasses of `Source` represent tasks that may not have reached the
+        # cluster yet, such as a workflow's children. Their `arrive` method waits for the task.
         self._source = task_id if isinstance(task_id, Source) else Source(task_id, joined)
-        self._app = app  # kept: an app that nothing refers to closes its client
+        # This reference also keeps the app alive. A garbage-collected app closes its client.
+        self._app = app
+        # None if the result's format is unknown. It is then looked up in the task's headers.
         self._decode = decode
 
     @property
     def _client(self) -> Client:
-        """A child's is found when it is needed: a replay makes many handles and asks none."""
+        """The client for requests about the task.
+
+        For a workflow's child, the client is looked up only when needed. Replaying a workflow
+        creates many handles that never send a request.
+        """
         return self._given_client or cast("App", self._app).client
 
     @_client.setter
@@ -65,42 +77,50 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
             return cast("Result", await source.value_async(timeout))
         core = awaited(self._client)
         timeout = await source.arrive(core, timeout)
-        if (data := await core.result(source.task_id, timeout=timeout)) is None:
+        data = await core.result(source.task_id, timeout=timeout)
+        if data is None:
             return cast("Result", None)
-        return self._read(data, self._decode or self._decoder(await core.status(source.task_id)))
+        decode = self._decode or self._decoder(await core.status(source.task_id))
+        return self._read(data, decode)
 
     def _read(self, data: bytes, decode: Decode) -> Result:
-        """Raises DecryptionError."""
+        """Decrypts and decodes a stored result. Raises DecryptionError."""
         if self._encryption is not None or data.startswith(sealed.MARK):
             data = opened(self._encryption, data, sealed.RESULT, self._source.task_id)
         return cast("Result", decode(data))
 
     def _decoder(self, status: TaskStatus) -> Decode:
-        """What reads the result of a task that was submitted elsewhere."""
+        """Chooses the decoder for a result from the task's name and headers."""
         codec = codec_of(sealed.clear_type(status.headers))
         if codec is None:
             return bytes
         task = None if self._app is None else self._app.tasks.get(status.name)
-        return partial(read_result, codec=codec, types=task.rules.types if task else Types(None))
+        types = task.rules.types if task else Types(None)
+        return partial(read_result, codec=codec, types=types)
 
     async def _logs(self, core: Core, attempt: int | None) -> TaskLog:
-        line = partial(self._text, purpose=sealed.LOG)
+        decode_line = partial(self._text, purpose=sealed.LOG)
         await self._source.prepare(core, "logs")
-        return await read_log(core, self._source.task_id, attempt, line)
+        return await read_log(core, self._source.task_id, attempt, decode_line)
 
     def stream(
         self, after: After = 0, *, progress: bool = False, timeout: Duration | None = None
     ) -> OutputStream:
-        """What the task writes, as it is written, for `for` or `async for`. Each piece is a `str`.
-        `Again` says that a step or the task has run again, and `Gap` that pieces are missing.
+        """Returns the task's output as a live stream, for use with `for` or `async for`.
 
-        - `after`: where to go on: an item of an earlier stream, its `cursor`, or its `number`.
-        - `progress`: the stream also has each new `Progress`.
-        - `timeout`: how long the task may take to end (default: as long as it takes).
+        Each piece of output is a `str`. An `Again` item means that the task or one of its steps has
+        run again. A `Gap` item means that pieces are missing.
 
-        The stream ends after the last piece, however the task has ended; `result` says how. It
-        raises TimeoutError, NotFound, DecryptionError, or RequestRefused if `after` is no place in
-        this stream.
+        - `after`: where to resume. Pass an item of an earlier stream, its `cursor`, or its
+          `number`.
+        - `progress`: also yield each new `Progress`.
+        - `timeout`: how long the task may take to end. By default there is no limit.
+
+        The stream ends after the last piece, even if the task has failed. Call `result` to learn
+        the outcome.
+
+        Iterating can raise TimeoutError, NotFound or DecryptionError. It raises RequestRefused if
+        `after` is not a position in this stream.
         """
         source = self._source
 
@@ -112,7 +132,7 @@ class _AppHandle(BaseHandle[Client], Generic[Result]):
         return OutputStream(self._client.core, follower, timeout, arrival)
 
     def _text(self, data: bytes, content_type: str, purpose: bytes = sealed.OUTPUT) -> str | None:
-        """The text of a piece or line; see `opened_output`."""
+        """Decrypts and decodes a piece of output or a log line; see `opened_output`."""
         clear = opened_output(self._encryption, data, content_type, purpose, self._source.task_id)
         return None if clear is None else plain_text(clear, content_type)
 
@@ -129,37 +149,56 @@ class Handle(_AppHandle[Result]):
     """A task that was submitted. Its methods block; `await handle` waits for the result."""
 
     def result(self, timeout: Duration | None = None) -> Result:
-        """Waits for the task to end, at most `timeout` (default: as long as it takes). Returns the
-        function's result, converted by its annotation, or None if no result is kept.
+        """Waits for the task to end, and returns its result.
 
-        Raises TaskFailed with the traceback of the last attempt, TaskCancelled, TaskExpired,
-        TimeoutError, NotFound, or DecryptionError.
+        - `timeout`: how long to wait. By default there is no limit.
+
+        The result is converted to the function's return annotation. It is None if no result is
+        kept.
+
+        Raises TaskFailed, with the traceback of the last attempt, if the task has failed. It can
+        also raise TaskCancelled, TaskExpired, TimeoutError, NotFound or DecryptionError.
         """
         source = self._source
         if _is_child_in_parent(source):
             return cast("Result", source.value(timeout))
-        if (data := source.result(self._client, timeout)) is None:
+        data = source.result(self._client, timeout)
+        if data is None:
             return cast("Result", None)
-        return self._read(data, self._decode or self._decoder(self.status()))
+        decode = self._decode or self._decoder(self.status())
+        return self._read(data, decode)
 
     def status(self) -> TaskStatus:
-        """The state and history of the task. Raises NotFound."""
+        """Returns the task's state and history. Raises NotFound if the task does not exist."""
         self._prepare("status")
         return self._client.status(self._source.task_id)
 
     def cancel(self, force: bool = False) -> CancelStatus:
-        """Cancels a waiting task at once and asks a running one to stop; `force` does not wait
-        for its worker. A [workflow](workflows.md#cancelling) that has begun is asked to stop in
-        every state. Raises NotFound."""
+        """Cancels the task, and returns the status of the cancellation.
+
+        A waiting task is cancelled at once, and a running task is asked to stop. A
+        [workflow](workflows.md#cancelling) that has begun is asked to stop even while it waits.
+
+        - `force`: cancel the task without waiting for its worker.
+
+        Raises NotFound if the task does not exist.
+        """
         self._prepare("cancel")
         return self._source.ended() or self._client.cancel(self._source.task_id, force=force)
 
     def logs(self, attempt: int | None = None) -> TaskLog:
-        """The lines that are kept of the task's log: of one attempt, or of all. Raises NotFound."""
+        """Returns the log lines that are stored with the task.
+
+        - `attempt`: the number of the attempt to read. By default all attempts are included.
+
+        Raises NotFound if the task does not exist.
+        """
         return finish(self._logs(through_call(self._client), attempt))
 
     def _prepare(self, method: str) -> None:
-        if type(self._source) is not Source:  # a mock of the client has no core
+        """Resolves a pending submit, before `method` sends a request about the task."""
+        # A plain `Source` needs no preparation. Skipping it supports mock clients without a `core`.
+        if type(self._source) is not Source:
             finish(self._source.prepare(thread_core(self._client), method))
 
 
@@ -167,33 +206,33 @@ class AsyncHandle(_AppHandle[Result]):
     """A task that was submitted, for asyncio code. `await handle` waits for the result."""
 
     async def result(self, timeout: Duration | None = None) -> Result:
-        """See `Handle.result`."""
+        """The async version of `Handle.result`."""
         return await self._result(timeout)
 
     async def status(self) -> TaskStatus:
-        """The state and history of the task. Raises NotFound."""
+        """The async version of `Handle.status`."""
         core = awaited(self._client)
         await self._source.prepare(core, "status")
         with self._source.asking():
             return await core.status(self._source.task_id)
 
     async def cancel(self, force: bool = False) -> CancelStatus:
-        """See `Handle.cancel`."""
+        """The async version of `Handle.cancel`."""
         core = awaited(self._client)
         await self._source.prepare(core, "cancel")
         with self._source.asking():
             return self._source.ended() or await core.cancel(self._source.task_id, force=force)
 
     async def logs(self, attempt: int | None = None) -> TaskLog:
-        """See `Handle.logs`."""
+        """The async version of `Handle.logs`."""
         return await self._logs(awaited(self._client), attempt)
 
 
 def _is_child_in_parent(source: Source) -> TypeGuard[ChildOfRun]:
-    """Returns whether the task is a child of the workflow whose code is the caller."""
+    """Returns whether the caller is a workflow and the task is one of its children."""
     return getattr(source, "is_in_parent", False)
 
 
 def app_of_handle(handle: object) -> App | None:
-    """The app that has made a handle; None for anything else."""
+    """Returns the app that created a handle, or None if the object is not an app's handle."""
     return handle._app if isinstance(handle, _AppHandle) else None

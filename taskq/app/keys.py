@@ -1,22 +1,26 @@
-"""The unique key, the lane and the tags of a submit, made of its arguments.
+"""Computes the unique key, the lane and the tags of a task from the arguments of a submit.
 
-Equal calls have equal keys in every process: it does not matter whether an argument is given by
-position, by name or by its default. Calls differ if the function gets different values, in its
-arguments or in carried variables. A key begins with the task's name, as all tasks of a queue share
-their keys:
+Only one task in a queue can hold a given *unique key* at a time. A *lane* identifies a tenant
+within a queue. *Tags* are labels by which tasks can be found.
+
+Equal calls get equal unique keys in every process. It does not matter whether an argument is passed
+by position, passed by keyword or left at its default. The key also includes the context variables
+that the app *carries* from the submit to the task. It begins with the task's name, because all
+tasks of a queue share one namespace of keys:
 
     shop.report(month="May", pages=[1,2]) with tenant="north"
 
-Keys outlive a deploy, so the key of a call must stay the same from version to version.
+Keys outlive a deployment, so this format must not change between versions.
 
-A member of the option `tags` is one of these:
+The option `tags` accepts three kinds of item:
 
+    item                      meaning                       resulting tag
     "order_id"                the name of an argument       order_id:4711
     "team:billing"            any other text                team:billing
-    lambda order: order.id    a function of the arguments   what it returns
+    lambda order: order.id    a function of the arguments   the function's result
 
-No value of an argument makes a submit fail: a tag that is too long is shortened, and those for
-which the task has no room are left out with a warning.
+The limits on tags never make a submit fail because of an argument's value. A long tag is shortened,
+and excess tags are dropped with a warning.
 """
 
 from __future__ import annotations
@@ -41,28 +45,29 @@ from taskq.typed.order import in_order, sets_as_lists, text_of
 from taskq.typed.shape import kind_of
 from taskq.warning import warn_caller
 
-# A key; True for all arguments; names of arguments; or a function of the arguments.
+# A fixed key, True (use all arguments), the names of some arguments, or a function of the
+# arguments.
 Unique = str | bool | Sequence[str] | Callable[..., Any]
 # A lane, or a function of the arguments.
 Lane = str | int | UUID | Callable[..., Any]
 Tag = str | int | Callable[..., Any]
 Tags = Tag | Sequence[Tag]
 
-# A part of a key: its name, the name as the key has it, and its data.
-_Pair = tuple[str, str, Any]
-# From 0 to 1, as `difflib` counts: one wrong letter in four is still similar.
+# One `name=value` item of a unique key, as (name, label, value). See `_label` for the label.
+_KeyItem = tuple[str, str, Any]
+# Names with at least this `difflib` similarity count as misspellings: one wrong letter in four.
 _MISSPELT_SIMILARITY = 0.75
 
 
 @dataclass(frozen=True, slots=True)
 class LaneArgument:
-    """The lane is the value of this argument."""
+    """A value of the option `lane` that takes the lane from the named argument."""
 
     argument: str
 
 
 def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
-    """Raises TypeError or ValueError, naming the option."""
+    """Validates the options `unique` and `lane`. Raises TypeError or ValueError."""
     if isinstance(unique, list | tuple | set | frozenset):
         for name in unique:
             arguments.check_name("unique", name)
@@ -77,15 +82,20 @@ def check_keys(unique: object, lane: object, arguments: Arguments) -> None:
 
 
 class _Argument(NamedTuple):
-    # The parameter that takes it.
+    """The location of one argument in a call."""
+
+    # The name of the parameter that receives the argument.
     parameter: str
-    # Its name in `**kwargs`, or None.
+    # If that parameter is `**kwargs`, the argument's key in it.
     keyword: str | None = None
 
 
 class CallKeys:
-    """The keys of one call of the task `name`. `carried` has the values of the context variables
-    that are part of the call. The methods raise TypeError."""
+    """Computes the unique key and the lane for one call of the task `name`.
+
+    `carried` holds the context variables to include in the unique key. The methods raise TypeError
+    if a value cannot be serialized.
+    """
 
     def __init__(
         self,
@@ -97,18 +107,25 @@ class CallKeys:
     ) -> None:
         self.name = name
         self._arguments = arguments
-        self._args, self._kwargs = args, kwargs
+        self._args = args
+        self._kwargs = kwargs
         self._carried = carried
+        # The arguments in serializable form, by parameter name. Computed on first use.
         self._data: dict[str, Any] | None = None
+        # The arguments as a worker would deserialize them, by parameter name. Computed on first
+        # use.
         self._received: dict[str, Any] | None = None
-        kinds = {one.kind: name for name, one in arguments.parameters.items()}
-        # The names of `*args` and `**kwargs`; "" if the function has none.
-        self._rest = kinds.get(Parameter.VAR_POSITIONAL, "")
-        self._keywords = kinds.get(Parameter.VAR_KEYWORD, "")
+        name_by_kind = {parameter.kind: name for name, parameter in arguments.parameters.items()}
+        # The names of the parameters `*args` and `**kwargs`, or "" if the function lacks them.
+        self._varargs_name = name_by_kind.get(Parameter.VAR_POSITIONAL, "")
+        self._kwargs_name = name_by_kind.get(Parameter.VAR_KEYWORD, "")
 
     def unique(self, unique: Unique, *, hidden: bool) -> str | None:
-        """The unique key. People can read it, unless it is long or the arguments are `hidden` or
-        encrypted. Its hash takes no secret, so that it stays the same through a rotation."""
+        """Returns the call's unique key, or None if it has none.
+
+        The key normally shows the arguments. A hash replaces them if they are `hidden`, encrypted
+        or too long. The hash uses no secret, so rotating the encryption key does not change it.
+        """
         if isinstance(unique, str):
             return unique
         if callable(unique):
@@ -118,95 +135,132 @@ class CallKeys:
             text = text_of(value)
         elif unique is False:
             return None
+        elif unique is True:
+            text = _format_items(self._all_items())
         else:
-            text = _listed(self._all() if unique is True else self._chosen([*map(exact, unique)]))
-        carried = _listed([(name, _label(name), one) for name, one in self._carried.items()])
-        key = f"{self.name}({text}) with {carried}" if carried else f"{self.name}({text})"
-        if hidden or self._arguments.encryption is not None or len(key.encode()) > UNIQUE_SIZE_MAX:
-            whole = json.dumps([text, carried]) + "\0" if carried else text
-            return f"{self.name}({hashlib.sha256(whole.encode()).hexdigest()})"
-        return key
+            names = [exact(name) for name in unique]
+            text = _format_items(self._chosen_items(names))
+        carried = _format_items(
+            [(name, _label(name), data) for name, data in self._carried.items()]
+        )
+        key = f"{self.name}({text})"
+        if carried:
+            key += f" with {carried}"
+        is_secret = hidden or self._arguments.encryption is not None
+        if not is_secret and len(key.encode()) <= UNIQUE_SIZE_MAX:
+            return key
+        if carried:
+            text = json.dumps([text, carried]) + "\0"
+        return f"{self.name}({hashlib.sha256(text.encode()).hexdigest()})"
 
     def lane(self, lane: Lane | LaneArgument) -> str | None:
-        """The lane."""
+        """Returns the call's lane, or None if it has none."""
         if not isinstance(lane, LaneArgument):
             return _lane_text(self.call(lane) if callable(lane) else lane)
         self._check_names("lane", [lane.argument])
         argument = self._find(lane.argument)
-        return None if argument is None else _lane_text(_pick(self._plain(), argument))
+        if argument is None:
+            return None
+        return _lane_text(_pick(self._plain(), argument))
 
     def argument(self, option: str, name: str) -> Any:
-        """The plain data of an argument; None if the call leaves it out."""
-        self._arguments.is_certain(option, [name], self._args, self._kwargs)  # warns
+        """Returns an argument in serializable form, or None if the call omits it."""
+        # This logs a warning if a decorator makes the argument's value uncertain.
+        self._arguments.is_certain(option, [name], self._args, self._kwargs)
         data = self._plain()
-        return data[name] if name in data else data.get(self._keywords, {}).get(name)
+        if name in data:
+            return data[name]
+        return data.get(self._kwargs_name, {}).get(name)
 
     def call(self, function: Callable[..., Any]) -> Any:
-        """What a function of the arguments returns."""
+        """Calls `function` with the task's arguments, and returns its result."""
         return self._arguments.call(function, self._args, self._kwargs)
 
     def _plain(self) -> dict[str, Any]:
-        """The plain data of the arguments and defaults, by parameter."""
+        """Returns the arguments and defaults in serializable form, by parameter name."""
         if self._data is None:
             arguments = self._arguments
             if arguments.raw:
-                given = arguments.by_name(self._args, self._kwargs)
-                self._data = {name: bytes(value) for name, value in given.items()}
+                original = arguments.by_name(self._args, self._kwargs)
+                self._data = {name: bytes(value) for name, value in original.items()}
             else:
-                self._whole = arguments.with_defaults(self._args, self._kwargs)
-                self._sent = arguments.data(*self._whole)
-                self._data = arguments.by_name(*self._sent)
+                self._call_with_defaults = arguments.with_defaults(self._args, self._kwargs)
+                self._serialized_call = arguments.data(*self._call_with_defaults)
+                self._data = arguments.by_name(*self._serialized_call)
         return self._data
 
     def _value(self, argument: _Argument) -> Any:
-        data, arguments = _pick(self._plain(), argument), self._arguments
+        """Returns an argument's value for the key, with the members of sets in a stable order."""
+        arguments = self._arguments
+        data = _pick(self._plain(), argument)
         if not isinstance(data, list | tuple | dict):
             return data
         if self._received is None:
-            self._received = arguments.by_name(*arguments.received(*self._sent))
-        given = _pick(arguments.by_name(*self._whole), argument)
-        return in_order(data, given, _pick(self._received, argument))
+            self._received = arguments.by_name(*arguments.received(*self._serialized_call))
+        original = _pick(arguments.by_name(*self._call_with_defaults), argument)
+        return in_order(data, original, _pick(self._received, argument))
 
-    def _all(self) -> list[_Pair]:
-        data = self._plain()
-        named = [name for name in data if name != self._keywords or not name]
-        pairs = [(name, _label(name), self._value(_Argument(name))) for name in named]
-        for name in data.get(self._keywords, {}) if self._keywords else ():
-            # A keyword may have the name of a parameter that is only positional.
-            label = json.dumps(name) if name in (*named, self._rest) else _label(name)
-            pairs.append((name, label, self._value(_Argument(self._keywords, name))))
-        return pairs
+    def _extra_keywords(self) -> Mapping[str, Any]:
+        """Returns the arguments that the function's `**kwargs` receives."""
+        if not self._kwargs_name:
+            return {}
+        keywords: Mapping[str, Any] = self._plain().get(self._kwargs_name, {})
+        return keywords
 
-    def _chosen(self, names: Sequence[str]) -> list[_Pair]:
+    def _all_items(self) -> list[_KeyItem]:
+        """Returns a key item for every argument. Each entry of `**kwargs` gets its own item."""
+        named = list(self._plain())
+        if self._kwargs_name and self._kwargs_name in named:
+            named.remove(self._kwargs_name)
+        items = [(name, _label(name), self._value(_Argument(name))) for name in named]
+        for name in self._extra_keywords():
+            # A keyword may be named like a positional-only parameter. Quotes tell the two apart.
+            label = json.dumps(name) if name in (*named, self._varargs_name) else _label(name)
+            items.append((name, label, self._value(_Argument(self._kwargs_name, name))))
+        return items
+
+    def _chosen_items(self, names: Sequence[str]) -> list[_KeyItem]:
+        """Returns the key items for the named arguments."""
         if not self._check_names("unique", names):
-            return self._all()  # different calls must not share a key
-        found = [(name, self._find(name)) for name in names]
-        pairs = [(name, _label(name), self._value(one)) for name, one in found if one is not None]
-        empty = {self._rest, self._keywords} - {name for name, _, _ in pairs}
-        return pairs + [(name, name, None) for name in names if name in empty]
+            # Use all arguments, so that different calls cannot share a key by mistake.
+            return self._all_items()
+        items: list[_KeyItem] = []
+        for name in names:
+            argument = self._find(name)
+            if argument is not None:
+                items.append((name, _label(name), self._value(argument)))
+            elif name in (self._varargs_name, self._kwargs_name):
+                items.append((name, name, None))  # `*args` or `**kwargs` is empty in this call.
+        return items
 
     def _find(self, name: str) -> _Argument | None:
-        """The argument of this name; None if the call leaves it out."""
+        """Returns the location of the named argument, or None if the call omits it."""
         data = self._plain()
         if name in data:
             return _Argument(name)
-        is_keyword = name in data.get(self._keywords, {}) and name not in self._arguments.parameters
-        return _Argument(self._keywords, name) if self._keywords and is_keyword else None
+        if name in self._extra_keywords() and name not in self._arguments.parameters:
+            return _Argument(self._kwargs_name, name)
+        return None
 
     def _check_names(self, option: str, names: Sequence[str]) -> bool:
-        """Whether the call has the arguments that an option names, or just leaves them out. If
-        that is in doubt, it warns: `**kwargs` takes any name, so only a call can show a mistake."""
-        data, parameters = self._plain(), self._arguments.parameters
-        known = [*parameters, *(data.get(self._keywords, {}) if self._keywords else ())]
+        """Returns whether the argument names in an option can be trusted for this call.
+
+        A function with `**kwargs` accepts any name, so a wrong name only shows in a call. A missing
+        argument is fine if the caller has simply omitted it. If it looks like a mistake, this
+        method logs a warning and returns False.
+        """
+        data = self._plain()
+        known = [*self._arguments.parameters, *self._extra_keywords()]
         missing = [name for name in names if name not in known]
         others = [name for name in known if name not in names]
-        is_empty = option == "unique" and len(missing) == len(names)
+        is_key_empty = option == "unique" and len(missing) == len(names)
         for name in missing:
-            is_misspelt = get_close_matches(name, others, 1, _MISSPELT_SIMILARITY)
-            if is_empty or is_misspelt or data.get(self._rest):
-                effect = (
-                    "all its arguments make the key" if option == "unique" else "it has no lane"
-                )
+            is_misspelt = get_close_matches(name, others, n=1, cutoff=_MISSPELT_SIMILARITY)
+            may_be_positional = data.get(self._varargs_name)
+            if is_key_empty or is_misspelt or may_be_positional:
+                effect = "it has no lane"
+                if option == "unique":
+                    effect = "all its arguments make the key"
                 self._arguments.warn_once(
                     (option, name),
                     f"{option}: this call has no argument {name!r}, so {effect}. Correct the name, "
@@ -222,16 +276,22 @@ def _pick(arguments: Mapping[str, Any], argument: _Argument) -> Any:
 
 
 def _label(name: str) -> str:
-    """A keyword may be any text. In quotes it cannot be taken for two arguments."""
+    """Returns a name as it appears in a key.
+
+    A keyword can be any string. It is quoted if it could be mistaken for several `name=value`
+    items.
+    """
     return json.dumps(name) if "=" in name or name.startswith('"') else name
 
 
-def _listed(pairs: list[_Pair]) -> str:
-    pairs.sort(key=lambda pair: pair[:2])
-    return ", ".join(f"{label}={text_of(data)}" for _, label, data in pairs)
+def _format_items(items: list[_KeyItem]) -> str:
+    """Sorts key items by name and label, and formats them as `a=1, b=2`."""
+    items.sort(key=lambda item: item[:2])
+    return ", ".join(f"{label}={text_of(data)}" for _, label, data in items)
 
 
 def _lane_text(value: Any) -> str | None:
+    """Converts a value to a lane's name. Raises TypeError if its type is not allowed."""
     data = json_data(value, "lane: its value")
     if not isinstance(data, str | int | None) or isinstance(data, bool):
         raise TypeError(f"lane: must be a string, an integer or a UUID, not {kind_of(value)}")
@@ -242,29 +302,34 @@ def _lane_text(value: Any) -> str | None:
 
 
 class TaggedCall(Protocol):
-    """One call of the task `name`: a `CallKeys`, or the call of a Django task."""
+    """A call from which tags are computed. `CallKeys` and the Django backend implement it."""
 
     name: str
 
     def argument(self, option: str, name: str) -> Any:
-        """The plain data of an argument; None if the call leaves it out."""
+        """Returns an argument in serializable form, or None if the call omits it."""
 
     def call(self, function: Callable[..., Any]) -> Any:
-        """What a function of the arguments returns."""
+        """Calls `function` with the task's arguments, and returns its result."""
 
 
 def as_list(tags: Any) -> list[Any]:
-    """The items of the option."""
+    """Converts an option that is None, a single item or a collection to a list."""
     if isinstance(tags, set | frozenset):
         return sorted(tags, key=str)
-    return list(tags) if isinstance(tags, list | tuple) else [] if tags is None else [tags]
+    if isinstance(tags, list | tuple):
+        return list(tags)
+    return [] if tags is None else [tags]
 
 
 def check_names(tags: Any, arguments: Arguments) -> list[Any]:
-    """The items of a decorator's option. There, a text without a colon must name an argument: it
-    would be the same for all submits, so it is most likely misspelt. Raises ValueError."""
+    """Validates the `tags` of a decorator, and returns them with the argument names marked.
+
+    In a decorator, a string without a colon must be the name of an argument. An unknown name
+    raises ValueError, because it is more likely a typo than a tag meant for every submit.
+    """
     items = as_list(tags)
-    for place, tag in enumerate(items):
+    for index, tag in enumerate(items):
         if isinstance(tag, str) and tag and ":" not in tag:
             if not arguments.takes(tag):
                 known = ", ".join(arguments.parameters) or "none"
@@ -272,60 +337,66 @@ def check_names(tags: Any, arguments: Arguments) -> list[Any]:
                     f"tags: the function has no argument {tag!r} (it has {known}); a fixed tag "
                     f"has a colon, such as 'kind:{tag}'"
                 )
-            items[place] = _Name(tag)
+            items[index] = _ArgumentName(tag)
     return items
 
 
-class _Name(str):
-    """The name of an argument, also one that only `**kwargs` takes."""
+class _ArgumentName(str):
+    """Marks a tag as an argument's name, even if the function accepts it only in `**kwargs`."""
 
     __slots__ = ()
 
 
 def is_name(tag: Any, arguments: Arguments) -> bool:
-    """Whether an item of the option stands for an argument."""
-    return isinstance(tag, _Name) or (isinstance(tag, str) and tag in arguments.parameters)
+    """Returns whether an item of the option `tags` is the name of an argument."""
+    return isinstance(tag, _ArgumentName) or (isinstance(tag, str) and tag in arguments.parameters)
 
 
 def fixed_tags(items: Sequence[Any], arguments: Arguments, *, hidden: bool) -> list[str]:
-    """The tags that are the same for each call. Raises TypeError or ValueError, also if a tag would
-    show one of the `hidden` arguments."""
+    """Returns the tags that do not depend on the arguments.
+
+    Raises TypeError or ValueError for an invalid tag. If the arguments are `hidden`, a tag that
+    names an argument is invalid, because it would reveal the value.
+    """
     for tag in items:
         if hidden and is_name(tag, arguments):
             raise ValueError(
                 f"tags: {tag!r} would show an argument that hide_args hides. To show it, use a "
                 f'function: tags=lambda {tag}: f"{tag}:{{{tag}}}"'
             )
-    fixed = [one for one in items if not (callable(one) or is_name(one, arguments))]
-    return [as_label(one, "tags") for one in fixed]
+    fixed = [tag for tag in items if not (callable(tag) or is_name(tag, arguments))]
+    return [as_label(tag, "tags") for tag in fixed]
 
 
 def tags_of_call(items: Sequence[Any], arguments: Arguments, call: TaggedCall) -> list[str]:
-    """All tags of a call. Raises TypeError if a function returns what cannot be a tag."""
+    """Returns all tags of a call. Raises TypeError if a tag function returns an invalid value."""
     tags = dict.fromkeys(fixed_tags(items, arguments, hidden=False))
-    made: list[list[str]] = []
+    groups: list[list[str]] = []
     for tag in items:
         if callable(tag):
             value = json_data(sets_as_lists(call.call(tag)), "tags: its value")
-            made.append([*filter(None, _texts(value))])
+            groups.append([text for text in _texts(value) if text])
         elif is_name(tag, arguments):
-            made.append([f"{tag}:{text}" for text in _texts(call.argument("tags", tag))])
-    # A long list must not take the room of the tags behind it.
-    wanted = dict.fromkeys(one for some in sorted(made, key=len) for one in some)
-    for one in map(short_tag, wanted):
-        if one in tags:
+            groups.append([f"{tag}:{text}" for text in _texts(call.argument("tags", tag))])
+    # Add the smallest groups first, so that one long list cannot crowd out the other tags.
+    wanted: dict[str, None] = {}
+    for group in sorted(groups, key=len):
+        wanted |= dict.fromkeys(group)
+    for tag in map(short_tag, wanted):
+        if tag in tags:
             continue
-        if len(tags) >= TAGS_PER_TASK_MAX or len(write_tags([*tags, one])) > TERM_SIZE_MAX:
-            most = f"{TAGS_PER_TASK_MAX} tags of {TERM_SIZE_MAX:,} characters together"
-            warn_caller(f"{call.name}: tags: some are left out; a task has at most {most}")
+        if len(tags) >= TAGS_PER_TASK_MAX or len(write_tags([*tags, tag])) > TERM_SIZE_MAX:
+            limit = f"{TAGS_PER_TASK_MAX} tags of {TERM_SIZE_MAX:,} characters together"
+            warn_caller(f"{call.name}: tags: some are left out; a task has at most {limit}")
             break
-        tags[one] = None
+        tags[tag] = None
     return list(tags)
 
 
 def _texts(data: Any) -> Iterator[str]:
-    """A text for a value, one for each member of a list, and none for None."""
-    for one in data if isinstance(data, list | tuple) else [data]:
-        if one is not None:
-            text = one if isinstance(one, str) else text_of(one)
+    """Yields a value as text, or each member if the value is a list. Skips None."""
+    values = data if isinstance(data, list | tuple) else [data]
+    for value in values:
+        if value is not None:
+            text = value if isinstance(value, str) else text_of(value)
             yield text.encode(errors="backslashreplace").decode()

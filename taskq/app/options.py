@@ -1,4 +1,9 @@
-"""The options that an app adds to those in `taskq/client/submitting/options.py`."""
+"""Declares and validates the keywords of `App.task` and `Task.options`.
+
+The classes extend the client's options in `taskq/client/submitting/options.py`. They provide the
+signatures and the documentation of these methods. The texts for `unique`, `lane` and `tags` are
+appended to the client's descriptions of these options.
+"""
 
 from __future__ import annotations
 
@@ -14,54 +19,58 @@ from taskq.functions.rules import Rules, exceptions
 from taskq.limits import BATCH_COUNT_MAX
 from taskq.primitives.exact import exact
 
-# Long enough for several claims, and too short for a person to mind.
+# Long enough for a worker to fetch tasks several times, and too short for a person to notice.
 BATCH_WAIT_SECS = 0.2
 
 
 @keywords
 class AppOptions(TaskOptions):
-    """What both `App.task` and `Task.options` take."""
+    """The options that both `App.task` and `Task.options` accept."""
 
     timeout: Duration | None = option(default=None, alias_of="run_timeout", convert=duration_ms)
     soft_timeout: Duration | None = option(
-        "After this time `SoftTimeout` is raised in the run, which may catch it.", default=None
+        "After this time, `SoftTimeout` is raised in the task's function, which may catch it.",
+        default=None,
     )
     hide_args: bool = option(
         "Only workers get the arguments; `taskq status` does not show them.", default=False
     )
     unique: Unique | None = option(  # type: ignore[assignment]
-        "In an app also True (all arguments), a list of argument names, or a function of the"
-        " arguments; the app's carried variables are then part of the key. In the decorator, a"
-        " string is the name of an argument.",
+        "An app can also compute the key from the arguments. Pass True (for all arguments), a list"
+        " of argument names, or a function of the arguments. A computed key includes the context"
+        " variables in the app's `carry`. In the decorator, a string is the name of an argument.",
         default=None,
     )
     lane: Lane | None = option(  # type: ignore[assignment]
-        "In an app also a function of the arguments. In the decorator, a string is the name of an"
-        " argument.",
+        "An app also accepts a function that computes the lane from the arguments. In the"
+        " decorator, a string is the name of an argument.",
         default=None,
     )
     tags: Tags | None = option(  # type: ignore[assignment]
-        "In an app, the name of an argument stands for `name:value`, and a function of the"
-        " arguments for what it returns. In the decorator, any other tag must have a colon."
-        " `options` adds to the task's tags.",
+        "In an app, the name of an argument produces the tag `name:value`, and a function computes"
+        " tags from the arguments. In the decorator, any other tag must contain a colon. Tags"
+        " passed to `options` are added to the task's tags.",
         default=None,
     )
 
 
-# The signature and docstring of `Task.options`.
+# This class provides the signature and the docstring of `Task.options`.
 @keywords
 class CallOptions(AppOptions, SubmitOptions):
-    """The same task with other [options](reference.md#options-of-a-task). Those that are left
-    out keep their values. None also clears the options that depend on the one it is given for.
+    """Returns a copy of the task with different [options](reference.md#options-of-a-task).
 
-    `timeout` is another name for `run_timeout`, the limit of one run; `at` for `run_at`.
+    Omitted options keep their values. Setting an option to None also clears the options that
+    require it.
 
-    Raises TypeError or ValueError, naming the option.
+    `timeout` is an alias of `run_timeout`, the time limit of one run. `at` is an alias of `run_at`.
+
+    Raises TypeError or ValueError if an option is invalid.
     """
 
-    queue: str = option("The queue of the task. By default that of the app.", default="")
+    queue: str = option("The queue of the task. The default is the app's queue.", default="")
     step: str | None = option(
-        "In a workflow, the name of the step that a submit makes; by default that of the task.",
+        "In a workflow, the name of the step that records the submit. The default is the task's"
+        " name.",
         default=None,
     )
 
@@ -76,17 +85,20 @@ class DecoratorOptions(AppOptions):
         default=None,
     )
     queue: str | None = option(default=None)
-    codec: str | None = option('"json" or "msgpack". By default that of the app.', default=None)
+    codec: str | None = option(
+        '"json" or "msgpack". The default is the codec of the app.', default=None
+    )
     raw: bool = option("The function takes and returns bytes.", default=False)
     retry_on: type[BaseException] | Sequence[type[BaseException]] | None = option(
-        "Only these exceptions are retried. After others the task is a dead letter.", default=None
+        "Only these exceptions are retried. Any other exception makes the task a dead letter.",
+        default=None,
     )
     give_up_on: type[BaseException] | Sequence[type[BaseException]] = option(
         "These exceptions are never retried.", default=()
     )
     keep_logs: bool | str | int | None = option(
-        'Keep what a run logs [with the task](output.md#kept-logs). A level such as "WARNING" keeps'
-        " only records from that level on. By default that of the app.",
+        "Store the log records of each run [with the task](output.md#kept-logs). A level such as"
+        ' "WARNING" stores only records of at least that level. The default is set by the app.',
         default=None,
     )
     batch_wait: Duration | None = option(
@@ -97,51 +109,75 @@ class DecoratorOptions(AppOptions):
 
 @keywords
 class BatchOptions(DecoratorOptions):
-    """With `batch`, a submit does not have the arguments of the function."""
+    """The keywords of `App.task`, including `batch`.
+
+    This is a separate class for type checkers. With `batch`, `submit` takes one item while the
+    function takes a list, so their signatures differ.
+    """
 
     batch: int | None = option(
-        "Each submit has one argument, and the function gets a list of at most this many.",
+        "The largest number of tasks to process in one call. Each submit passes one argument, and"
+        " the function receives a list of these arguments.",
         default=None,
     )
 
 
-_DECORATOR = options_of(BatchOptions)
+_DECORATOR_OPTIONS = options_of(BatchOptions)
 
 
-def decorator_options(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
-    """All options of `App.task`, with their defaults and without aliases. `queue` is the app's.
-    Raises TypeError or ValueError."""
-    for name in given.keys() - _DECORATOR:
+def decorator_options(passed: Mapping[str, Any], queue: str) -> dict[str, Any]:
+    """Returns all options of `App.task`, with defaults filled in and aliases resolved.
+
+    `queue` is the app's default queue. Raises TypeError or ValueError.
+    """
+    for name in passed.keys() - _DECORATOR_OPTIONS:
         raise unexpected("App.task", name)
-    defaults = {name: one.default for name, one in _DECORATOR.items() if not one.alias_of}
-    options = defaults | without_aliases(given, _DECORATOR)
-    return options | {"queue": queue} if options["queue"] is None else options
+    defaults = {
+        name: declared.default
+        for name, declared in _DECORATOR_OPTIONS.items()
+        if not declared.alias_of
+    }
+    options = defaults | without_aliases(passed, _DECORATOR_OPTIONS)
+    if options["queue"] is None:
+        options["queue"] = queue
+    return options
 
 
-def run_rules(given: Mapping[str, Any], log_level: int = 0) -> Rules:
-    """The options that a worker applies. `log_level` is the app's. Raises TypeError or ValueError,
-    naming the argument."""
-    retry_on, batch, wait = given["retry_on"], exact(given["batch"]), given["batch_wait"]
+def run_rules(options: Mapping[str, Any], log_level: int = 0) -> Rules:
+    """Returns the options that a worker applies when it runs the task.
+
+    `log_level` is the app's default for `keep_logs`. Raises TypeError or ValueError if an option is
+    invalid.
+    """
+    retry_on = options["retry_on"]
+    keep_logs = options["keep_logs"]
+    batch = exact(options["batch"])
+    batch_wait = options["batch_wait"]
     if batch is None:
-        if wait is not None:
+        if batch_wait is not None:
             raise ValueError("batch_wait: requires batch")
     elif type(batch) is not int or not 1 <= batch <= BATCH_COUNT_MAX:
         raise ValueError(f"batch: must be an integer from 1 to {BATCH_COUNT_MAX}, not {batch!r}")
-    elif wait is None:
-        wait = BATCH_WAIT_SECS
+    elif batch_wait is None:
+        batch_wait = BATCH_WAIT_SECS
+    has_limit_or_lane = options["limits"] or options["lane"] is not None
     return Rules(
         retry_on=None if retry_on is None else exceptions("retry_on", retry_on),
-        give_up_on=exceptions("give_up_on", given["give_up_on"]),
-        soft_timeout_ms=part_ms(given["soft_timeout"], "soft_timeout", given["run_timeout"]),
-        metered_in=given["queue"] if given["limits"] or given["lane"] is not None else "",
+        give_up_on=exceptions("give_up_on", options["give_up_on"]),
+        soft_timeout_ms=part_ms(options["soft_timeout"], "soft_timeout", options["run_timeout"]),
+        metered_in=options["queue"] if has_limit_or_lane else "",
         batch=batch or 0,
-        batch_wait_ms=part_ms(wait, "batch_wait", given["run_timeout"]),
-        log_level=log_level if given["keep_logs"] is None else kept_level(given["keep_logs"]),
+        batch_wait_ms=part_ms(batch_wait, "batch_wait", options["run_timeout"]),
+        log_level=log_level if keep_logs is None else kept_level(keep_logs),
     )
 
 
 def part_ms(part: Duration | None, name: str, timeout: Duration | None) -> int:
-    """A time that must end before the time limit of the run; 0 for None."""
+    """Converts `part`, the value of the option `name`, to milliseconds. None becomes 0.
+
+    Raises ValueError unless the duration is shorter than `timeout`, the time limit of the whole
+    run.
+    """
     length_ms = 0 if part is None else duration_ms(part, name)
     if length_ms and timeout is not None and length_ms >= duration_ms(timeout, "run_timeout"):
         raise ValueError(f"{name}: must be shorter than timeout ({timeout}), not {part}")

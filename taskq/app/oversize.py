@@ -1,4 +1,8 @@
-"""Signals and graphs that are too large raise ValueError, even if only the cluster can tell."""
+"""Converts the cluster's "payload too large" error to a ValueError.
+
+The client raises ValueError for a signal or a graph that it knows to be too large. Sometimes only
+the cluster can tell. With this conversion, callers catch the same exception in both cases.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ class TooLarge(InvalidRequest, ValueError):
 
 @contextmanager
 def oversize_as_value_error() -> Iterator[None]:
-    """Raises `TooLarge` in place of a refusal with `PAYLOAD_TOO_LARGE`."""
+    """Re-raises an `InvalidRequest` with the code `PAYLOAD_TOO_LARGE` as `TooLarge`."""
     try:
         yield
     except InvalidRequest as error:

@@ -1,4 +1,9 @@
-"""The schedules that the code of an app defines, and what its workers declare of them."""
+"""Implements `app.periodic`, which defines schedules in code.
+
+When a worker starts, it sends the app's schedules to the cluster in a *declaration*. The
+declaration also describes the worker's source code, so that the cluster can tell old and new
+releases of the app apart.
+"""
 
 from __future__ import annotations
 
@@ -34,28 +39,34 @@ from taskq.primitives.exact import exact
 T = TypeVar("T", bound=TaskSpec | WithoutArguments)
 
 
-class _Maker(NamedTuple):
-    """The code that made a schedule."""
+class _CallSite(NamedTuple):
+    """The code that called `app.periodic` to define a schedule."""
 
     module: str
     code: CodeType
-    importers: list[str]  # the modules that were being imported, the innermost first
+    # The modules that were being imported at the time, innermost first.
+    importers: list[str]
 
-    def repeats(self, other: _Maker) -> bool:
-        """Whether it is a new definition of the other, as in a notebook or after a reload."""
-        place, its_place = ((one.module, one.code.co_qualname) for one in (self, other))
-        return place == its_place and self.code is not other.code and "<lambda>" not in place[1]
+    def is_redefinition_of(self, other: _CallSite) -> bool:
+        """Returns whether this code is a new version of `other`, from a notebook or a reload."""
+        name = self.code.co_qualname
+        has_same_name = self.module == other.module and name == other.code.co_qualname
+        return has_same_name and self.code is not other.code and "<lambda>" not in name
 
 
 class Periodic:
-    """`app.periodic`. `name` and `version` are those of the app; `home` is its module."""
+    """Collects the schedules of one app. `app.periodic` is an instance of this class.
+
+    `name` and `version` are the arguments of `App`. `home` is the module that created the app.
+    """
 
     def __init__(self, name: str | None, version: str | int | None, home: str | None) -> None:
         self._name = name
         self._version = "" if version is None else str(exact(version))
         self._home = home or "__main__"
-        self._puts: dict[str, PutSchedule] = {}
-        self._makers: dict[str, _Maker] = {}
+        # For each schedule's name, the command that creates it and the code that defined it.
+        self._commands: dict[str, PutSchedule] = {}
+        self._call_sites: dict[str, _CallSite] = {}
 
     @overload
     def __call__(
@@ -77,8 +88,8 @@ class Periodic:
     def decorator(
         self, name: str | None, options: ScheduleOptions, caller: FrameType
     ) -> Callable[[T], T]:
-        """What gives a task a schedule that belongs to the module of `caller`."""
-        maker = _maker_of(caller)
+        """Returns a decorator that gives a task a schedule. `caller` is the user's frame."""
+        call_site = _call_site_of(caller)
 
         def add(task: T) -> T:
             if isinstance(task, str | int | float):
@@ -86,46 +97,57 @@ class Periodic:
             if inspect.isroutine(task):
                 raise TypeError("periodic: write @app.periodic(...) above @app.task")
             spec = spec_of(task)
-            if source := maker_of(spec):  # else each start would change it
+            source = maker_of(spec)
+            if source:
+                # With a random nonce, an encrypted schedule would change at every worker start.
                 spec = resealed(source._arguments.encryption, spec, FIXED_NONCE)
-            put = put_command(name or spec.name.rpartition(".")[2], spec, options)
-            self._add(put, maker)
+            function_name = spec.name.rpartition(".")[2]
+            command = put_command(name or function_name, spec, options)
+            self._add(command, call_site)
             return task
 
         return add
 
-    def _add(self, put: PutSchedule, maker: _Maker) -> None:
-        known = self._puts.get(put.name, put)
-        if known != put and not (known.task == put.task and maker.repeats(self._makers[put.name])):
-            text = (
-                f"a schedule named {put.name!r} already exists; pass another name= to one of them"
-            )
-            raise ValueError(f"name: {text}")
-        self._puts[put.name], self._makers[put.name] = put, maker
+    def _add(self, command: PutSchedule, call_site: _CallSite) -> None:
+        """Stores a schedule. Raises ValueError if a different schedule has the same name."""
+        name = command.name
+        previous = self._commands.get(name)
+        if previous is not None and previous != command:
+            is_same_task = previous.task == command.task
+            if not (is_same_task and call_site.is_redefinition_of(self._call_sites[name])):
+                text = (
+                    f"a schedule named {name!r} already exists; pass another name= to one of them"
+                )
+                raise ValueError(f"name: {text}")
+        self._commands[name] = command
+        self._call_sites[name] = call_site
 
     def adopt(self, twin: Periodic) -> None:
-        """Adds the schedules of the same app in a second copy of its module. Raises ValueError if
-        another module has given the copy a schedule with the name of one of these."""
-        for name, maker in twin._makers.items():
-            if name not in self._puts or twin._home not in maker.importers[:1]:
-                self._add(twin._puts[name], maker)
+        """Copies the schedules of `twin`, which belongs to a second instance of the same app.
+
+        A second instance exists if the main script was also imported by its name. Raises ValueError
+        if another module has given the twin a schedule whose name is taken here.
+        """
+        for name, call_site in twin._call_sites.items():
+            is_from_main_script = call_site.importers[:1] == [twin._home]
+            if name not in self._commands or not is_from_main_script:
+                self._add(twin._commands[name], call_site)
 
     def declaration(self, app: object, tasks: Mapping[str, Task[..., Any]]) -> DeclareRelease:
-        """What a worker sends. `tasks` are all tasks of `app`."""
-        modules = {self._home, *(maker.module for maker in self._makers.values())}
+        """Returns the declaration that a worker sends. `tasks` are all tasks of `app`."""
+        modules = {self._home, *(call_site.module for call_site in self._call_sites.values())}
         modules |= {getattr(task.function, "__module__", None) or "" for task in tasks.values()}
         packages = {real_name(module).partition(".")[0] for module in modules}
-        owners = [_owner(self._makers[name], packages) for name in self._puts]
+        owners = [_owner(self._call_sites[name], packages) for name in self._commands]
         tree = SourceTree(modules)
-        queues = {task.queue for task in tasks.values()} | {
-            put.queue for put in self._puts.values()
-        }
-        # Two apps of one module are told apart by their variables.
+        queues = {task.queue for task in tasks.values()}
+        queues |= {command.queue for command in self._commands.values()}
+        # The name of the app's variable distinguishes it from other apps in the same module.
         members = getattr(sys.modules.get(self._home), "__dict__", {}).copy()
         variable = next((name for name, value in members.items() if value is app), "")
         return DeclareRelease(
             app=self._name or real_name(self._home),
-            schedules=list(self._puts.values()),
+            schedules=list(self._commands.values()),
             version=self._version,
             written_wall_ms=tree.written_wall_ms(),
             queues=sorted(queues)[:CLAIM_QUEUE_COUNT_MAX],
@@ -137,26 +159,30 @@ class Periodic:
         )
 
 
-def _maker_of(caller: FrameType) -> _Maker:
+def _call_site_of(caller: FrameType) -> _CallSite:
     importers = []
     frame: FrameType | None = caller
     while frame is not None:
         if frame.f_code.co_name == "<module>":
             importers.append(frame.f_globals.get("__name__", ""))
         frame = frame.f_back
-    return _Maker(caller.f_globals.get("__name__", ""), caller.f_code, importers)
+    return _CallSite(caller.f_globals.get("__name__", ""), caller.f_code, importers)
 
 
-def _owner(maker: _Maker, packages: set[str]) -> str:
-    """The module that a process must import to have a schedule. A function that makes schedules
-    may be shared by several modules, so the one that called it counts."""
-    importers = map(real_name, maker.importers)
-    own = (name for name in importers if name.partition(".")[0] in packages)
-    return next(own, real_name(maker.module))
+def _owner(call_site: _CallSite, packages: set[str]) -> str:
+    """Returns the module whose import defines a schedule.
+
+    Several modules may share a function that calls `app.periodic`. So the owner is not the module
+    of that function, but the innermost module of the app's `packages` that was being imported.
+    """
+    for name in map(real_name, call_site.importers):
+        if name.partition(".")[0] in packages:
+            return name
+    return real_name(call_site.module)
 
 
 def send_declaration(client: Client, command: DeclareRelease) -> Declared:
-    """Declares once, in the form that the cluster knows."""
+    """Sends a declaration. Uses the older command if the cluster does not know the current one."""
     declared: Declared
     try:
         client.call(probe_of(command))

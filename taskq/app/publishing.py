@@ -1,4 +1,12 @@
-"""What a worker publishes of its app's tasks. `taskq/catalogue/function.py` reads it."""
+"""Describes an app's tasks for the cluster's catalogue of functions.
+
+A worker publishes a *definition* of each task, which is a JSON document with the task's options and
+types. The command line and the HTTP gateway use it to submit the task without importing its code.
+`taskq/catalogue/function.py` reads the definitions.
+
+Types are described by *shapes* (see `taskq/typed/`). A shape converts values of one annotation to
+JSON data, and provides their JSON Schema.
+"""
 
 from __future__ import annotations
 
@@ -46,19 +54,22 @@ from taskq.warning import warn_caller
 _log = logging.getLogger("taskq.worker")
 
 SUMMARY_LENGTH_MAX = 200
-# Objects that are looked at in the search for the signals and values of one task.
+# The search for the signals and values of one task stops after this many objects.
 _REACHED_COUNT_MAX = 500
-# Defaults of these types hold no password.
+# A default value of these types is assumed not to be a password.
 _HARMLESS = (int, float, type(None), dict, Enum, date, time, timedelta, UUID)
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
 def publication(tasks: list[Task[..., Any]], release: DeclareRelease) -> PublishFunctions:
-    """The command for the tasks of a release. A task that cannot be described is left out with a
-    warning, because the worker must run it all the same."""
+    """Returns the command that publishes these tasks. `release` identifies the app's version.
+
+    A task that cannot be described is left out with a warning, because the worker must still run
+    it.
+    """
     functions: list[Function] = []
     size = 0
-    for task in sorted(tasks, key=lambda one: one.name):
+    for task in sorted(tasks, key=lambda task: task.name):
         try:
             definition = _definition_text(task)
         except Exception as error:  # noqa: BLE001 - annotations and defaults may raise anything
@@ -66,21 +77,24 @@ def publication(tasks: list[Task[..., Any]], release: DeclareRelease) -> Publish
             continue
         size += len(definition)
         if len(functions) == BATCH_COUNT_MAX or size > SHARE_SIZE_MAX:
-            most = f"{BATCH_COUNT_MAX:,} functions of {SHARE_SIZE_MAX // MIB} MiB together"
-            _log.warning("An app publishes at most %s; those from %s on are not.", most, task.name)
+            limit = f"{BATCH_COUNT_MAX:,} functions of {SHARE_SIZE_MAX // MIB} MiB together"
+            _log.warning("An app publishes at most %s; those from %s on are not.", limit, task.name)
             break
         module = real_name(getattr(task.function, "__module__", None) or "")
         functions.append(Function(exact(task.queue), task.name, module, definition))
-    shared = {
-        name: one for name, one in release._asdict().items() if name in PublishFunctions._fields
+    release_fields = {
+        name: value for name, value in release._asdict().items() if name in PublishFunctions._fields
     }
     content = release.version, release.fingerprint, release.imported, functions
     digest = sha256(repr(content).encode()).digest()
-    return PublishFunctions(digest=digest, functions=functions, **shared)
+    return PublishFunctions(digest=digest, functions=functions, **release_fields)
 
 
 def send_publication(client: Client, command: PublishFunctions) -> None:
-    """Publishes once, unless the cluster has no catalogue yet. A refusal is a warning."""
+    """Publishes the definitions, if their digest shows that the cluster needs them.
+
+    Does nothing if the cluster is too old to have a catalogue. Any other refusal causes a warning.
+    """
     try:
         if client.call(digest_only(command)).wanted:
             client.call(command)
@@ -90,33 +104,41 @@ def send_publication(client: Client, command: PublishFunctions) -> None:
 
 
 def _definition_text(task: Task[..., Any]) -> bytes:
-    """Options matter more than types, so large classes give way."""
+    """Returns a task's encoded definition, or raises ValueError if it is too large.
+
+    To make it fit, the schemas of classes are dropped first. They matter less than the options.
+    """
     definition = definition_of(task)
-    if len(text := JSON.encode(definition)) > DEFINITION_SIZE_MAX:
-        if len(text := JSON.encode(definition | {"$defs": {}})) > DEFINITION_SIZE_MAX:
+    text = JSON.encode(definition)
+    if len(text) > DEFINITION_SIZE_MAX:
+        text = JSON.encode(definition | {"$defs": {}})
+        if len(text) > DEFINITION_SIZE_MAX:
             raise ValueError(f"its definition has more than {DEFINITION_SIZE_MAX:,} bytes")
         _log.warning("The classes of %s are too large to be published and checked.", task.name)
     return text
 
 
 def definition_of(task: Task[..., Any]) -> dict[str, Any]:
-    """The options and types of a task, as JSON data."""
-    arguments, hooks, definitions = task._arguments, task._app.hooks, Definitions()
+    """Returns the options and types of a task as JSON data."""
+    arguments = task._arguments
+    hooks = task._app.hooks
+    definitions = Definitions()
     options, computed = task._settings.as_data()
-    # Not the cached shapes: a start hook may yet define a class that an annotation names.
+    # Bypass the cache of shapes. An annotation may name a class that an `on_process_start` hook
+    # defines later, and the cache would keep the unresolved annotation.
     call = task.rules.types.new_shape(JSON.key_types)
     is_secret = bool(options.get("hide_args") or arguments.encryption)
     parameters = call.parameters
     if task.rules.types.signature is None:
         parameters = [(Parameter("args", Parameter.VAR_POSITIONAL), UNTYPED)]
-    described = [
-        _argument(task, call, parameter, shape, definitions)
-        | _default(task, parameter, shape, is_secret=is_secret)
-        for parameter, shape in parameters
-    ]
-    text = inspect.cleandoc(getattr(innermost(task.function), "__doc__", None) or "")
+    described = []
+    for parameter, shape in parameters:
+        description = _describe_parameter(task, call, parameter, shape, definitions)
+        description |= _describe_default(task, parameter, shape, is_secret=is_secret)
+        described.append(description)
+    docstring = inspect.cleandoc(getattr(innermost(task.function), "__doc__", None) or "")
     return {
-        "summary": text.partition("\n")[0][:SUMMARY_LENGTH_MAX],
+        "summary": docstring.partition("\n")[0][:SUMMARY_LENGTH_MAX],
         "workflow": task.rules.workflow is not None,
         "options": options,
         "computed": computed,
@@ -132,31 +154,46 @@ def definition_of(task: Task[..., Any]) -> dict[str, Any]:
     }
 
 
-def _argument(
-    task: Task[..., Any], call: CallShape, parameter: Parameter, shape: Shape, known: Definitions
+def _describe_parameter(
+    task: Task[..., Any],
+    call: CallShape,
+    parameter: Parameter,
+    shape: Shape,
+    definitions: Definitions,
 ) -> dict[str, Any]:
+    """Returns the description of one parameter. Adds the schemas of classes to `definitions`."""
     is_raw = task._arguments.raw
-    shape = Base64(bytes) if is_raw else shape
-    found = {
+    if is_raw:
+        shape = Base64(bytes)
+    schema = shape.schema(definitions)
+    if call.is_hint(shape):
+        # The worker does not enforce this annotation, so any value is accepted.
+        schema = schema | {ACCEPTS: {}}
+    description = {
         "name": parameter.name,
         "kind": parameter.kind.name.lower(),
         "required": parameter.default is parameter.empty and parameter.kind not in _VARIADIC,
-        "schema": shape.schema(known) | ({ACCEPTS: {}} if call.is_hint(shape) else {}),
+        "schema": schema,
         "key_form": shape.key_form(),
     }
     if is_raw or task._arguments.codec is not JSON:
-        shape.schema(own := Definitions())
-        if own.depends_on_codec:
+        # The schema describes JSON. Note whether the task's codec represents the value differently.
+        own_definitions = Definitions()
+        shape.schema(own_definitions)
+        if own_definitions.depends_on_codec:
             is_bytes = isinstance(shape, Base64) and parameter.kind not in _VARIADIC
-            found["binary"] = "whole" if is_bytes else "inside"
-    return found
+            description["binary"] = "whole" if is_bytes else "inside"
+    return description
 
 
-def _default(
+def _describe_default(
     task: Task[..., Any], parameter: Parameter, shape: Shape, *, is_secret: bool
 ) -> dict[str, Any]:
-    """A default as a unique key has it, or the note that it is withheld. One that no submit could
-    give is no part of a key, and gets neither."""
+    """Returns the fields that describe a parameter's default value.
+
+    The default is needed to compute unique keys. It is withheld if it is complex, long or
+    possibly secret. A sentinel such as `object()` is never part of a key, so it gets no field.
+    """
     default = parameter.default
     if default is parameter.empty:
         return {}
@@ -165,8 +202,11 @@ def _default(
     if type(default) is object:
         return {}
     try:
-        data = default if is_scalar(default) and not shape.converts else shape.write(default)
-        is_simple = is_scalar(data) or data in ([], {}) or (shape.key_form() and type(data) is list)
+        data = default
+        if not is_scalar(default) or shape.converts:
+            data = shape.write(default)
+        is_list_for_keys = type(data) is list and shape.key_form()
+        is_simple = is_scalar(data) or data in ([], {}) or is_list_for_keys
         is_public = not _may_be_secret(task, parameter)
         if is_simple and is_public and len(json.dumps(data)) <= SUMMARY_LENGTH_MAX:
             return {"default": JSON.decode(JSON.encode(data))}
@@ -176,69 +216,86 @@ def _default(
 
 
 def _may_be_secret(task: Task[..., Any], parameter: Parameter) -> bool:
-    """Text that is not written in the function's file may be a password from the environment,
-    unless a key names its parameter."""
+    """Returns whether a parameter's default might be a secret.
+
+    Text that does not appear in the function's source file may be a password from the environment.
+    It does not count as secret if the task's unique key, lane or tags name the parameter.
+    """
     code = getattr(innermost(task.function), "__code__", None)
     source = "".join(linecache.getlines(code.co_filename)) if code else ""
     for option in MADE_OF_ARGUMENTS:
         names = task._settings.names_in(option, task._arguments)
-        if parameter.name in (names or ()) or (names is None and not source):
+        if names is None:  # The option uses all arguments.
+            if not source:  # Without the source file, there is nothing to compare with.
+                return False
+        elif parameter.name in names:
             return False
     default = parameter.default
-    texts = default if isinstance(default, list | tuple) else [default]
-    return any(not isinstance(one, _HARMLESS) and str(one) not in source for one in texts)
+    values = default if isinstance(default, list | tuple) else [default]
+    return any(not isinstance(value, _HARMLESS) and str(value) not in source for value in values)
 
 
 def _signals_and_values(task: Task[..., Any], definitions: Definitions) -> dict[str, Any]:
-    """Two of one name, of which the task may only send one, allow the types of both."""
+    """Returns the schemas of the `Signal` and `Value` objects that a task's code refers to.
+
+    Two signals may have the same name, for example if the task receives one and sends the other.
+    The schema for that name then allows both types.
+    """
     shapes = Shapes(JSON.key_types)
-    found: dict[str, dict[str, JsonSchema]] = {"signals": {}, "answers": {}, "values": {}}
+    schemas: dict[str, dict[str, JsonSchema]] = {"signals": {}, "answers": {}, "values": {}}
 
     def add(kind: str, name: str, declared: DeclaredType | None) -> None:
         if declared is not None:
             schema = shapes.of(declared.annotation).schema(definitions)
-            found[kind][name] = any_of(found[kind].get(name, schema), schema)
+            schemas[kind][name] = any_of(schemas[kind].get(name, schema), schema)
 
-    for one in _reached_from(innermost(task.function)):
-        if issubclass(type(one), Value):
-            add("values", one.name, one._type)
+    for declaration in _reached_from(innermost(task.function)):
+        if issubclass(type(declaration), Value):
+            add("values", declaration.name, declaration._type)
         elif task.rules.workflow is not None:
-            add("signals", one.name, one._value)
-            add("answers", one.name, one._answer)
-    return found
+            add("signals", declaration.name, declaration._value)
+            add("answers", declaration.name, declaration._answer)
+    return schemas
 
 
 def _reached_from(start: Any) -> Iterator[Any]:
-    """The signals and values that a function names, or a function of its package that it names.
-    Only `type` and `vars` are asked of other objects, which may be lazy proxies."""
+    """Yields the `Signal` and `Value` objects that the function `start` refers to.
+
+    The search continues into the functions of the same package that `start` refers to. It avoids
+    `isinstance` and attribute access on other objects, because that could evaluate a lazy proxy.
+    """
     start = getattr(start, "__func__", start)
-    functions, seen = [start] if type(start) is FunctionType else [], {id(start)}
-    for function in functions:
-        for one in _named_by(function):
-            if id(one) in seen or len(seen) > _REACHED_COUNT_MAX:
+    functions = [start] if type(start) is FunctionType else []
+    seen = {id(start)}
+    for function in functions:  # The list grows during the loop.
+        for referent in _named_by(function):
+            if id(referent) in seen or len(seen) > _REACHED_COUNT_MAX:
                 continue
-            if issubclass(type(one), Signal | Value):
-                seen.add(id(one))
-                yield one
-            elif type(one) is FunctionType and _package_of(one) == _package_of(start):
-                seen.add(id(one))
-                functions.append(one)
+            if issubclass(type(referent), Signal | Value):
+                seen.add(id(referent))
+                yield referent
+            elif type(referent) is FunctionType and _package_of(referent) == _package_of(start):
+                seen.add(id(referent))
+                functions.append(referent)
 
 
 def _named_by(function: FunctionType) -> list[Any]:
+    """Returns the objects that a function refers to through globals, closures and attributes."""
     codes = [function.__code__]
-    for code in codes:
-        codes += [one for one in code.co_consts if type(one) is CodeType]
-    names = list(dict.fromkeys(name for code in codes for name in code.co_names))
+    names: dict[str, None] = {}
+    for code in codes:  # The list grows by the code of nested functions.
+        codes += [constant for constant in code.co_consts if type(constant) is CodeType]
+        names |= dict.fromkeys(code.co_names)
     found = [function.__globals__[name] for name in names if name in function.__globals__]
     for cell in function.__closure__ or ():
-        with suppress(ValueError):  # it is still empty
+        with suppress(ValueError):  # The variable has no value yet.
             found.append(cell.cell_contents)
-    opened: set[int] = set()
-    for one in found:  # as in `shop.signals.approved`, or `approvals.ask()`
-        owner = one if issubclass(type(one), ModuleType | type) else type(one)
-        if id(owner) not in opened:
-            opened.add(id(owner))
+    searched_ids: set[int] = set()
+    # Follow attributes of modules and classes, as in `shop.signals.approved` or `approvals.ask()`.
+    for referent in found:
+        owner = referent if issubclass(type(referent), ModuleType | type) else type(referent)
+        if id(owner) not in searched_ids:
+            searched_ids.add(id(owner))
             found += [vars(owner)[name] for name in names if name in vars(owner)]
     return found
 

@@ -1,13 +1,16 @@
-"""Decides what happens if a task or a hook is defined under a name that is taken.
+"""Decides what happens when a task or a hook is registered under a name that is already taken.
 
-the second definition is                        outcome
-the same as the first                           replaces it
-new code, from a reload or a notebook's cell    replaces it
-a function with another name of its own         ValueError
-the same code on an unequal object, at import   ValueError: the first would run the second
-anything else, such as other options            replaces it, with a warning
+For a task, the outcome depends on the second definition:
 
-A reload is told from a clash by the code object of the module that runs: it is new for each run.
+- An identical definition silently replaces the first.
+- New code from a module reload or a notebook cell silently replaces the first.
+- A function with a different qualified name raises ValueError.
+- The same code bound to different data, such as one method of two objects, raises ValueError if
+  both are registered during import. If it were allowed, submitting the first would run the second.
+- Anything else, such as different options, replaces the first with a warning.
+
+Python creates a new code object each time it executes a module. Comparing these code objects
+distinguishes a reload from a name clash within one import.
 """
 
 from __future__ import annotations
@@ -30,35 +33,38 @@ _log = logging.getLogger("taskq.client")
 
 
 class Registration:
-    """A function with its options, and the run of a module that is defining it now."""
+    """Records a function, its options, and the module that was executing when it was registered."""
 
     def __init__(self, function: Callable[..., Any], options: Mapping[str, Any]) -> None:
         self._function = function
         self._options = options
-        self._code, self._place = _code_of(function), place_of(function)
+        self._code = _code_of(function)
+        self._place = place_of(function)
         self._module, self._module_code, self._is_at_import = _running_module()
 
-    def replace_task(self, known: Registration, name: str) -> bool:
-        """Raises ValueError or warns, as the table says. Returns whether it has warned."""
-        is_same = is_alike = _are_same(self._function, known._function)
-        if inspect.ismethod(self._function) and not self._is_rerun_of(known):
-            is_same = self._function == known._function  # equal objects may be configured later
-            owner, other = self._function.__self__, getattr(known._function, "__self__", None)
-            is_alike = is_alike or (not isinstance(owner, type) and is_equal(owner, other))
-        elif not is_alike:  # a decorator may have run again
-            is_alike = not _differ(self._function, known._function)
-        is_clash = self._is_at_import and known._is_at_import and not self._is_rerun_of(known)
-        is_again = self._is_edit_of(known) or (is_same and self._is_rerun_of(known))
-        is_other = not is_again and self._place != known._place
-        if is_other or (is_clash and self._code is known._code and not is_alike):
+    def replace_task(self, previous: Registration, name: str) -> bool:
+        """Applies this module's rules to a task that replaces `previous`.
+
+        Returns whether a warning was logged. Raises ValueError if the two definitions conflict.
+        """
+        is_same, is_alike = self._compare_functions(previous)
+        is_rerun = self._is_rerun_of(previous)
+        is_redefinition = self._is_edit_of(previous) or (is_same and is_rerun)
+        is_other_function = not is_redefinition and self._place != previous._place
+        are_both_imported = self._is_at_import and previous._is_at_import and not is_rerun
+        has_other_data = self._code is previous._code and not is_alike
+        if is_other_function or (are_both_imported and has_other_data):
             hint = " (does a decorator lack functools.wraps?)" if "<locals>" in name else ""
             raise ValueError(
                 f"name: a task named {name!r} already exists; pass another name= to one of"
                 f" them{hint}"
             )
-        ours, theirs = self._options, known._options
-        changed = [key for key in ours if not _are_same(ours[key], theirs.get(key))]
-        if self._is_edit_of(known) or (is_same and not changed):
+        changed = [
+            key
+            for key, value in self._options.items()
+            if not _are_same(value, previous._options.get(key))
+        ]
+        if self._is_edit_of(previous) or (is_same and not changed):
             return False
         _log.warning(
             "The task %s is defined again, with another %s. Workers know only the last definition;"
@@ -68,74 +74,129 @@ class Registration:
         )
         return True
 
-    def replaces_hook(self, known: Registration) -> bool:
-        """Whether it is that hook defined again. Warns if it only has the same name."""
-        if self._is_edit_of(known):
+    def _compare_functions(self, previous: Registration) -> tuple[bool, bool]:
+        """Returns `(is_same, is_alike)` for the functions of two registrations.
+
+        `is_same` means that they are interchangeable. `is_alike` is weaker, and means only that no
+        difference was found in the data that they are bound to.
+        """
+        is_same = _are_same(self._function, previous._function)
+        is_alike = is_same
+        if inspect.ismethod(self._function) and not self._is_rerun_of(previous):
+            # Require the very same object, because equal objects may be configured differently
+            # later.
+            is_same = self._function == previous._function
+            owner = self._function.__self__
+            previous_owner = getattr(previous._function, "__self__", None)
+            if not is_alike and not isinstance(owner, type):
+                is_alike = is_equal(owner, previous_owner)
+        elif not is_alike:
+            # A decorator may have run again, and created a new but equivalent wrapper.
+            is_alike = not _differ(self._function, previous._function)
+        return is_same, is_alike
+
+    def replaces_hook(self, previous: Registration) -> bool:
+        """Returns whether this hook replaces `previous`, instead of being added after it.
+
+        Logs a warning if it replaces a different function that has the same name.
+        """
+        if self._is_edit_of(previous):
             return True
-        if not inspect.isfunction(self._function) or self._place != known._place:
-            # Two cells of a notebook may well add the same method of two objects.
-            is_reload = self._module != "__main__" and self._is_rerun_of(known)
-            return is_reload and self._code == known._code
-        if not _are_same(self._function, known._function):
+        if not inspect.isfunction(self._function) or self._place != previous._place:
+            # Notebook cells run as `__main__`. They do not count as reloads here, because two cells
+            # may deliberately register the same method of two different objects.
+            is_reload = self._module != "__main__" and self._is_rerun_of(previous)
+            return is_reload and self._code == previous._code
+        if not _are_same(self._function, previous._function):
             text = "The hook %s replaces another one of that name; to keep both, rename one."
             _log.warning(text, self._function.__qualname__)
         return True
 
-    def _is_rerun_of(self, known: Registration) -> bool:
-        ours, theirs = self._module_code, known._module_code
-        if self._module != known._module or ours is theirs or ours is None or theirs is None:
+    def _is_rerun_of(self, previous: Registration) -> bool:
+        """Returns whether the module that registered `previous` is being executed again."""
+        code = self._module_code
+        previous_code = previous._module_code
+        if code is None or previous_code is None:
             return False
-        if ours.co_filename != theirs.co_filename:  # else two files, loaded under one name
-            return self._module == "__main__"  # the cells of a notebook
-        return min(_lines(ours)) <= max(_lines(theirs))  # IPython compiles each statement by itself
+        if self._module != previous._module or code is previous_code:
+            return False
+        if code.co_filename != previous_code.co_filename:
+            # Each notebook cell has its own file name. Outside `__main__`, these are two different
+            # files that were loaded under one module name.
+            return self._module == "__main__"
+        # IPython compiles each statement separately. A later statement of a cell is not a rerun.
+        return min(_lines(code)) <= max(_lines(previous_code))
 
-    def _is_edit_of(self, known: Registration) -> bool:
-        """Whether the same `def` was compiled again. All lambdas have one name."""
-        if self._code is known._code or self._code is None or known._code is None:
+    def _is_edit_of(self, previous: Registration) -> bool:
+        """Returns whether the `def` statement of `previous` was compiled again."""
+        if self._code is previous._code or self._code is None or previous._code is None:
             return False
-        has_name = self._code.co_qualname == known._code.co_qualname != "<lambda>"
-        homes = {getattr(one._function, "__module__", None) for one in (self, known)}
-        return has_name and len(homes) == 1 and self._is_rerun_of(known)
+        name = self._code.co_qualname
+        # All lambdas share one name, so the name does not identify a lambda.
+        if name == "<lambda>" or name != previous._code.co_qualname:
+            return False
+        module = getattr(self._function, "__module__", None)
+        previous_module = getattr(previous._function, "__module__", None)
+        return module == previous_module and self._is_rerun_of(previous)
 
 
 def place_of(function: Callable[..., Any]) -> tuple[Any, ...]:
-    """Where a function is defined; the same when that is done again."""
-    module, name = (getattr(function, key, None) for key in ("__module__", "__qualname__"))
-    # Lambdas and inner functions share a name without being the same function.
-    return (id(function),) if not (module and name) or "<" in name else (module, name)
+    """Returns a function's module and qualified name, which identify it across reloads.
+
+    Different lambdas and inner functions can share a name. For these, and for callables without a
+    name, the tuple holds only the object's `id()`.
+    """
+    module = getattr(function, "__module__", None)
+    name = getattr(function, "__qualname__", None)
+    if module and name and "<" not in name:
+        return (module, name)
+    return (id(function),)
 
 
 def _code_of(function: Callable[..., Any]) -> CodeType | None:
+    """Returns the code of a callable, looking through decorators and `partial`."""
     function = innermost(function)
     if isinstance(function, partial):
         return _code_of(function.func)
     return getattr(function, "__code__", getattr(type(function).__call__, "__code__", None))
 
 
-def _differ(one: Any, other: Any, depth: int = 4) -> bool:
-    """Whether two callables certainly differ: in a class, or in plain data that they hold."""
-    if one is other or not depth:
+def _differ(first: Any, second: Any, depth: int = 4) -> bool:
+    """Returns whether two objects certainly differ in their types or in the data that they hold.
+
+    The comparison descends at most `depth` levels.
+    """
+    if first is second or not depth:
         return False
-    if type(one) is not type(other):
+    if type(first) is not type(second):
         return True
-    if isinstance(one, str | bytes | int | float | type | Enum | PurePath):
-        return bool(one != other)
-    ours, theirs = _contents(one), _contents(other)
-    return len(ours) != len(theirs) or any(map(partial(_differ, depth=depth - 1), ours, theirs))
+    if isinstance(first, str | bytes | int | float | type | Enum | PurePath):
+        return bool(first != second)
+    first_contents = _contents(first)
+    second_contents = _contents(second)
+    if len(first_contents) != len(second_contents):
+        return True
+    pairs = zip(first_contents, second_contents, strict=True)
+    return any(_differ(left, right, depth - 1) for left, right in pairs)
 
 
-def _contents(one: Any) -> list[Any]:
-    if isinstance(one, list | tuple | dict):
-        return [*one, *one.values()] if isinstance(one, dict) else list(one)
-    if isinstance(one, partial):
-        return [one.func, *one.args, *one.keywords.values()]
-    if inspect.ismethod(one):
-        return [one.__self__]
-    if inspect.isfunction(one):
+def _contents(value: Any) -> list[Any]:
+    """Returns the objects that a container, a callable or an instance holds."""
+    if isinstance(value, dict):
+        return [*value, *value.values()]
+    if isinstance(value, list | tuple):
+        return list(value)
+    if isinstance(value, partial):
+        return [value.func, *value.args, *value.keywords.values()]
+    if inspect.ismethod(value):
+        return [value.__self__]
+    if inspect.isfunction(value):
         with suppress(ValueError):  # a variable has no value yet
-            cells = [cell.cell_contents for cell in one.__closure__ or ()]
-            return [*cells, *(one.__defaults__ or ()), *(one.__kwdefaults__ or {}).values()]
-    return list(getattr(one, "__dict__", {}).values())
+            cells = [cell.cell_contents for cell in value.__closure__ or ()]
+            defaults = value.__defaults__ or ()
+            keyword_defaults = value.__kwdefaults__ or {}
+            return [*cells, *defaults, *keyword_defaults.values()]
+    return list(getattr(value, "__dict__", {}).values())
 
 
 def _lines(code: CodeType) -> list[int]:
@@ -143,31 +204,41 @@ def _lines(code: CodeType) -> list[int]:
 
 
 def _running_module() -> tuple[str, CodeType | None, bool]:
-    """The name and the code of the innermost module that is being run, and whether the caller is
-    part of its import. A function that the main program calls, such as a fixture, is not."""
+    """Finds the innermost module whose top-level code is executing.
+
+    Returns the module's name, its code, and whether the registration is part of an import. In the
+    main program, only top-level statements count as its import. Functions that it calls, such as
+    test fixtures, do not.
+    """
     frame: FrameType | None = sys._getframe(1)
-    is_direct = True
+    is_top_level = True
     while frame is not None:
         module = frame.f_globals.get("__name__", "")
         if frame.f_code.co_name == "<module>":
-            return module, frame.f_code, is_direct or not module.endswith("__main__")
-        is_direct = is_direct and module.startswith("taskq.")
+            is_at_import = is_top_level or not module.endswith("__main__")
+            return module, frame.f_code, is_at_import
+        if is_top_level and not module.startswith("taskq."):
+            is_top_level = False
         frame = frame.f_back
     return "", None, False
 
 
-def _are_same(one: Any, other: Any) -> bool:
+def _are_same(first: Any, second: Any) -> bool:
+    """Returns whether two values are equal, or are functions with equal code and data."""
     try:
-        return bool(one == other or _parts(one) == _parts(other))
+        return bool(first == second or _parts(first) == _parts(second))
     except Exception:  # noqa: BLE001 - the user's objects, such as arrays, may refuse `==`
         return False
 
 
-def _parts(one: Any) -> Any:
-    """What decides the behaviour of a function or a bound method."""
-    if inspect.ismethod(one):
-        owner = one.__self__
-        return one.__func__, owner if isinstance(owner, type) else owner.__reduce_ex__(2)
-    if inspect.isfunction(one):
-        return one.__code__, one.__defaults__, one.__kwdefaults__, one.__closure__
-    return one
+def _parts(value: Any) -> Any:
+    """Returns the code and data that determine how a function or a bound method behaves."""
+    if inspect.ismethod(value):
+        owner = value.__self__
+        if isinstance(owner, type):
+            return value.__func__, owner
+        # `__reduce_ex__` exposes the object's state, even if its class does not define `==`.
+        return value.__func__, owner.__reduce_ex__(2)
+    if inspect.isfunction(value):
+        return value.__code__, value.__defaults__, value.__kwdefaults__, value.__closure__
+    return value

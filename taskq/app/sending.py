@@ -1,4 +1,15 @@
-"""The task that a program means by a handle, id, spec or key, and the way of a signal to it."""
+"""Finds the task that a caller refers to, and delivers signals to it.
+
+A *signal* is a message to a workflow. An *ask* is a signal whose sender waits for an answer.
+`signals.py` has the public API. Three kinds of key appear here:
+
+- A *unique key* is held by one task of a queue at a time, so it can serve as an address.
+- A *signal key* identifies one signal, so that the cluster can ignore a duplicate.
+- An *API key* determines which requests a client may send.
+
+An ordinary program sends a signal *as a producer*. A workflow can also send under its *lease*,
+which proves that a worker is running the workflow.
+"""
 
 from __future__ import annotations
 
@@ -35,60 +46,83 @@ if TYPE_CHECKING:
 
 Target = BaseHandle[Any] | TaskSpec[Any] | UUID | str
 
-# The channels of clients whose keys may send signals, but not under a lease.
-_denied: WeakSet[Channel] = WeakSet()
-# How long an ask that has no answer may take to have its key kept.
+# The channels of clients whose API key allows sending signals only as a producer.
+_producer_only_channels: WeakSet[Channel] = WeakSet()
+# The time limit of the request in `SignalSpec._keep_key`.
 _KEEP_SECONDS = 1.0
 
 
 class Addressee:
-    """A task, with the client and the keys to talk to it. `to` is its id, or its queue and unique
-    key. `source` is that of its handle, if any. Raises TypeError or ValueError, naming `argument`.
+    """Identifies a task, together with the client and the encryption keys needed to reach it.
+
+    - `to`: a handle, a task id, a spec with a unique key, or a unique key.
+    - `queue`: the queue of a unique key that is passed as a string.
+    - `app`: the app to use, or None to infer it.
+    - `argument`: the name under which the user passed `to`, for error messages.
+
+    Raises TypeError or ValueError if `to` cannot identify a task.
     """
 
     client: Client | AsyncClient
+    # The task's id, or its queue and unique key.
     to: UUID | tuple[str, str]
 
     def __init__(self, to: object, queue: str | None, app: App | None, argument: str) -> None:
-        self.source, self._argument = source_of(to), argument
+        # If `to` is a handle, the object that tracks whether its task has reached the cluster.
+        self.source = source_of(to)
+        self._argument = argument
         if isinstance(to, BaseHandle):
             if isinstance(self.source, ChildOfRun) and self.source.run.is_direct:
                 raise RuntimeError(
                     "a child of a direct call cannot get signals; submit the workflow"
                 )
-            self.client, self.to, app = client_of(to), to.id, app or app_of_handle(to)
+            self.client = client_of(to)
+            self.to = to.id
+            app = app or app_of_handle(to)
         elif isinstance(to, TaskSpec):
             if to.unique is None:
                 raise ValueError(f"{argument}: {to.name} has no unique key; pass a handle or an id")
-            if app is None and (task := task_of(None, to)) is not None:
-                app = task._app
-            self.client, self.to = app_for(app).client, (to.queue, to.unique)
+            if app is None:
+                task = task_of(None, to)
+                if task is not None:
+                    app = task._app
+            self.client = app_for(app).client
+            self.to = (to.queue, to.unique)
         elif isinstance(to, UUID | str):
             if isinstance(to, str) and queue is None:
-                with suppress(ValueError):
+                with suppress(ValueError):  # A string that is not an id is a unique key.
                     to = UUID(to)
-            own = app_for(app)
-            self.client = own.client
-            self.to = to if isinstance(to, UUID) else (queue or own._queue, to)
+            sending_app = app_for(app)
+            self.client = sending_app.client
+            if isinstance(to, UUID):
+                self.to = to
+            else:
+                self.to = (queue or sending_app._queue, to)
         else:
             kinds = "a handle, an id, a spec or a key"
             raise TypeError(f"{argument}: must be {kinds}, not {type(to).__name__}")
         self.encryption = encryption_for(app)
 
     def blocking_core(self, instead: str) -> AsyncClient:
-        """The client's core for `finish`."""
+        """Returns an async client whose coroutines `finish` can run in the calling thread.
+
+        Raises TypeError for the handle of an `AsyncClient`. `instead` names the async alternative
+        that the error message recommends.
+        """
         if isinstance(self.client, AsyncClient):
             raise TypeError(f"{self._argument}: the handle of an AsyncClient needs {instead}")
         return for_caller(self.client.core, Caller.THREAD)
 
     def async_core(self) -> AsyncClient:
-        """The client's core for the caller's event loop."""
+        """Returns an async client for use on the caller's event loop."""
         return self.client if isinstance(self.client, AsyncClient) else awaited(self.client)
 
     async def task_id(self, client: AsyncClient, limit: TimeLimit) -> bytes:
-        """The id of the task, once the cluster has it. Raises NotFound."""
+        """Returns the task's id, after waiting for a pending submit to arrive. Raises NotFound."""
         if not isinstance(self.to, UUID):
-            return (await client.steps.holder(*self.to, timeout=limit.for_request(client))).bytes
+            queue, unique = self.to
+            holder_id = await client.steps.holder(queue, unique, timeout=limit.for_request(client))
+            return holder_id.bytes
         if self.source is None:
             return self.to.bytes
         await self.source.arrive(client, limit.for_request(client))
@@ -96,7 +130,11 @@ class Addressee:
 
 
 class SignalSpec:
-    """One signal on its way. With `start`, that task is submitted if none has its unique key."""
+    """A signal that is ready to be sent.
+
+    `value` is the serialized value, and `key` is the signal key. `start` is a workflow to submit if
+    no task holds its unique key.
+    """
 
     def __init__(
         self,
@@ -106,32 +144,48 @@ class SignalSpec:
         key: str | None,
         start: TaskSpec[Any] | None,
     ) -> None:
-        self.client, self.to, self.source = addressee.client, addressee.to, addressee.source
-        self.addressee, self.name, self.key, self.start = addressee, name, key, start
+        self.addressee = addressee
+        self.client = addressee.client
+        self.to = addressee.to
+        self.source = addressee.source
+        self.name = name
         self.value = value
+        self.key = key
+        self.start = start
+        # When a workflow's own code sends a signal, the send is recorded as a step.
         self._is_step = current_workflow.get(None) is not None
 
     def sealed(self, receiver: bytes = b"") -> bytes:
-        """The value as it is sent. Any workflow of the app takes it, unless `receiver` is an id."""
-        if (encryption := self.addressee.encryption) is None:
+        """Returns the value to send, encrypted if the app uses encryption.
+
+        If `receiver` is a task id, only that task accepts the encrypted value. Otherwise any
+        workflow of the app accepts it.
+        """
+        encryption = self.addressee.encryption
+        if encryption is None:
             return self.value
         return encryption.first.seal(self.value, sealed.SIGNAL, self.name.encode(), receiver)
 
     def blocking(self, ask: Timer | None = None) -> bool:
-        """Sends it, and returns whether it was new. In a step, `ask` gets the answer."""
+        """Sends the signal. Returns False if the cluster already had it.
+
+        If a workflow expects an answer, `ask` is the timer step in which the cluster stores it.
+        """
         with oversize_as_value_error():
             return finish(self._send(self.addressee.blocking_core("send_async"), ask))
 
     async def awaited(self, ask: Timer | None = None) -> bool:
-        """`blocking` for coroutines."""
+        """The async version of `blocking`."""
         with oversize_as_value_error():
             return await self._send(self.addressee.async_core(), ask)
 
     async def ask(self, client: AsyncClient, limit: TimeLimit) -> Answer:
-        """Sends it, and waits for the answer in the caller's thread or asyncio task."""
+        """Sends the signal from outside a workflow, and waits for the answer."""
         key = self.key or new_signal_key()
-        to = await self.addressee.task_id(client, limit) if isinstance(self.to, UUID) else None
-        command = Deliver(self.name, key, self.sealed(to or b""), to, ask=True)
+        receiver_id = None
+        if isinstance(self.to, UUID):
+            receiver_id = await self.addressee.task_id(client, limit)
+        command = Deliver(self.name, key, self.sealed(receiver_id or b""), receiver_id, ask=True)
         with oversize_as_value_error():
             sent = await self._deliver(client, command, limit.for_request(client))
         try:
@@ -143,8 +197,11 @@ class SignalSpec:
             raise
 
     async def _keep_key(self, client: AsyncClient, command: Deliver, error: Exception) -> None:
-        """The error names the generated key for a later repeat. An immediate repeat makes the
-        cluster keep that key."""
+        """Makes the cluster remember the generated signal key of an unanswered ask.
+
+        `error` tells the user to repeat the ask with that key. The cluster keeps a generated key
+        for long only if it has seen a duplicate, so this method sends the signal a second time.
+        """
         try:
             await self._deliver(client, command, _KEEP_SECONDS)
         except TaskqError:
@@ -154,67 +211,94 @@ class SignalSpec:
             )
 
     async def _send(self, client: AsyncClient, ask: Timer | None) -> bool:
-        running, key = running_step(), self.key
-        if key is None and self._is_step and running is not None:
-            key = running.key  # the step may run twice
-        run = None if running is None or running.run.is_direct else running.run
-        key = new_signal_key() if key is None else key
-        if running is not None and ask is not None and is_given_up(running.run, running.name, ask):
-            return False
+        """Sends under the workflow's lease if possible, and otherwise as a producer."""
+        step = running_step()
+        if self.key is not None:
+            key = self.key
+        elif self._is_step and step is not None:
+            key = step.key  # This key stays the same if the step runs twice.
+        else:
+            key = new_signal_key()
+        # A workflow that is called directly, as a plain function, has no lease.
+        run = None
+        if step is not None and not step.run.is_direct:
+            run = step.run
+        if step is not None and ask is not None and is_given_up(step.run, step.name, ask):
+            return False  # The ask has timed out before the cluster accepted it.
         if run is not None and ask is not None:
             return await self._send_by_lease(client, run, key, ask)
         is_denied = False
-        if run is not None and client.channel not in _denied:
-            # Sent under the lease, it tells the cluster that begun work needs the receiver.
+        if run is not None and client.channel not in _producer_only_channels:
+            # The lease tells the cluster that a workflow in progress depends on the receiver.
             try:
                 return await self._send_by_lease(client, run, key)
             except RequestRefused as error:
                 is_denied = error.code == ErrorCode.PERMISSION_DENIED
-                if not (is_denied or isinstance(error, NotFound | StaleToken)):  # another cluster
+                # A cluster other than the workflow's own does not know the lease.
+                may_be_other_cluster = isinstance(error, NotFound | StaleToken)
+                if not (is_denied or may_be_other_cluster):
                     raise
         try:
             is_new = await self._send_as_producer(client, key)
             if is_denied:
-                _denied.add(client.channel)
+                _producer_only_channels.add(client.channel)
             return is_new
         except RequestRefused as error:
             if error.code != ErrorCode.PERMISSION_DENIED or run is None:
                 raise
+        # The API key does not allow sending as a producer, so the lease is the only way left.
         return await self._send_by_lease(client, run, key)
 
     async def _send_as_producer(self, client: AsyncClient, key: str) -> bool:
         if self.start is not None:
-            return not (await self._deliver(client, Deliver(self.name, key, self.sealed()))).known
-        to = self.to if isinstance(self.to, UUID) else await client.steps.holder(*self.to)
-        return await client.steps.signal(to, self.name, self.sealed(to.bytes), key=key)
+            reply = await self._deliver(client, Deliver(self.name, key, self.sealed()))
+            return not reply.known
+        if isinstance(self.to, UUID):
+            receiver_id = self.to
+        else:
+            receiver_id = await client.steps.holder(*self.to)
+        return await client.steps.signal(
+            receiver_id, self.name, self.sealed(receiver_id.bytes), key=key
+        )
 
     async def _send_by_lease(
         self, client: AsyncClient, run: Run, key: str, ask: Timer | None = None
     ) -> bool:
-        """Needs a key that may run tasks."""
-        lease, to = (run.state.task_id, run.context.token), b""
+        """Sends under the lease of `run`. This requires an API key that may run tasks."""
+        lease = (run.state.task_id, run.context.token)
+        # A plain signal uses older commands, so it also works on older clusters (feature level 3).
+        is_plain = self.start is None and ask is None
+        receiver_id = b""
         if isinstance(self.to, UUID):
-            to = self.to.bytes
-        elif self.start is None and ask is None:
-            to = (await client.call(FindReceiver(*lease, *self.to))).task_id
-        value = self.sealed(to)
-        if self.start is None and ask is None:  # feature level 3 is enough for this
-            return not (await client.call(SendSignal(*lease, to, self.name, key, value))).known
-        command = DeliverFromRun(*lease, self.name, key, value, to or None, ask=ask)
-        return not (await self._deliver(client, command)).known
+            receiver_id = self.to.bytes
+        elif is_plain:
+            receiver = await client.call(FindReceiver(*lease, *self.to))
+            receiver_id = receiver.task_id
+        value = self.sealed(receiver_id)
+        if is_plain:
+            reply = await client.call(SendSignal(*lease, receiver_id, self.name, key, value))
+        else:
+            command = DeliverFromRun(*lease, self.name, key, value, receiver_id or None, ask=ask)
+            reply = await self._deliver(client, command)
+        return not reply.known
 
     async def _deliver(
         self, client: AsyncClient, command: Deliver | DeliverFromRun, seconds: float | None = None
     ) -> Signalled:
+        """Sends `command`, after filling in either the unique key or the `start` workflow."""
         reply: Signalled
         if self.start is None:
             if not isinstance(self.to, UUID):
-                command = command._replace(queue=self.to[0], unique=self.to[1])
+                queue, unique = self.to
+                command = command._replace(queue=queue, unique=unique)
             reply = await client.call(command, seconds)
             return reply
         with sending([self.start.command()], client.channel.name) as sent:
             start = NewTask(*sent.commands[0])
-            if (running := running_step()) is not None and is_sent_again(running.name):
-                start = past_caps(start)  # It counts only if the workflow keeps a slot.
+            step = running_step()
+            if step is not None and is_sent_again(step.name):
+                # This retries a refused send, so ask to exceed the queue's size limit. The cluster
+                # allows that only if the sending workflow holds a concurrency slot while it waits.
+                start = past_caps(start)
             reply = await client.call(command._replace(start=start), seconds)
         return reply

@@ -1,7 +1,9 @@
-"""Notices that the web server in this process has been asked to stop.
+"""Detects that the web server in this process has been asked to stop.
 
-A server waits for its open responses before it exits, and ASGI has no message that tells them to
-end. So while somebody listens, the server's signal handlers are wrapped. They still run as before.
+A server waits for its open responses before it exits, and ASGI has no message that tells a response
+to end. The event streams in `events.py` could therefore delay the exit indefinitely. While such a
+stream is open, this module wraps the server's signal handlers to notify it. The original handlers
+still run.
 """
 
 from __future__ import annotations
@@ -15,14 +17,17 @@ from types import FrameType
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
-# Each is resolved at the next stop signal.
+# The futures to complete at the next stop signal.
 _listeners: set[asyncio.Future[None]] = set()
 
 
 @contextmanager
 def server_stop() -> Iterator[asyncio.Future[None]]:
-    """Yields a future that is done when the server gets a signal to stop. It stays pending for a
-    server that handles its signals in another thread, or outside of Python."""
+    """Yields a future that completes when the server gets a signal to stop.
+
+    The future never completes if the server handles its signals in another thread or outside
+    Python.
+    """
     stopped: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     _listeners.add(stopped)
     _wrap_handlers()
@@ -35,16 +40,16 @@ def server_stop() -> Iterator[asyncio.Future[None]]:
 
 
 class _Handler:
-    """Tells the listeners, and then calls the server's own handler."""
+    """A signal handler that notifies the listeners, and then calls the server's own handler."""
 
     def __init__(self, wrapped: Callable[[int, FrameType | None], object]) -> None:
         self.wrapped = wrapped
 
-    def __call__(self, number: int, frame: FrameType | None) -> None:
+    def __call__(self, signal_number: int, frame: FrameType | None) -> None:
         for stopped in _listeners.copy():
-            with suppress(RuntimeError):  # its loop is closed
+            with suppress(RuntimeError):  # The future's event loop may be closed.
                 stopped.get_loop().call_soon_threadsafe(_resolve, stopped)
-        self.wrapped(number, frame)
+        self.wrapped(signal_number, frame)
 
 
 def _resolve(stopped: asyncio.Future[None]) -> None:
@@ -54,15 +59,15 @@ def _resolve(stopped: asyncio.Future[None]) -> None:
 
 def _wrap_handlers() -> None:
     if threading.current_thread() is threading.main_thread():
-        for number in _STOP_SIGNALS:
-            handler = signal.getsignal(number)
+        for signal_number in _STOP_SIGNALS:
+            handler = signal.getsignal(signal_number)
             if callable(handler) and not isinstance(handler, _Handler):
-                signal.signal(number, _Handler(handler))
+                signal.signal(signal_number, _Handler(handler))
 
 
 def _unwrap_handlers() -> None:
     if threading.current_thread() is threading.main_thread():
-        for number in _STOP_SIGNALS:
-            handler = signal.getsignal(number)
+        for signal_number in _STOP_SIGNALS:
+            handler = signal.getsignal(signal_number)
             if isinstance(handler, _Handler):
-                signal.signal(number, handler.wrapped)
+                signal.signal(signal_number, handler.wrapped)

@@ -1,7 +1,16 @@
-"""Signals: values that a program sends to one workflow, which reads and may answer them."""
+"""Defines `taskq.Signal`, a typed message that a program sends to one workflow.
+
+The workflow waits for the signal, and may answer it. Sending a signal and waiting for the answer is
+called an *ask*. `sending.py` delivers signals to the cluster.
+
+A waiting workflow is suspended, and later runs again from the top. Each wait or send in a workflow
+is therefore recorded as a named *step*. Later runs reuse the step's stored result. To *redrive* a
+workflow is to resume it after it has failed permanently.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
 from types import GenericAlias
@@ -60,21 +69,32 @@ if TYPE_CHECKING:
     Sent = typing_extensions.TypeVar("Sent", default=Any)
     Reply = typing_extensions.TypeVar("Reply", default=Any)
 else:
-    Sent, Reply = TypeVar("Sent"), TypeVar("Reply")
+    Sent = TypeVar("Sent")
+    Reply = TypeVar("Reply")
 
 Timeout = Duration | datetime | None
 
 
 class Signal(Generic[Sent, Reply]):
-    """A kind of message to workflows: `approved = taskq.Signal("approved", str)`.
+    """A kind of message that programs can send to workflows.
 
-    Values are written as JSON and converted by `type`, as the arguments of a task are. A signal is
-    kept until its workflow ends, so it may come before the wait. With the type of an `answer`,
-    senders can [ask](talking.md#ask-and-answer).
+        approved = taskq.Signal("approved", str)
+
+        approver = approved.wait()      # in the workflow
+        approved.send(handle, "Ada")    # in any program
+
+    - `name`: the signal's name.
+    - `type`: the type of its value. Values are sent as JSON, and converted like a task's arguments.
+    - `answer`: the type of the workflow's answer. Set it to let senders
+      [ask](talking.md#ask-and-answer).
+
+    The cluster keeps a signal until its workflow ends, so it may arrive before the workflow waits
+    for it. Raises TypeError or ValueError if the name is invalid.
     """
 
     __module__ = "taskq"
     if not TYPE_CHECKING:
+        # At run time, accept any number of type arguments.
         __class_getitem__ = classmethod(GenericAlias)
 
     @overload
@@ -92,12 +112,12 @@ class Signal(Generic[Sent, Reply]):
             raise ValueError(f"name: must not contain {SEPARATOR!r}, as {name!r} does")
         self.name = name
         self._value = DeclaredType(f"signal {name}: the value", type)
-        self._answer = (
-            None if answer is UNSET else DeclaredType(f"signal {name}: the answer", answer)
-        )
+        self._answer: DeclaredType | None = None
+        if answer is not UNSET:
+            self._answer = DeclaredType(f"signal {name}: the answer", answer)
 
     def __getstate__(self) -> dict[str, Any]:
-        """As version 0.3.0 has pickled it."""
+        """Returns the state for pickling, in the layout that version 0.3.0 used."""
         return {**vars(self), "_value": None, "_type": self._value.annotation, "_made": None}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
@@ -109,13 +129,14 @@ class Signal(Generic[Sent, Reply]):
 
     @property
     def _kind(self) -> SignalKind:
-        return SignalKind(self.name, self._value.schema, self._answer is not None)
+        has_answer = self._answer is not None
+        return SignalKind(self.name, self._value.schema, has_answer)
 
     @property
     def _answer_type(self) -> DeclaredType:
         if self._answer is None:
             advice = f"declare its type, as in Signal({self.name!r}, ..., answer=int)"
-            raise _final(TypeError(f"signal {self.name}: it has no answer; {advice}"))
+            raise _without_retry(TypeError(f"signal {self.name}: it has no answer; {advice}"))
         return self._answer
 
     # --- waiting ----------------------------------------------------------------------------------
@@ -126,16 +147,21 @@ class Signal(Generic[Sent, Reply]):
     def wait(self, *handles: H, timeout: Timeout = None, name: str | None = None) -> Sent | H: ...
 
     def wait(self, *handles: Any, timeout: Timeout = None, name: str | None = None) -> Any:
-        """In a workflow: returns the value of the oldest signal of this kind that no wait has
-        taken. If one of the children `handles` ends first, it returns that handle.
+        """Waits in a workflow for the next unread signal of this kind, and returns its value.
 
-        The wait is a step, which is named after the signal unless you pass a `name`. Raises
-        TimeoutError and CancelRequested.
+        - `handles`: handles of the workflow's children. If one of these children ends before a
+          signal arrives, its handle is returned instead.
+        - `timeout`: how long to wait, or until when. By default there is no limit.
+        - `name`: the name of the step that records the wait. The default is the signal's name.
+
+        Raises TimeoutError after the timeout, and CancelRequested if the workflow is cancelled.
         """
         run = blocking_run("wait")
-        by_name = named(run, handles) if handles else {}
-        kind, value = wait(run, self._choice(run, by_name, timeout, name))
-        return self._received(run, *value) if kind == SIGNAL else by_name[value]
+        children = named(run, handles) if handles else {}
+        kind, value = wait(run, self._choice(run, children, timeout, name))
+        if kind == SIGNAL:
+            return self._received(run, *value)
+        return children[value]
 
     @overload
     async def wait_async(self, *, timeout: Timeout = None, name: str | None = None) -> Sent: ...
@@ -147,39 +173,55 @@ class Signal(Generic[Sent, Reply]):
     async def wait_async(
         self, *handles: Any, timeout: Timeout = None, name: str | None = None
     ) -> Any:
-        """`wait` for coroutines."""
+        """The async version of `wait`."""
         conductor = conductor_of("wait_async")
         await conductor.check()
-        by_name = named(conductor.run, handles)
-        kind, value = await conductor.wait(self._choice(conductor.run, by_name, timeout, name))
-        return self._received(conductor.run, *value) if kind == SIGNAL else by_name[value]
+        children = named(conductor.run, handles)
+        kind, value = await conductor.wait(self._choice(conductor.run, children, timeout, name))
+        if kind == SIGNAL:
+            return self._received(conductor.run, *value)
+        return children[value]
 
-    def _choice(self, run: Run, children: Any, timeout: Timeout, name: str | None) -> Choice:
-        own = self.name if name is None else name
-        return Choice(run, own, WAIT, tuple(children), timeout, self._kind)
+    def _choice(
+        self, run: Run, children: Iterable[str], timeout: Timeout, name: str | None
+    ) -> Choice:
+        """Returns a wait for this signal, a child's end or the timeout, whichever comes first."""
+        step_name = self.name if name is None else name
+        return Choice(run, step_name, WAIT, tuple(children), timeout, self._kind)
 
     def _received(self, run: Run, signal: Step, value: Any) -> Any:
+        """Records that the workflow has read a signal, and returns the signal's value."""
         run.mailbox.received(signal, self._kind)
         return value
 
     def each(self, *, idle: Duration | None = None) -> SignalLoop[Sent]:
-        """In a workflow: the values of all signals of this kind, in order, for `for` or
-        `async for`. The loop names its own steps.
+        """Iterates in a workflow over the values of all signals of this kind, in order.
 
-        It ends when it has waited for `idle` and no signal is left; by default it never does. The
-        signal is closed from then on, until the workflow restarts. Raises CancelRequested.
+        Use it with `for` or `async for`. The steps that record the waits are named automatically.
+
+        - `idle`: end the loop when no signal has arrived for this long. By default it never ends.
+
+        Once the loop has ended this way, the signal is *closed*: the workflow accepts no more
+        signals of this kind until it restarts. Raises CancelRequested if the workflow is cancelled.
         """
-        return SignalLoop(workflow_run("each"), [self._kind], _idle_ms(idle), lambda _, one: one)
+        return SignalLoop(
+            workflow_run("each"), [self._kind], _idle_ms(idle), lambda _, value: value
+        )
 
     def answer(self, value: Reply = None) -> None:  # type: ignore[assignment]
-        """In a workflow: answers the signal of this kind that it has read last. The answer is a
-        step, which is stored with the next step, wait or end. Coroutines call it, too.
+        """Answers the signal of this kind that the workflow has read most recently.
 
-        Raises TypeError or ValueError if the value does not fit, and RuntimeError if no signal
-        awaits an answer.
+        - `value`: the answer, which must match the signal's `answer` type.
+
+        The answer is stored together with the workflow's next step, wait or end. This method does
+        not block, so it needs no async version.
+
+        Raises TypeError or ValueError for an invalid value, and RuntimeError if no signal awaits an
+        answer.
         """
         run = workflow_run("answer")
-        if not run.is_halted:  # else a suspension unwinds the function
+        # Ignore calls from `finally` blocks that run because the workflow is being suspended.
+        if not run.is_halted:
             packed = self._answer_type.write(value)
             run.mailbox.answer(self.name, packed, self._answer_type.schema)
 
@@ -195,23 +237,29 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None = None,
         app: App | None = None,
     ) -> bool:
-        """Sends the signal; returns once the cluster has it on disk. Signals with the same `key`
-        count once: for a repeat it returns False.
+        """Sends the signal to a workflow, and waits until the cluster has it on disk.
 
-        `to` is a handle, a task's id, or the holder of a unique key: a spec such as
-        `order.spec(17)`, or the key itself with its `queue`. `app` says which cluster, if there is
-        no handle and the program's apps use several. In a workflow, the send is a step.
+        - `to`: a handle, a task's id, a unique key, or a spec such as `order.spec(17)`. A unique
+          key or a spec selects the task that holds that unique key.
+        - `value`: the value to send.
+        - `key`: identifies this signal. Later signals with the same key are ignored.
+        - `start`: submit the spec `to` if no task with its unique key accepts the signal.
+        - `queue`: the task's queue, if `to` is a unique key.
+        - `app`: selects the cluster, if `to` is not a handle and the program uses several clusters.
 
-        With `start`, the spec is submitted if no task of its unique key takes the signal.
+        Returns True, or False if the signal was a duplicate.
 
-        Raises TypeError if the value does not fit, NotFound, and RequestRefused if the task has
-        ended or has closed the signal. A workflow gets a refusal as StepFailed. If it does not
-        catch one that may pass, it [waits](talking-reference.md#refused-sends).
+        Raises TypeError if the value does not match the signal's type, and NotFound if the task
+        does not exist. Raises RequestRefused if the task has ended or has closed the signal.
+
+        Inside a workflow, the send is a step, and a refusal raises StepFailed. If the refusal is
+        temporary and is not caught, the workflow [waits](talking-reference.md#refused-sends) and
+        sends again.
         """
-        sending = self._sending(to, value, key, start, queue, app)
+        signal = self._build_spec(to, value, key, start, queue, app)
         if current_workflow.get(None) is not None:
-            return send_step(self._name_of_send(blocking_run("send"), to, key), sending.blocking)
-        return sending.blocking()
+            return send_step(self._name_of_send(blocking_run("send"), to, key), signal.blocking)
+        return signal.blocking()
 
     async def send_async(
         self,
@@ -223,14 +271,17 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None = None,
         app: App | None = None,
     ) -> bool:
-        """`send` for asyncio code."""
-        sending = self._sending(to, value, key, start, queue, app)
-        if (run := running_workflow()) is not None:
-            return await send_step_async(self._name_of_send(run, to, key), sending.awaited)
-        return await sending.awaited()
+        """The async version of `send`."""
+        signal = self._build_spec(to, value, key, start, queue, app)
+        run = running_workflow()
+        if run is not None:
+            return await send_step_async(self._name_of_send(run, to, key), signal.awaited)
+        return await signal.awaited()
 
     def _name_of_send(self, run: Run, to: Target, key: str | None) -> str:
-        return _shortened(run.mailbox.in_round(_step_name(f"send {self.name} to", to, key)))
+        """Returns the step name for a send. In an `each` loop, repeated names get a number."""
+        name = _step_name(f"send {self.name} to", to, key)
+        return _shortened(run.mailbox.in_round(name))
 
     def spec(
         self,
@@ -242,10 +293,10 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None = None,
         app: App | None = None,
     ) -> SignalSpec:
-        """The signal as [`outbox.add`](outbox.md) takes it. The arguments are those of `send`."""
-        return self._sending(to, value, key, start, queue, app)
+        """Returns an unsent signal for [`outbox.add`](outbox.md). Takes the arguments of `send`."""
+        return self._build_spec(to, value, key, start, queue, app)
 
-    def _sending(
+    def _build_spec(
         self,
         to: Target,
         value: Any,
@@ -254,12 +305,15 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None,
         app: App | None,
     ) -> SignalSpec:
+        """Validates the arguments of a send, and returns the serialized signal."""
         packed = self._value.packed(value)
         if key is not None:
             check_text(key, "key")
-        spec = _to_start(to, start, app)
+        spec = _workflow_to_start(to, start, app)
         addressee = Addressee(to, queue, app, "to")
-        size = len(packed) + (0 if addressee.encryption is None else sealed.OVERHEAD)
+        size = len(packed)
+        if addressee.encryption is not None:
+            size += sealed.OVERHEAD
         run = running_workflow()
         size_max = CONTENT_SIZE_MAX if run is None else step_size_max(run, size)
         self._value.check_size(size, size_max)
@@ -278,17 +332,24 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None = None,
         app: App | None = None,
     ) -> Reply:
-        """Sends the signal as `send` does, and returns the workflow's answer. A repeat with the
-        same `key` gets the same answer. A workflow that asks is suspended until it has one.
+        """Sends the signal, waits for the workflow's answer, and returns it.
 
-        Raises what `send` raises, and NotAnswered if the workflow ends or goes on without
-        answering. After `timeout` it raises TimeoutError; the workflow still has the signal.
-        So does one that has died: a program gets OutcomeUnknown, and a workflow waits on.
+        - `timeout`: how long to wait for the answer. By default there is no limit.
+
+        The other arguments are the same as for `send`. Asking again with the same `key` returns the
+        same answer. If the caller is a workflow, it is suspended while it waits.
+
+        In addition to the errors of `send`, it raises:
+
+        - NotAnswered, if the receiver ends or continues without answering.
+        - TimeoutError, after `timeout`. The receiver still has the signal.
+        - OutcomeUnknown, if the receiver has failed permanently. It keeps the signal, and may
+          answer after a redrive. A calling workflow keeps waiting instead of getting this error.
         """
-        ask = _Ask(self._sending(to, value, key, start, queue, app), self._answer_type, timeout)
+        ask = _Ask(self._build_spec(to, value, key, start, queue, app), self._answer_type, timeout)
         answer: Reply
         if running_workflow() is None:
-            answer = finish(ask.in_place(ask.signal.addressee.blocking_core("ask_async")))
+            answer = finish(ask.outside_workflow(ask.signal.addressee.blocking_core("ask_async")))
         else:
             run = blocking_run("ask")
             name, timer, waitable = ask.prepare(run, to)
@@ -307,11 +368,11 @@ class Signal(Generic[Sent, Reply]):
         queue: str | None = None,
         app: App | None = None,
     ) -> Reply:
-        """`ask` for asyncio code."""
-        ask = _Ask(self._sending(to, value, key, start, queue, app), self._answer_type, timeout)
+        """The async version of `ask`."""
+        ask = _Ask(self._build_spec(to, value, key, start, queue, app), self._answer_type, timeout)
         answer: Reply
         if running_workflow() is None:
-            answer = await ask.in_place(ask.signal.addressee.async_core())
+            answer = await ask.outside_workflow(ask.signal.addressee.async_core())
         else:
             conductor = conductor_of("ask_async")
             await conductor.check()
@@ -324,119 +385,165 @@ class Signal(Generic[Sent, Reply]):
 def each(
     *signals: Signal[Any, Any], idle: Duration | None = None
 ) -> SignalLoop[tuple[Signal[Any, Any], Any]]:
-    """`Signal.each` for several kinds: `for signal, value in taskq.each(added, removed)`. The
-    signals come in the order in which the cluster has got them, and are closed together."""
+    """Iterates in a workflow over several kinds of signal, and yields `(signal, value)` pairs.
+
+        for signal, value in taskq.each(added, removed): ...
+
+    - `signals`: the `Signal` objects, which must have different names.
+    - `idle`: as in `Signal.each`. When the loop ends, all these signals are closed together.
+
+    Signals are yielded in the order in which the cluster received them. Raises TypeError or
+    ValueError for invalid arguments.
+    """
     run = workflow_run("each")
-    if not all(isinstance(one, Signal) for one in signals):
+    if not all(isinstance(signal, Signal) for signal in signals):
         raise run.final(TypeError("signals: each argument must be a taskq.Signal"))
-    by_name = {one.name: one for one in signals}
-    if not 0 < len(signals) == len(by_name) <= CLOSE_COUNT_MAX:
+    by_name = {signal.name: signal for signal in signals}
+    has_duplicates = len(by_name) != len(signals)
+    if has_duplicates or not 1 <= len(signals) <= CLOSE_COUNT_MAX:
         raise run.final(ValueError(f"signals: must be 1 to {CLOSE_COUNT_MAX}, of different names"))
-    kinds = [one._kind for one in signals]
+    kinds = [signal._kind for signal in signals]
     return SignalLoop(run, kinds, _idle_ms(idle), lambda name, value: (by_name[name], value))
 
 
 class _Ask:
-    """One call of `ask`. In a workflow it is three steps: its key, the send, and a timer that the
-    answer ends."""
+    """One call of `Signal.ask`.
 
-    def __init__(self, signal: SignalSpec, kind: DeclaredType, timeout: Duration | None) -> None:
-        self.signal, self._type, self._timeout = signal, kind, timeout
+    In a workflow, an ask consists of three steps. The first stores the signal's key, and the second
+    sends the signal. The third is a timer for the timeout, which the answer ends early.
+    """
 
-    async def in_place(self, client: AsyncClient) -> Any:
+    def __init__(
+        self, signal: SignalSpec, answer_type: DeclaredType, timeout: Duration | None
+    ) -> None:
+        self.signal = signal
+        self._type = answer_type
+        self._timeout = timeout
+
+    async def outside_workflow(self, client: AsyncClient) -> Any:
+        """Sends the signal and returns the answer, for a caller that is not a workflow."""
         answer = await self.signal.ask(client, TimeLimit(self._timeout))
         encryption = self.signal.addressee.encryption
         return self._type.read(opened_answer(encryption, answer.value, answer.task_id, answer.step))
 
     def prepare(self, run: Run, to: Target) -> tuple[str, Timer, AnswerWait]:
-        """The name of the send, its timer, and the wait for that."""
-        signal, timeout = self.signal, self._timeout
+        """Returns the name of the send step, the timer, and a wait for that timer."""
+        signal = self.signal
+        timeout = self._timeout
         if run.is_direct:
             raise RuntimeError("a direct call cannot wait for an answer; submit the workflow")
-        ms = DURATION_MS_MAX if timeout is None else max(duration_ms(timeout, "timeout"), 1)
-        first = _step_name(ask_step_prefix(signal.name), to, signal.key)
-        name = _shortened(run.mailbox.numbered(first, " #"))
-        signal.key = signal.key or self._stored_key(run, first, name)
-        timer = Timer(note_of(name, "answer"), ms)
+        timeout_ms = DURATION_MS_MAX
+        if timeout is not None:
+            timeout_ms = max(duration_ms(timeout, "timeout"), 1)
+        base_name = _step_name(ask_step_prefix(signal.name), to, signal.key)
+        name = _shortened(run.mailbox.numbered(base_name, " #"))
+        signal.key = signal.key or self._stored_key(run, base_name, name)
+        timer = Timer(note_of(name, "answer"), timeout_ms)
         return name, timer, AnswerWait(run, timer.name, signal.name, has_timeout=bool(timeout))
 
-    def _stored_key(self, run: Run, first: str, name: str) -> str:
-        """Unlike `step_key`, it stays the same after a redrive. It is stored with a checksum of the
-        value. A value may differ in each run, but must not come under another number."""
-        checksum, displaced = f"{crc32(self.signal.value):08x}", run.mailbox.displaced_asks
-        if (first, checksum) in displaced:
+    def _stored_key(self, run: Run, base_name: str, name: str) -> str:
+        """Returns a random signal key, which is stored so that it survives even a redrive.
+
+        Asks with the same `base_name` are numbered in the order in which they are made. If that
+        order changed between runs, they would get each other's answers. To detect this, the key is
+        stored with a checksum of the value. A changed value is allowed. But if an ask has the value
+        that an earlier ask used to have, the workflow fails.
+        """
+        checksum = f"{crc32(self.signal.value):08x}"
+        # The stored checksums of the asks whose value has changed in this run.
+        displaced = run.mailbox.displaced_asks
+        if (base_name, checksum) in displaced:
             advice = "Make them in the same order in each run, or give each a key"
-            raise run.fail(NoRetry(f"The asks {first!r} have changed their order. {advice}."))
-        key, stored = constant(
-            run, note_of(name, "key"), str, lambda: f"{run.host.new_uuid()} {checksum}", True
-        ).split()
-        if stored != checksum:
-            displaced.add((first, stored))
+            raise run.fail(NoRetry(f"The asks {base_name!r} have changed their order. {advice}."))
+        stored = constant(
+            run,
+            note_of(name, "key"),
+            str,
+            lambda: f"{run.host.new_uuid()} {checksum}",
+            is_checked=True,
+        )
+        key, stored_checksum = stored.split()
+        if stored_checksum != checksum:
+            displaced.add((base_name, stored_checksum))
         return key
 
     def result(self, run: Run, name: str, timer: Step) -> Any:
-        """If an error kills the workflow, a redrive asks again with the same key. A receiver that
-        is a dead child is redriven, too."""
-        signal, steps = self.signal.name, [step_of_send(run, name), timer.name]
+        """Returns the answer in the finished `timer` step, or raises TimeoutError or NotAnswered.
+
+        If the error makes the workflow fail, a redrive asks again with the same key. If the
+        receiver is a failed child of the workflow, it is redriven too.
+        """
+        signal_name = self.signal.name
+        steps_to_redo = [step_of_send(run, name), timer.name]
+        # The timer's `child_id` is the receiver's id. It is None if the timer has simply expired.
         if timer.child_id is None:
-            raise run.final(TimeoutError(f'the answer to "{signal}" has timed out'), steps)
+            raise run.final(
+                TimeoutError(f'the answer to "{signal_name}" has timed out'), steps_to_redo
+            )
         if timer.outcome != OK:
-            for one in run.history.steps.values():
-                if (one.kind, one.child_id, one.outcome) == (CHILD, timer.child_id, timer.outcome):
-                    steps.append(one.name)
-            raise run.final(not_answered(timer.child_id, signal, timer.error), steps)
+            for step in run.history.steps.values():
+                is_receiver = step.kind == CHILD and step.child_id == timer.child_id
+                if is_receiver and step.outcome == timer.outcome:
+                    steps_to_redo.append(step.name)
+            raise run.final(not_answered(timer.child_id, signal_name, timer.error), steps_to_redo)
         schema = self._type.schema._replace(encryption=self.signal.addressee.encryption)
-        answer = timer._replace(name=signal + SEPARATOR + timer.child_name)
+        answer = timer._replace(name=signal_name + SEPARATOR + timer.child_name)
         return signal_value(run, timer.name, answer, schema)
 
 
 class DeclaredType:
-    """The type of a signal, an answer or a value. `title` begins the text of its errors."""
+    """Serializes the values of one type, for a `Signal`, its answer, or a `taskq.Value`.
+
+    `title` is the prefix of error messages.
+    """
 
     def __init__(self, title: str, annotation: Any) -> None:
-        self._title, self.annotation = title, annotation
+        self._title = title
+        self.annotation = annotation
         self._schema: Schema | None = None
 
     @property
     def schema(self) -> Schema:
-        """Made at the first use: the type may name classes that are defined later."""
+        """The type's converter. It is built lazily to allow for forward references."""
         if self._schema is None:
             self._schema = schema_of_type(JSON, self.annotation)
         return self._schema
 
     def packed(self, value: Any) -> bytes:
-        """The JSON of a value. Raises TypeError."""
+        """Returns a value as JSON. Raises TypeError if it does not match the type."""
         schema = self.schema
         try:
             if not schema.shape.converts:
                 return schema.write(value, is_exact=False)
-            reading = Reading(checks_time=current_workflow.get(None) is None)  # alike in every run
+            # In a workflow, validation must not depend on the time, because the code is replayed.
+            reading = Reading(checks_time=current_workflow.get(None) is None)
             return reading(partial(schema.write, value, is_exact=False))
         except Mismatch as error:
             raise TypeError(f"{self._title}{problem_of(error)}") from None
 
     def check_size(self, size: int, size_max: int) -> None:
-        """Raises ValueError."""
+        """Raises ValueError if `size` exceeds `size_max`."""
         if size > size_max:
             raise too_large(f"{self._title} has {size:,} bytes, and may have {size_max:,}")
 
     def write(self, value: Any) -> bytes:
-        """Like `packed`, but a workflow is not retried for its errors."""
+        """Like `packed`, but an error fails the calling workflow without a retry."""
         try:
             return self.packed(value)
         except (TypeError, ValueError) as error:
-            raise _final(error) from None
+            raise _without_retry(error) from None
 
     def read(self, packed: bytes) -> Any:
-        """The value of that JSON. Raises TypeError."""
+        """Converts JSON to a value. Raises TypeError if it does not match the type."""
         try:
-            return Reading(checks_time=False)(self.schema.read, packed, None, {})
+            reading = Reading(checks_time=False)
+            return reading(self.schema.read, packed, None, {})
         except (Mismatch, ValueError) as error:
             raise TypeError(f"{self._title}{problem_of(error)}") from None
 
 
 def check_text(text: object, argument: str) -> None:
-    """Raises TypeError or ValueError unless the text may be a name or a key."""
+    """Raises TypeError or ValueError unless `text` is valid as a name or a signal's key."""
     if not isinstance(text, str):
         raise TypeError(f"{argument}: must be a string, not {type(text).__name__}")
     if not is_name(text):
@@ -444,7 +551,8 @@ def check_text(text: object, argument: str) -> None:
         raise ValueError(f"{argument}: {problem}")
 
 
-def _to_start(to: Target, start: object, app: App | None) -> TaskSpec[Any] | None:
+def _workflow_to_start(to: Target, start: object, app: App | None) -> TaskSpec[Any] | None:
+    """Validates the argument `start`. Returns the spec to submit, or None if `start` is False."""
     if not isinstance(start, bool):
         raise TypeError(f"start: must be True or False, not {type(start).__name__}")
     if not start:
@@ -453,7 +561,8 @@ def _to_start(to: Target, start: object, app: App | None) -> TaskSpec[Any] | Non
         raise TypeError(f"to: start=True needs workflow.spec(...), not {type(to).__name__}")
     if to.unique is None:
         raise ValueError(f"to: start=True needs a unique key; give {to.name} the option unique")
-    if (task := find_task(app, to.name)) is not None and task.rules.workflow is None:
+    task = find_task(app, to.name)
+    if task is not None and task.rules.workflow is None:
         raise TypeError(f"to: {to.name} is not a workflow, so it cannot read signals")
     return to
 
@@ -462,23 +571,34 @@ def _idle_ms(idle: Duration | None) -> int | None:
     try:
         return None if idle is None else duration_ms(idle, "idle")
     except (TypeError, ValueError) as error:
-        raise _final(error) from None
+        raise _without_retry(error) from None
 
 
-def _final(error: Exception) -> Exception:
+def _without_retry(error: Exception) -> Exception:
+    """Returns `error`, marked so that it does not cause a retry of the running workflow."""
     run = running_workflow()
     return error if run is None else run.final(error)
 
 
 def _step_name(verb: str, to: Target, key: str | None) -> str:
-    if isinstance(child := source_of(to), ChildOfRun):
-        whom: object = child.name
+    """Returns a step name such as "send approved to order-17"."""
+    source = source_of(to)
+    receiver: object
+    if isinstance(source, ChildOfRun):
+        receiver = source.name
+    elif isinstance(to, TaskSpec):
+        receiver = to.unique
     else:
-        whom = to.unique if isinstance(to, TaskSpec) else getattr(to, "id", to)
-    return _shortened(f"{verb} {whom}" + ("" if key is None else f" as {key}"))
+        receiver = getattr(to, "id", to)
+    name = f"{verb} {receiver}"
+    if key is not None:
+        name += f" as {key}"
+    return _shortened(name)
 
 
 def _shortened(name: str) -> str:
+    """Truncates a step name that is too long. An appended checksum keeps such names distinct."""
     if len(name) <= NAME_SIZE_MAX:
         return name
-    return f"{name[: NAME_SIZE_MAX - 9]} {crc32(name.encode()):08x}"
+    suffix = f" {crc32(name.encode()):08x}"
+    return name[: NAME_SIZE_MAX - len(suffix)] + suffix

@@ -1,4 +1,9 @@
-"""Looks at the source files of an app, so that the cluster can tell its releases apart."""
+"""Inspects an app's source files, so that the cluster can tell the app's releases apart.
+
+During a deployment, old and new workers both declare their schedules. `periodic.py` adds the facts
+from this module to each declaration: a hash of the code, the time of its last change, and the
+modules that the worker has not imported.
+"""
 
 from __future__ import annotations
 
@@ -16,48 +21,63 @@ from pathlib import Path
 from taskq.functions.main_module import main_name
 from taskq.messages.schedules import MODULE_COUNT_MAX, MODULE_NAME_SIZE_MAX
 
-# Files that are read at a worker's start, at most: about a second.
+# A starting worker reads at most this many files, which takes about a second.
 FILE_COUNT_MAX = 20_000
-_INSTALLED = ("site-packages", "dist-packages")
+# The folders that contain installed packages.
+_INSTALL_FOLDERS = ("site-packages", "dist-packages")
+# The suffixes of importable files, such as ".py".
 _SUFFIXES = tuple(all_suffixes())
 
 
 class SourceTree:
-    """The code around some imported modules: their top-level packages, and the modules and packages
-    beside these unless they are installed. So it is the same whichever of them a process imports.
+    """The source code of the project to which some imported modules belong.
+
+    The tree includes the top-level packages of these modules. It also includes their sibling
+    modules and packages, except in `site-packages`. Processes that import different parts of a
+    project therefore see the same tree.
     """
 
     def __init__(self, modules: Iterable[str]) -> None:
         self._modules = set(modules)
-        # A folder of the import path -> the top-level packages of the modules in it.
+        # Maps a folder on the import path to the top-level packages of `modules` that it contains.
         self._roots: dict[str, set[str]] = {}
         for name in self._modules:
             file = getattr(sys.modules.get(name), "__file__", None)
             parts = real_name(name).split(".")
             if file and parts[0] != "taskq":
                 path = Path(os.path.abspath(file))
-                depth = min(len(parts) + (path.stem == "__init__"), len(path.parents))
-                self._roots.setdefault(str(path.parents[depth - 1]), set()).add(parts[0])
+                # Go up one folder for each part of the module's dotted name.
+                depth = len(parts)
+                if path.stem == "__init__":
+                    depth += 1
+                depth = min(depth, len(path.parents))
+                root = str(path.parents[depth - 1])
+                self._roots.setdefault(root, set()).add(parts[0])
+        # Leave out the standard library.
         self._roots.pop(os.path.dirname(os.__file__), None)
 
     def fingerprint(self, salt: str) -> bytes:
-        """A hash of `salt` and of the names and contents of the files. Their dates, and the place
-        of the tree, do not count."""
+        """Returns a hash of `salt` and of the files' relative paths and contents.
+
+        The hash does not depend on the files' dates or on the location of the tree.
+        """
         lines = []
         for root, file in islice(self._files(), FILE_COUNT_MAX):
             with suppress(OSError):
-                found = os.stat(file)
-                digest = _digest(file, (found.st_size, found.st_mtime_ns, found.st_ctime_ns))
+                status = os.stat(file)
+                digest = _digest(file, (status.st_size, status.st_mtime_ns, status.st_ctime_ns))
                 lines.append(os.fsencode(file.removeprefix(root)) + b"\0" + digest)
         return hashlib.sha256(b"".join([salt.encode(), *sorted(lines)])).digest()
 
     def _files(self) -> Iterator[tuple[str, str]]:
+        """Yields `(root, path)` for each source file of the tree."""
         for root, packages in sorted(self._roots.items()):
             if os.path.isfile(root):  # a zip archive
                 yield root, root
             for name in _entries(root):
-                path, is_own = os.path.join(root, name), name.partition(".")[0] in packages
-                if not is_own and root.endswith(_INSTALLED):
+                path = os.path.join(root, name)
+                is_own = name.partition(".")[0] in packages
+                if not is_own and root.endswith(_INSTALL_FOLDERS):
                     continue
                 if os.path.isfile(path):
                     if name.endswith(_SUFFIXES) or name in packages:
@@ -66,38 +86,57 @@ class SourceTree:
                     yield from ((root, file) for file in _files_below(path))
 
     def unloaded(self) -> list[str]:
-        """What may hold schedules that this process has not seen: modules and packages that it has
-        not imported, and installed packages of which it has no task. See `DeclareRelease`."""
-        own = {name for packages in self._roots.values() for name in packages}
-        for root in self._roots:
-            if not root.endswith(_INSTALLED):
-                own.update(_modules_in(root))
-        found = {name for folder in {*sys.path, *self._roots} for name in _modules_in(folder)}
-        found -= sys.stdlib_module_names
-        loaded = sys.modules.copy()
-        for name, module in loaded.items():
-            if name.partition(".")[0] in own:
-                folders = getattr(module, "__dict__", {}).get("__path__") or ()
-                found.update(f"{name}.{one}" for folder in folders for one in _modules_in(folder))
-        found -= {name for name in loaded if name.partition(".")[0] in own} | {main_name()}
-        names = sorted(name for name in found if len(name.encode()) <= MODULE_NAME_SIZE_MAX)
+        """Returns the modules that might define schedules of which this process is unaware.
+
+        These are the project's modules that were not imported, and all installed packages outside
+        the tree. Returns ["*"] if there are too many. See `DeclareRelease` for how they are used.
+        """
+        project_packages: set[str] = set()
+        for root, packages in self._roots.items():
+            project_packages |= packages
+            if not root.endswith(_INSTALL_FOLDERS):
+                project_packages |= _modules_in(root)
+        importable: set[str] = set()
+        for folder in {*sys.path, *self._roots}:
+            importable |= _modules_in(folder)
+        importable -= sys.stdlib_module_names
+        imported = {main_name()}
+        for name, module in sys.modules.copy().items():
+            if name.partition(".")[0] not in project_packages:
+                continue
+            imported.add(name)
+            package_folders = getattr(module, "__dict__", {}).get("__path__") or ()
+            for folder in package_folders:
+                importable.update(f"{name}.{submodule}" for submodule in _modules_in(folder))
+        unloaded = importable - imported
+        names = sorted(name for name in unloaded if len(name.encode()) <= MODULE_NAME_SIZE_MAX)
         return names if len(names) <= MODULE_COUNT_MAX else ["*"]
 
     def written_wall_ms(self) -> int:
-        """When an imported file of the modules' packages was last changed. Taking out a schedule
-        may change only a file that has none."""
+        """Returns the time of the last change to the imported code, in Unix milliseconds.
+
+        All imported files of the modules' packages count, even files without schedules. The last
+        change may have been the removal of a file's only schedule.
+        """
         packages = {name.partition(".")[0] for name in self._modules} - {"taskq"}
-        loaded = (one for name, one in sys.modules.copy().items() if name.split(".")[0] in packages)
-        files = filter(os.path.isfile, (getattr(one, "__file__", None) or "" for one in loaded))
-        return max([0, *(int(os.path.getmtime(file) * 1000) for file in files)])
+        latest_ms = 0
+        for name, module in sys.modules.copy().items():
+            if name.partition(".")[0] in packages:
+                file = getattr(module, "__file__", None)
+                if file and os.path.isfile(file):
+                    latest_ms = max(latest_ms, int(os.path.getmtime(file) * 1000))
+        return latest_ms
 
 
 def real_name(module: str) -> str:
-    """The name by which others import a module."""
-    return (main_name() if module == "__main__" else None) or module
+    """Returns a module's importable name. This differs from `module` only for `__main__`."""
+    if module == "__main__":
+        return main_name() or module
+    return module
 
 
 def _entries(folder: str) -> list[str]:
+    """Returns the sorted names in a folder, or an empty list if it cannot be read."""
     try:
         return sorted(name for name in os.listdir(folder or ".") if name != "__pycache__")
     except OSError:
@@ -105,25 +144,33 @@ def _entries(folder: str) -> list[str]:
 
 
 def _files_below(package: str) -> Iterator[str]:
-    for folder, inner, names in os.walk(package):
-        inner[:] = sorted(filter(str.isidentifier, {*inner} - {"__pycache__", "node_modules"}))
+    """Yields the paths of all importable files in a package's folder, recursively."""
+    for folder, subfolders, names in os.walk(package):
+        # Descend only into folders that could be packages.
+        candidates = set(subfolders) - {"__pycache__", "node_modules"}
+        subfolders[:] = sorted(name for name in candidates if name.isidentifier())
         paths = (os.path.join(folder, name) for name in sorted(names) if name.endswith(_SUFFIXES))
         yield from filter(os.path.isfile, paths)
 
 
 def _modules_in(folder: str) -> set[str]:
-    """Any folder with something in it counts, because a package needs no `__init__.py`."""
+    """Returns the names of the modules and packages directly in a folder or zip archive.
+
+    Any folder that is not empty counts as a package, because packages need no `__init__.py`.
+    """
     if not os.path.isdir(folder or "."):
-        return {one.name for one in pkgutil.iter_modules([folder])}
-    names = {
-        name.partition(".")[0]
-        for name in _entries(folder)
-        if name.endswith(_SUFFIXES) or ("." not in name and _entries(os.path.join(folder, name)))
-    }
+        return {module.name for module in pkgutil.iter_modules([folder])}
+    names = set()
+    for name in _entries(folder):
+        if name.endswith(_SUFFIXES):
+            names.add(name.partition(".")[0])
+        elif "." not in name and _entries(os.path.join(folder, name)):
+            names.add(name)
     return {name for name in names - {"__init__", ""} if name.isprintable()}
 
 
 @lru_cache(maxsize=FILE_COUNT_MAX)
 def _digest(file: str, _stamp: tuple[int, ...]) -> bytes:
+    """Returns a file's SHA-256. `_stamp` only serves to bypass the cache when the file changes."""
     with open(file, "rb") as stream:
         return hashlib.file_digest(stream, "sha256").digest()

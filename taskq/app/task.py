@@ -1,11 +1,14 @@
-"""A function that an app has made a task: called, it runs here; submitted, a worker runs it.
+"""Defines `Task`, the object that `@app.task` creates from a function.
 
-    resize(path)                                         runs here and now
-    resize.submit(path)                                  a worker runs it
+    resize(path)              # runs the function in this process
+    resize.submit(path)       # sends it to the cluster, and a worker runs it
     resize.options(priority="high", delay=60).submit(path)
 
-`submit` takes the function's own arguments and nothing else, so that a function may have an
-argument named `delay`; `options` takes the rest.
+`submit` takes only the function's own arguments, and options go to `options`. A function can
+therefore have a parameter that is named like an option, such as `delay`.
+
+Each submit first builds a *spec* (`TaskSpec`), which holds the serialized arguments and the
+options.
 """
 
 from __future__ import annotations
@@ -51,9 +54,10 @@ Awaited = TypeVar("Awaited")
 
 @advises(TASK_HABITS)
 class Submission(Generic[P, Result]):
-    """A task with the options of one submit, or of several. Made by `Task.options`."""
+    """A task with a particular set of options, as returned by `Task.options`. It can be reused."""
 
-    if not TYPE_CHECKING:  # the type of the result may be left out
+    if not TYPE_CHECKING:
+        # At run time, allow subscripts that omit the result's type.
         __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(
@@ -68,6 +72,7 @@ class Submission(Generic[P, Result]):
         self._name = name
         self._arguments = arguments
         self._settings = settings
+        # Inside a workflow, the name of the step that records the submit. None selects the default.
         self._step = step
 
     def __repr__(self) -> str:
@@ -75,12 +80,14 @@ class Submission(Generic[P, Result]):
 
     @takes(CallOptions, default=UNCHANGED)
     def options(self, **options: Any) -> Submission[P, Result]:
-        step, settings = options.pop("step", UNCHANGED), self._settings
+        step = options.pop("step", UNCHANGED)
+        settings = self._settings
         if step is UNCHANGED:
             step = self._step
         elif not (step is None or isinstance(step, str)):
             raise TypeError(f"{self._name}: step: must be a string, not {type(step).__name__}")
-        if options:  # a workflow names its children again in each run, so that must be quick
+        # Skip validation if only `step` was passed. Workflows repeat such calls in every replay.
+        if options:
             settings = settings.changed(options, self._name)
             settings.check(self._name, self._arguments)
         return Submission(self._app, self._name, self._arguments, settings, step)
@@ -94,11 +101,15 @@ class Submission(Generic[P, Result]):
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[Result]: ...
 
     def submit(self, /, *args: Any, **kwargs: Any) -> Handle:
-        """Submits the task; returns once the cluster has it on disk. In the code of a
-        [workflow](workflows.md) it makes a child.
+        """Submits the task, and returns its handle once the cluster has the task on disk.
 
-        Raises TypeError, naming the argument, for what the function does not take or the codec
-        cannot carry, and what `Client.submit` raises.
+            handle = resize.submit("a.png", width=200)
+
+        The arguments are passed to the task's function. Inside a [workflow](workflows.md), the task
+        becomes a child of the workflow.
+
+        Raises TypeError if an argument does not match the function or cannot be serialized. It also
+        raises the errors of `Client.submit`.
         """
         pending = PendingSubmit(self, args, kwargs)
         if current_workflow.get(None) is not None:
@@ -117,7 +128,7 @@ class Submission(Generic[P, Result]):
     async def submit_async(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncHandle[Result]: ...
 
     async def submit_async(self, /, *args: Any, **kwargs: Any) -> AsyncHandle:
-        """`submit` for asyncio code."""
+        """The async version of `submit`."""
         pending = PendingSubmit(self, args, kwargs)
         if current_workflow.get(None) is not None:
             from taskq.app.child_submit import submit_child_async
@@ -136,8 +147,11 @@ class Submission(Generic[P, Result]):
     def spec(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec[Result]: ...
 
     def spec(self, /, *args: Any, **kwargs: Any) -> TaskSpec:
-        """The task as `App.submit_many`, `gather` and graphs take it. Raises TypeError as `submit`
-        does."""
+        """Returns a spec, which describes a call of the task without submitting it.
+
+        Pass the spec to `App.submit_many`, `gather` or a graph. Raises TypeError for invalid
+        arguments, as `submit` does.
+        """
         pending = PendingSubmit(self, args, kwargs)
         spec: TaskSpec = around(self._app.hooks.around_submit, pending, self._spec, client_loop)
         if current_workflow.get(None) is not None:
@@ -145,8 +159,11 @@ class Submission(Generic[P, Result]):
         return spec
 
     def s(self, /, *args: P.args, **kwargs: P.kwargs) -> TaskSpec:
-        """The task with these arguments, for a schedule. No hook sees it, and it carries no context
-        variables. Raises TypeError as `submit` does."""
+        """Returns a spec for use in a schedule.
+
+        Unlike `spec`, it runs no submit hooks and carries no context variables. Raises TypeError
+        for invalid arguments, as `submit` does.
+        """
         return self.bare_spec(args, kwargs, nonce=FIXED_NONCE)
 
     def bare_spec(
@@ -156,55 +173,66 @@ class Submission(Generic[P, Result]):
         carried: Mapping[str, str] | None = None,
         nonce: bytes | None = None,
     ) -> TaskSpec:
-        """`spec` without hooks. `carried` are the headers of the context variables, and `nonce`
-        replaces the random one of an encrypted task."""
+        """Builds a spec without running the submit hooks.
+
+        - `args`, `kwargs`: the arguments for the task's function.
+        - `carried`: the headers that carry context variables to the task.
+        - `nonce`: a fixed nonce for encrypting the payload. By default it is random.
+        """
         try:
             payload = self._arguments.pack(args, kwargs)
             spec = self._settings.spec(self._name, payload, self._arguments.headers)
-        except HasPlaceholders as unpacked:
-            spec = self._open_spec(unpacked.body)
+        except HasPlaceholders as error:
+            spec = self._open_spec(error.body)
         set_maker(spec, self)
         if carried:
             spec.headers = {**carried, **(spec.headers or {})}
         if isinstance(spec, OpenSpec):
             if spec.keys is not None:
-                return spec
+                return spec  # The graph computes the keys and tags once the arguments are known.
         elif self._arguments.encryption is not None:
             seal_spec(spec, self._arguments.encryption.first, nonce)
         if self._settings.has_keys:
-            values = self._app.hooks.carry.in_keys(spec.headers or {})
-            self._settings.add_keys(
-                spec, CallKeys(self._name, self._arguments, args, kwargs, values)
-            )
-            if values and spec.unique and not isinstance(self._settings.unique, str):
-                self._app.hooks.carry.warn_of_keys(self._name, values)
+            variables = self._app.hooks.carry.in_keys(spec.headers or {})
+            keys = CallKeys(self._name, self._arguments, args, kwargs, variables)
+            self._settings.add_keys(spec, keys)
+            if variables and spec.unique and not isinstance(self._settings.unique, str):
+                self._app.hooks.carry.warn_of_keys(self._name, variables)
         if self._settings.tags:
-            keys = CallKeys(self._name, self._arguments, args, kwargs, {})
+            keys = CallKeys(self._name, self._arguments, args, kwargs, carried={})
             spec.tags = tags_of_call(self._settings.tags, self._arguments, keys)
         return spec
 
     def _open_spec(self, body: Any) -> OpenSpec:
-        settings, keys = self._settings, None
-        if settings.reads(self._arguments):
+        """Builds a spec for a graph, from arguments that stand for other tasks' future results."""
+        key_options = None
+        if self._settings.depends_on_arguments(self._arguments):
             task = self._app._tasks.get(self._name)
-            keys = settings.key_changes(None if task is None else task._settings, self._name)
-        return OpenSpec.of(settings.spec(self._name, b"", self._arguments.headers), body, keys)
+            decorator_options = None if task is None else task._settings
+            key_options = self._settings.key_changes(decorator_options, self._name)
+        spec = self._settings.spec(self._name, payload=b"", headers=self._arguments.headers)
+        return OpenSpec.of(spec, body, key_options)
 
     def spec_of_data(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskSpec:
-        """`spec` for arguments in their JSON form. A function in `unique`, `lane` or `tags` gets
-        the same values as the task's function, such as a date for its text."""
+        """Like `spec`, but takes the arguments as JSON data.
+
+        If `unique`, `lane` or `tags` has a function, the arguments are first converted to their
+        annotated types. That function then receives a `date`, for example, instead of a string.
+        """
         if any(map(callable, (self._settings.unique, self._settings.lane, *self._settings.tags))):
             args, kwargs = self._arguments.received(args, kwargs)
         spec: Callable[..., TaskSpec] = self.spec
         return spec(*args, **kwargs)
 
     def _spec(self, pending: PendingSubmit) -> TaskSpec:
+        """Builds the spec after the submit hooks have run, with the current context variables."""
         carry = self._app.hooks.carry
         carried = carry.headers() if carry.by_header else None
         return pending._submission.bare_spec(pending.args, pending.kwargs, carried)
 
     def _hook_loop(self) -> asyncio.AbstractEventLoop:
-        """The loop for async hooks. Raises ConnectionFailed if it has stalled."""
+        """Returns the event loop for async hooks. Raises ConnectionFailed if it is stalled."""
+        # Run an empty coroutine to check that the loop responds.
         loop_thread().run(real_sleep_async(0), StallTimeout(self._app.client.core.channel.timeout))
         return client_loop()
 
@@ -216,7 +244,10 @@ class Submission(Generic[P, Result]):
 
 
 class PendingSubmit:
-    """A submit on its way through the `around_submit` hooks, with its `args` and `kwargs`."""
+    """A submit that has not been sent yet, as passed to `around_submit` hooks.
+
+    `args` and `kwargs` are the arguments for the task's function.
+    """
 
     __slots__ = ("_submission", "args", "kwargs")
 
@@ -242,19 +273,24 @@ class PendingSubmit:
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """The headers that the caller and earlier hooks have given."""
+        """A copy of the headers that the caller and earlier hooks have set."""
         return dict(self._submission._settings.headers)
 
     def options(self, **options: Any) -> PendingSubmit:
-        """As `Submission.options`, but `headers` are added to those that are there."""
+        """Returns a copy with different options.
+
+        It works like `Submission.options`, except that `headers` are merged with the existing
+        headers.
+        """
         if options.get("headers") is not None:
             options["headers"] = {**self.headers, **options["headers"]}
         return PendingSubmit(self._submission.options(**options), self.args, self.kwargs)
 
 
 class Task(Submission[P, R]):
-    """A task of an app. Made by `App.task`."""
+    """A function that is registered with an app, and can be submitted. `App.task` creates it."""
 
+    # Set by the app, which uses it to handle a later definition with the same name.
     _registration: Registration
 
     def __init__(
@@ -283,12 +319,13 @@ class Task(Submission[P, R]):
 
     @property
     def queue(self) -> str:
-        """Its queue, unless `options` overrides it."""
+        """The task's queue, unless `options` overrides it."""
         return self._settings.queue
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Runs the function here."""
-        if (run := cast("Run | None", current_workflow.get(None))) is not None:
+        """Calls the function directly, in this process."""
+        run = cast("Run | None", current_workflow.get(None))
+        if run is not None:
             text = (
                 f"The workflow {run.context.name} calls the task {self._name} directly, so that "
                 "runs again at every wake. Submit it, or call it by taskq.step."
@@ -301,6 +338,6 @@ class Task(Submission[P, R]):
 
 
 def origin_of(spec: TaskSpec[Any]) -> tuple[App, Decode] | None:
-    """The app whose task has made a spec, and what reads its result."""
+    """Returns the app and the result decoder of the task that created a spec, or None."""
     task: Submission[..., Any] | None = maker_of(spec)
     return None if task is None else (task._app, task._arguments.result)

@@ -1,4 +1,8 @@
-"""The size limit of a value, which depends on the cluster's feature level and settings."""
+"""Determines how large a value `taskq.Value.set` may publish.
+
+The limit depends on the cluster's settings and on its *feature level*, a number that rises when all
+nodes have been upgraded. Values up to `TEXT_SIZE_MAX` are always allowed.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,24 @@ from taskq.workflows.runs.size_limits import read_limits
 
 
 def value_size_max(context: TaskContext, size: int) -> int:
-    """Returns the limit for a value of this run that has `size` bytes of JSON. It may have to ask
-    the cluster, so call it only for a value above `TEXT_SIZE_MAX`."""
+    """Returns the size limit for a value of the running task, in bytes of JSON.
+
+    `size` is the size of the value to publish. If it exceeds the cached limit, the cluster is
+    queried for the current limit. So call this only for values larger than `TEXT_SIZE_MAX`.
+    """
     tasks = context.batch or [context]
     is_encrypted = any(state_of(task).key is not None for task in tasks)
     overhead = sealed.OVERHEAD if is_encrypted else 0
+    # The host connects the task to its worker, and caches the cluster's limits.
     host = state_of(tasks[0]).host
     if not isinstance(host, Host) or host.outlet is None or host.outlet.process != os.getpid():
-        return NAMED_VALUE_SIZE_MAX - overhead  # a direct call or a forked process sends nothing
+        # No values are sent from a direct call of a task, or from a forked process.
+        return NAMED_VALUE_SIZE_MAX - overhead
     if host.level < LARGE_VALUES or size + overhead > host.result_size_max:
         reply = read_limits(host, tasks[0])
         if isinstance(reply, StaleToken | NotFound):
-            return NAMED_VALUE_SIZE_MAX - overhead  # the lease is lost, so no write counts
+            # This worker no longer owns the task, so the cluster ignores the value anyway.
+            return NAMED_VALUE_SIZE_MAX - overhead
     if host.level < LARGE_VALUES:
         return TEXT_SIZE_MAX
     return min(host.result_size_max, NAMED_VALUE_SIZE_MAX) - overhead

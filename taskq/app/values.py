@@ -1,4 +1,4 @@
-"""Values: the latest state that a task has published under a name."""
+"""Defines `taskq.Value`, through which a running task publishes its state to other programs."""
 
 from __future__ import annotations
 
@@ -28,14 +28,23 @@ if TYPE_CHECKING:
 
 
 class Value(Generic[Sent]):
-    """State that a task or workflow publishes: `stage = taskq.Value("stage", str)`.
+    """A named piece of state that a task or workflow publishes.
 
-    Each task keeps the latest value under the name, for as long as the task is kept. It is written
-    as JSON and converted by `type`, as the arguments of a task are. Reading it needs no worker.
+        stage = taskq.Value("stage", str)
+
+        stage.set("packing")    # in the task
+        stage.get(handle)       # in any program
+
+    - `name`: the name under which the value is stored.
+    - `type`: the value's type. Values are stored as JSON, and converted like a task's arguments.
+
+    The cluster keeps each task's latest value for as long as it keeps the task. Reading a value
+    needs no worker. Raises TypeError or ValueError if the name is invalid.
     """
 
     __module__ = "taskq"
     if not TYPE_CHECKING:
+        # At run time, accept any number of type arguments.
         __class_getitem__ = classmethod(GenericAlias)
 
     @overload
@@ -52,39 +61,60 @@ class Value(Generic[Sent]):
         return f"<Value {self.name}>"
 
     def set(self, value: Sent) -> None:
-        """In a task, a workflow or a step: publishes the value. It does not wait, so coroutines
-        call it, too. The value is stored before the task's next step result, answer or end.
+        """Publishes a new value for the running task, workflow or step.
 
-        Raises TypeError if the value does not fit its type, and ValueError if it is too large or
-        the task has too many. The earlier value then stays.
+        - `value`: the new value, which must match the declared type.
+
+        This method does not wait, so it has no async version. The value is stored before the task
+        ends, completes another step or answers a signal.
+
+        Raises TypeError if the value does not match the type. Raises ValueError if it is too large,
+        or if the task has too many values. After an error, the previous value remains.
         """
         try:
             context = current_task()
         except LookupError:
             raise LookupError(f"value {self.name}: set() works only in a task that runs") from None
-        run, step = running_workflow(), running_step()
-        if run is not None and run.is_halted:  # in a `finally` that a suspension unwinds
+        # `run` is set in a workflow's own code, and `step` is set inside one of its steps.
+        run = running_workflow()
+        step = running_step()
+        if run is not None and run.is_halted:
+            # Ignore calls from `finally` blocks that run because the workflow is being suspended.
             return
-        owner = run or (step.run if step else None)
+        workflow = run
+        if workflow is None and step is not None:
+            workflow = step.run
         try:
             data = self._type.packed(value)
             if len(data) > TEXT_SIZE_MAX:
                 self._type.check_size(len(data), value_size_max(context, len(data)))
         except (TypeError, ValueError) as error:
             if run is not None:
-                run.final(error)
+                run.final(error)  # Do not retry the workflow for this error.
             raise
-        order = [] if owner is None or owner.is_direct else [*owner.order, int(run is None)]
+        # A workflow repeats old calls of `set` when it is replayed. `order` is the call's position
+        # in the workflow, so that a repeated call does not overwrite a newer value.
+        order: list[int] = []
+        if workflow is not None and not workflow.is_direct:
+            is_in_step = run is None
+            order = [*workflow.order, int(is_in_step)]
         for output in outputs_of(context):
             output.set_value(self.name, data, order)
+            # For a workflow's own code, the workflow engine sends the values later.
             if run is None or run.is_direct:
                 output.send_values()
 
     def get(self, of: Target, *, queue: str | None = None, app: App | None = None) -> Sent | None:
-        """The value of a task, or None if it has set none. `of`, `queue` and `app` name the task as
-        in `Signal.send`. In a workflow, call it inside a step.
+        """Returns a task's current value, or None if the task has not set it.
 
-        Raises NotFound, DecryptionError, and TypeError if the value does not fit the type.
+        - `of`: a handle, a task's id, a unique key, or a spec with a unique key.
+        - `queue`: the task's queue, if `of` is a unique key.
+        - `app`: selects the cluster, if `of` is not a handle and the program uses several clusters.
+
+        In a workflow, call it inside a step.
+
+        Raises TypeError if the stored value does not match the type. It can also raise NotFound or
+        DecryptionError.
         """
         watch = self.watch(of, queue=queue, app=app)
         return finish(watch.read(watch.addressee.blocking_core("get_async")))
@@ -92,7 +122,7 @@ class Value(Generic[Sent]):
     async def get_async(
         self, of: Target, *, queue: str | None = None, app: App | None = None
     ) -> Sent | None:
-        """`get` for asyncio code."""
+        """The async version of `get`."""
         watch = self.watch(of, queue=queue, app=app)
         return await watch.read(watch.addressee.async_core())
 
@@ -104,26 +134,34 @@ class Value(Generic[Sent]):
         queue: str | None = None,
         app: App | None = None,
     ) -> ValueWatch[Sent]:
-        """The present value of a task and each later one, for `for` or `async for`. If the value
-        changes faster than it is read, only the latest is seen. The loop ends with the task.
+        """Returns an iterator over a task's current and later values. It supports `async for`.
 
-        It raises TimeoutError if the task has not ended after `timeout`, and what `get` raises.
+        The iteration ends when the task ends. If the value changes faster than it is read,
+        intermediate values are skipped.
+
+        - `timeout`: how long the task may take to end. After that, iterating raises TimeoutError.
+
+        The other arguments and errors are the same as for `get`.
         """
-        if (run := running_workflow()) is not None:
+        run = running_workflow()
+        if run is not None:
             text = f"value {self.name}: it may differ in each run of a workflow; read it in a step"
             raise run.final(RuntimeError(text))
         return ValueWatch(self.name, self._type, Addressee(of, queue, app, "of"), timeout)
 
 
 class ValueWatch(Generic[Sent]):
-    """Follows one value of one task. It holds nothing in the cluster, so it need not be closed."""
+    """The iterator that `Value.watch` returns. It holds no resources, so it need not be closed."""
 
     def __init__(
         self, name: str, kind: DeclaredType, addressee: Addressee, timeout: Duration | None
     ) -> None:
-        self.addressee, self._type, self._limit = addressee, kind, TimeLimit(timeout)
-        self._question = ReadValues(b"", name, reveal=True)
-        # The last reply; None before the first.
+        self.addressee = addressee
+        self._type = kind
+        self._limit = TimeLimit(timeout)
+        # The next query to send. Its task id is empty until the task has been looked up.
+        self._query = ReadValues(b"", name, reveal=True)
+        # The cluster's latest reply, if any.
         self._page: ValuePage | None = None
 
     def __iter__(self) -> Self:
@@ -142,38 +180,44 @@ class ValueWatch(Generic[Sent]):
         return await self._next(self.addressee.async_core())
 
     async def read(self, client: AsyncClient) -> Sent | None:
-        """The present value, or None."""
-        page: ValuePage = await client.call(await self._addressed(client))
+        """Returns the current value, or None if the task has not set it."""
+        page: ValuePage = await client.call(await self._next_query(client))
         return self._decoded(page) if page.values else None
 
     async def _next(self, client: AsyncClient) -> Sent:
+        """Waits for the next value. Raises StopAsyncIteration once the task has ended."""
         while self._page is None or self._page.state not in FINAL_STATES:
-            question = await self._addressed(client)
+            query = await self._next_query(client)
             if self._page is not None and not self._limit.left:
-                task = UUID(bytes=question.task_id)
-                text = f"task {task} has not ended within {self._limit.seconds:g} s"
-                raise await timed_out(client, task.bytes, self._limit.seconds, text)
-            self._page = page = await self._limit.wait(client, question)
-            self._question = question._replace(version=page.version)
-            if page.values and page.version != question.version:
+                task_id = UUID(bytes=query.task_id)
+                text = f"task {task_id} has not ended within {self._limit.seconds:g} s"
+                raise await timed_out(client, task_id.bytes, self._limit.seconds, text)
+            page: ValuePage = await self._limit.wait(client, query)
+            self._page = page
+            self._query = query._replace(version=page.version)
+            if page.values and page.version != query.version:
                 return self._decoded(page)
         raise StopAsyncIteration
 
-    async def _addressed(self, client: AsyncClient) -> ReadValues:
-        if not self._question.task_id:
+    async def _next_query(self, client: AsyncClient) -> ReadValues:
+        """Returns the next query. The first call looks up the task's id."""
+        if not self._query.task_id:
             task_id = await self.addressee.task_id(client, self._limit)
-            self._question = self._question._replace(task_id=task_id)
-        return self._question
+            self._query = self._query._replace(task_id=task_id)
+        return self._query
 
     def _decoded(self, page: ValuePage) -> Sent:
         name, _, data = page.values[0]
-        clear = opened_value(self.addressee, self._question.task_id, name, data)
+        clear = opened_value(self.addressee, self._query.task_id, name, data)
         value: Sent = self._type.read(clear)
         return value
 
 
 def opened_value(addressee: Addressee, task_id: bytes, name: str, data: bytes | None) -> bytes:
-    """The JSON of a value from the cluster. Raises PermissionDenied and DecryptionError."""
+    """Decrypts a value that the cluster has returned, and returns its JSON.
+
+    Raises DecryptionError, or PermissionDenied if the cluster has withheld the data.
+    """
     if data is None:
         text = f"value {name}: the task has hide_args, so a viewer's key cannot read it"
         raise PermissionDenied(ErrorCode.PERMISSION_DENIED.value, text)

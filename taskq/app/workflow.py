@@ -1,9 +1,14 @@
-"""A task that is a workflow."""
+"""Defines `Workflow`, the kind of task that `@app.workflow` creates.
+
+A workflow can run steps, whose results are stored, and can submit other tasks as its children. The
+engine in `taskq/workflows/` does not import this package. It learns about the app's tasks through
+the methods of this class.
+"""
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -28,10 +33,10 @@ R = TypeVar("R")
 
 
 class Workflow(Task[P, R]):
-    """A task whose function may make steps. Made by `App.workflow`."""
+    """A task whose function may run steps and submit children. `App.workflow` creates it."""
 
-    def __init__(self, app: App, name: str, function: Callable[P, R], *more: Any) -> None:
-        super().__init__(app, name, function, *more)
+    def __init__(self, app: App, name: str, function: Callable[P, R], *task_args: Any) -> None:
+        super().__init__(app, name, function, *task_args)
         self.rules = self.rules._replace(workflow=self)
 
     def __repr__(self) -> str:
@@ -39,53 +44,65 @@ class Workflow(Task[P, R]):
 
     @property
     def app(self) -> App:
-        """The app that has made it."""
+        """The app that defines the workflow."""
         return self._app
 
-    def payload(self, codec: Codec, args: Any, kwargs: Any) -> bytes:
-        """The payload of a call, for a task that was submitted with this codec."""
+    def payload(self, codec: Codec, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Serializes arguments for this workflow with `codec` instead of its default codec."""
         arguments = Arguments(self._name, self.rules.types, codec, raw=self._arguments.raw)
         return arguments.pack(args, kwargs)
 
     def find_task(self, name: str) -> Task[..., Any] | None:
-        """The task of this name, if an app of this process has it."""
+        """Returns the task with this name from any app in this process, or None."""
         return find_task(self._app, name)
 
     def is_workflow(self, name: str) -> bool:
-        """Whether an app of this process has a workflow of this name."""
+        """Returns whether an app in this process has a workflow with this name."""
         return isinstance(self.find_task(name), Workflow)
 
-    def async_workflows(self) -> list[Any]:
-        """The functions of the app's workflows that are coroutine functions."""
-        workflows = [one for one in self._app._tasks.values() if isinstance(one, Workflow)]
-        return [one.function for one in workflows if is_coroutine(one.function)]
+    def async_workflows(self) -> list[Callable[..., Any]]:
+        """Returns the functions of the app's async workflows."""
+        workflows = [task for task in self._app._tasks.values() if isinstance(task, Workflow)]
+        return [task.function for task in workflows if is_coroutine(task.function)]
 
     def has_replaced(self, new: str, old: str) -> bool:
-        """Whether the app of the task `new` has no other function under the name `old`."""
-        if (task := self.find_task(new)) is None:
+        """Returns whether the task `old` may have been renamed to `new`.
+
+        That is the case if the app of `new` has no task `old`, or has the same function under both
+        names.
+        """
+        new_task = self.find_task(new)
+        if new_task is None:
             return False
-        return inspect.unwrap(task._app._tasks.get(old, task)) is inspect.unwrap(task)
+        old_task = new_task._app._tasks.get(old, new_task)
+        return inspect.unwrap(old_task) is inspect.unwrap(new_task)
 
     def schema_of(self, spec: TaskSpec[Any]) -> Schema:
-        """How the result of a child is read."""
+        """Returns the codec, type and encryption keys for reading the result of a child."""
         source: Submission[..., Any] | None = maker_of(spec)
         if source is not None:
             return source._arguments.form
-        codec, task = codec_of(sealed.clear_type(spec.headers or {})), self.find_task(spec.name)
+        # The spec did not come from `task.spec()`, so only its name and headers are available.
+        codec = codec_of(sealed.clear_type(spec.headers or {}))
+        task = self.find_task(spec.name)
         if codec is None or task is None or is_raw(task.function):
-            form = Schema(codec)
+            schema = Schema(codec)
         else:
-            form = schema_of_task(codec, task.rules.types)
+            schema = schema_of_task(codec, task.rules.types)
         if not sealed.is_encrypted(spec.headers or {}):
-            return form
+            return schema
+        # Prefer this workflow's keys. Use the keys of the child's app if the needed key is missing.
         if task is None or find_key(self.rules.encryption, sealed.key_id_of(spec.payload)):
-            return form._replace(encryption=self.rules.encryption)
-        return form._replace(encryption=task.rules.encryption)
+            return schema._replace(encryption=self.rules.encryption)
+        return schema._replace(encryption=task.rules.encryption)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Runs the function here, with its steps and children. In the code of another workflow, the
-        steps are those of the caller."""
-        if (caller := running_workflow()) is not None:
+        """Runs the workflow directly in this process, including its steps and children.
+
+        If another workflow makes the call, the steps are recorded as steps of that workflow.
+        """
+        caller = running_workflow()
+        if caller is not None:
             return call_in_workflow(caller, partial(self.function, *args, **kwargs))
         from taskq.workflows.direct import DirectRun, call_directly
 
