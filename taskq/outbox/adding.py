@@ -1,4 +1,8 @@
-"""What a program calls with its own connection."""
+"""The outbox functions that an application calls with its own database connection.
+
+The outbox is a table of tasks and signals that are waiting to be sent. `add` inserts a row within
+the application's transaction. After the commit, a *relay* sends the row to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +42,15 @@ R = TypeVar("R")
 
 
 class _NewRow(NamedTuple):
+    """A row that is about to be inserted."""
+
+    # Rows with the same subject are sent in order; see `subject_of`.
     subject: str
     body: bytes
+    # The client that can send the row right after the commit. With None, only a relay sends it.
     client: Client | None
-    handle: Any
+    # The handle to return to the caller. A signal has none.
+    handle: Handle | AsyncHandle | None
 
 
 @overload
@@ -55,15 +64,21 @@ def add(
 
 
 def add(connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = False) -> Any:
-    """Writes `task.spec(...)` or `signal.spec(...)` to the outbox, in the connection's transaction.
-    It reaches the cluster if that commits. Returns the task's handle, or None for a signal.
+    """Adds a task or a signal to the outbox, within the connection's current transaction.
 
-    `connection` is a connection of Django, SQLAlchemy, psycopg, psycopg2, asyncpg, sqlite3 or
-    aiosqlite, or a session of SQLAlchemy. If it is async, await the call. `app` is for a spec that
-    no task has made. With `wake=True`, PostgreSQL notifies the relay, but commits such transactions
-    one at a time.
+    The task or signal reaches the cluster only if the transaction commits.
 
-    Raises TypeError or ValueError as a submit does, and the errors of the database.
+        handle = outbox.add(connection, ship.spec(order.id))
+
+    - `connection`: a connection of Django, SQLAlchemy, psycopg, psycopg2, asyncpg, sqlite3 or
+      aiosqlite, or a session of SQLAlchemy. If it is async, await the call.
+    - `spec_or_signal`: the result of `task.spec(...)`, `graph.spec(...)` or `signal.spec(...)`.
+    - `app`: the app to use for a `TaskSpec` that was constructed directly.
+    - `wake`: make PostgreSQL notify the relay on commit. PostgreSQL commits such transactions one
+      at a time.
+
+    Returns the task's handle, or None for a signal. Raises TypeError or ValueError for an invalid
+    task, as a submit does. Database errors are passed on.
     """
     connection = unwrapped(connection)
     if is_async(connection):
@@ -87,25 +102,29 @@ async def add_async(
 async def add_async(
     connection: Any, spec_or_signal: Any, *, app: App | None = None, wake: bool = False
 ) -> Any:
-    """`add` for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
+    """Like `add`, for an async session or connection of SQLAlchemy, psycopg, asyncpg or aiosqlite.
 
-    A call that is not awaited at once is logged.
+    If the call is not awaited immediately, that mistake is reported in the log.
     """
     connection = unwrapped(connection)
     if not is_async(connection):
         raise TypeError(f"connection: {type(connection).__name__} is not async; use outbox.add")
     with _new_row(spec_or_signal, app, AsyncHandle) as row:
-        if dialect := DRIVERS.get(library_of(connection)):
+        dialect = DRIVERS.get(library_of(connection))
+        if dialect:
             values = {"subject": row.subject, "body": row.body}
             await on_async_driver(connection, insertion(dialect, wake=wake), values)
-        else:
+        else:  # SQLAlchemy
             await connection.run_sync(_insert, row, wake)
     return row.handle
 
 
 def _join(connection: Any) -> Joined:
-    """The transaction of a blocking connection or session. Raises TypeError.
-    A framework is imported only for one of its own connections."""
+    """Returns access to the outbox table through a blocking connection or session.
+
+    Django and SQLAlchemy are imported only if the connection belongs to them. Raises TypeError for
+    an unsupported connection.
+    """
     library = library_of(connection)
     if is_async(connection):
         raise TypeError("connection: must not be async here; with SQLAlchemy, use run_sync")
@@ -121,76 +140,113 @@ def _join(connection: Any) -> Joined:
 
 
 def _insert(connection: Any, row: _NewRow, wake: bool) -> None:
+    """Inserts a row. If possible, arranges for it to be sent right after the commit."""
     table, on_added = _join(connection)
-    if on_added is None or row.client is None:  # no answer is needed, so a pipeline does not wait
+    if on_added is None or row.client is None:
+        # The row's id is not needed. Not fetching it saves a wait in psycopg's pipeline mode.
         table.run(insertion(table.dialect, wake=wake), subject=row.subject, body=row.body)
-    elif inserted := table.insert(row.subject, row.body, wake=wake):
+        return
+    inserted = table.insert(row.subject, row.body, wake=wake)
+    if inserted:
         on_added(row.client, inserted)
 
 
 @contextmanager
-def _new_row(given: object, app: App | None, kind: type[Handle | AsyncHandle]) -> Iterator[_NewRow]:
-    """The row of a spec. The block inserts it, inside the span of a submit."""
+def _new_row(
+    spec: object, app: App | None, handle_class: type[Handle | AsyncHandle]
+) -> Iterator[_NewRow]:
+    """Yields the row for a task or signal. The caller inserts it inside the `with` block.
+
+    If the row submits a task, the block runs within the tracing span that `sending` opens.
+    """
     refuse_in_workflow("outbox.add")
-    if isinstance(given, SignalSpec):
-        client = given.client if isinstance(given.client, Client) else None
-        if given.start is not None:
-            with sending(
-                [given.start.command()], given.addressee.async_core().channel.name
-            ) as sent:
-                key = given.key or uuid4().hex
-                start = StartEntry(given.name, key, given.sealed(), NewTask(*sent.commands[0]))
-                yield _NewRow(subject_of(start), encode(start), client, None)
+    if isinstance(spec, SignalSpec):
+        client = spec.client if isinstance(spec.client, Client) else None
+        if spec.start is None:
+            entry, subject = _signal_entry(spec)
+            yield _NewRow(subject, encode(entry), client, handle=None)
             return
-        entry, subject = _signal_entry(given)
-        yield _NewRow(subject, encode(entry), client, None)
+        with sending([spec.start.command()], spec.addressee.async_core().channel.name) as sent:
+            key = spec.key or uuid4().hex
+            start = StartEntry(spec.name, key, spec.sealed(), NewTask(*sent.commands[0]))
+            yield _NewRow(subject_of(start), encode(start), client, handle=None)
         return
-    if not isinstance(given, TaskSpec):
+    if not isinstance(spec, TaskSpec):
         kinds = "task.spec(...), graph.spec(...) or signal.spec(...)"
-        raise TypeError(f"spec_or_signal: must be {kinds}, not {type(given).__name__}")
-    origin, decode = origin_of(given) or (None, None)
-    app = _app(app or origin)
-    task = given.command()
-    if isinstance(task, NewTask) and "unique" in task.terms and (run := current_run.get(None)):
-        tokens = write_tokens(one.token for one in runs_of(run))
+        raise TypeError(f"spec_or_signal: must be {kinds}, not {type(spec).__name__}")
+    task_app, decode = origin_of(spec) or (None, None)
+    app = _app(app or task_app)
+    task = spec.command()
+    run = current_run.get(None)
+    if isinstance(task, NewTask) and "unique" in task.terms and run:
+        # The caller is a running task, and may hold the same unique key. Identify the caller, so
+        # that the cluster does not treat the new task as its duplicate.
+        tokens = write_tokens(context.token for context in runs_of(run))
         task = task._replace(terms=task.terms | {SUBMITTER: tokens})
-    handle = kind(app.client, InOutbox(task), decode, app)
+    handle = handle_class(app.client, InOutbox(task), decode, app)
     with sending([task], app.client.core.channel.name) as sent:
         yield _NewRow(subject_of(task), encode(sent.commands[0]), app.client, handle)
 
 
 def _signal_entry(signal: SignalSpec) -> tuple[Entry, str]:
-    to, address, key = signal.source, signal.to, signal.key or uuid4().hex
-    if isinstance(to, InOutbox):
-        # An encrypted value cannot be bound to the id of a submit that may join another task.
-        value = signal.sealed(b"" if to.may_join else to.submit_id)
-        return SignalEntry(to.submit_id, to.queue, "", signal.name, key, value), to.subject
-    place = (address.bytes, "default", "") if isinstance(address, UUID) else (b"", *address)
-    entry = SignalEntry(*place, signal.name, key, signal.sealed(place[0]))
+    """Returns the content and the subject of the row for a signal that starts no workflow."""
+    key = signal.key or uuid4().hex
+    source = signal.source
+    if isinstance(source, InOutbox):
+        # The receiver was added to the outbox, too. If it has a unique key, it may be merged with
+        # an existing task that has another id. The encryption must then not be tied to the id.
+        value = signal.sealed(b"" if source.may_join else source.submit_id)
+        entry = SignalEntry(
+            to=source.submit_id,
+            queue=source.queue,
+            unique="",
+            name=signal.name,
+            key=key,
+            value=value,
+        )
+        return entry, source.subject
+    if isinstance(signal.to, UUID):
+        task_id = signal.to.bytes
+        queue = "default"
+        unique = ""
+    else:
+        task_id = b""
+        queue, unique = signal.to
+    entry = SignalEntry(task_id, queue, unique, signal.name, key, signal.sealed(task_id))
     return entry, subject_of(entry)
 
 
-def _app(given: App | None) -> App:
-    return app_for(given) if given is not None or APPS else _default_app()
+def _app(app: App | None) -> App:
+    """Returns `app`, or else an existing app of the program, or else a default app."""
+    if app is None and not APPS:
+        return _default_app()
+    return app_for(app)
 
 
 @cache
 def _default_app() -> App:
-    """For programs without an app. It uses `TASKQ_URL`."""
+    """Returns an app that connects to `TASKQ_URL`, for programs that have no app."""
     return App()
 
 
 def create_table(connection: Any) -> None:
-    """Creates the table and its indexes, unless they exist. Does not commit."""
+    """Creates the outbox table and its indexes, unless they exist. Does not commit.
+
+    - `connection`: a blocking connection or session, as for `add`.
+    """
     table = _join(unwrapped(connection)).table
     for statement in schema(table.dialect):
         table.run(statement)
 
 
 def flush(connection: Any, *, app: App | None = None) -> int:
-    """For tests: does the work of a relay on this connection, and returns how many rows were sent.
-    It also sends what the connection has not committed, and does not commit.
+    """Sends the outbox's rows to the cluster now, as a relay would. This is meant for tests.
 
-    Raises the errors of the client if the cluster cannot be reached.
+    - `connection`: a blocking connection or session, as for `add`. Its uncommitted rows are sent,
+      too. The transaction is not committed.
+    - `app`: the app whose cluster receives the rows.
+
+    Returns the number of rows sent. Raises the client's errors if the cluster cannot be reached.
     """
-    return flush_table(_join(unwrapped(connection)).table, _app(app).client)
+    table = _join(unwrapped(connection)).table
+    return flush_table(table, _app(app).client)

@@ -1,8 +1,11 @@
-"""Sends the rows of a transaction from the process that has committed it, without waiting.
+"""Sends new outbox rows in the background, from the process that has just committed them.
 
-This only saves time. The rows stay in the table, and a relay sends them again and deletes them. A
-framework may report a commit for a row that was rolled back, so the rows are read back first.
-That is never done in a serializable transaction, where a read conflicts with the inserts of others.
+This only reduces latency. The rows stay in the table until a *relay* sends them again and deletes
+them, so any row may be skipped here.
+
+A framework may report a commit even for a row that was rolled back. The rows are therefore read
+back before they are sent. That read never uses a serializable transaction, where it would conflict
+with concurrent inserts.
 """
 
 from __future__ import annotations
@@ -26,35 +29,40 @@ from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.outbox")
 
-# A row is stuck after so many seconds, and the log says so at this interval.
+# A row counts as stuck after this many seconds. Warnings about it repeat at the same interval.
 STUCK_SECS = 60.0
-# Beyond these, rows are left to the relay: those of one transaction, and transactions under way.
+# At most this many rows of one transaction are sent.
 _ROW_COUNT_MAX = 100
+# The rows of at most this many transactions are being sent at a time.
 _SENDING_COUNT_MAX = 32
-# So are the further rows of a unique key that comes so often. While a dump is open,
-# the search for an earlier row of a key passes all of its deleted rows.
+# On PostgreSQL, at most this many rows with the same subject (such as a unique key) are sent.
+# Reading a row back searches for earlier rows of its subject. While a long transaction such as a
+# dump is open, that search also scans all deleted rows of the subject.
 _REPEAT_COUNT_MAX = 100
-# The counts begin anew when they are of so many subjects.
+# `_repeats` is cleared when it has this many subjects.
 _SUBJECT_COUNT_MAX = 10_000
-# How long a program that ends waits for what is under way.
+# How long an exiting program waits for the sends that are in progress.
 _EXIT_SECS = 1.0
 
+# The sends that are in progress.
 _sending: set[asyncio.Task[None]] = set()
+# How many rows this process has added for each subject.
 _repeats: Counter[str] = Counter()
 
 
 class AddedRows:
-    """The latest rows that one connection or session has added."""
+    """Collects the rows that one connection or session adds, to send them after the commit."""
 
-    # When this process next checks that a relay runs, and its latest id at the last check.
+    # The monotonic time at which this process next checks that a relay is running.
     _next_check = 0.0
+    # The id of this process's newest row at the last check. Initially it is above all ids.
     _checked_id = 2**63
 
     def __init__(self) -> None:
         self._rows: dict[Client, deque[Inserted]] = {}
 
     def note(self, client: Client, row: Inserted) -> None:
-        """A row was added."""
+        """Remembers a new row, and the client that should send it."""
         self._rows.setdefault(client, deque(maxlen=_ROW_COUNT_MAX)).append(row)
 
     def __bool__(self) -> bool:
@@ -62,25 +70,31 @@ class AddedRows:
 
     @property
     def is_serializable(self) -> bool:
-        """Whether the caller of `send` must choose a lower isolation level."""
+        """Whether a read might be serializable. If so, lower the isolation level before `send`."""
         return any(row.is_serializable for rows in self._rows.values() for row in rows)
 
     def take(self) -> dict[Client, deque[Inserted]]:
-        """Forgets the rows, and returns them."""
-        rows, self._rows = self._rows, {}
+        """Removes and returns the collected rows."""
+        rows = self._rows
+        self._rows = {}
         return rows
 
     def send(self, table: Table) -> None:
-        """Starts to send the rows that exist. Call it after the commit."""
+        """Reads the collected rows back, and starts sending them. Call it after the commit."""
         for client, added in self.take().items():
-            ids = [row.id for row in added if table.dialect != POSTGRESQL or _is_rare(row.subject)]
-            if ids and (rows := table.own(ids)):
+            if table.dialect == POSTGRESQL:
+                ids = [row.id for row in added if _is_rare(row.subject)]
+            else:
+                ids = [row.id for row in added]
+            rows = table.own(ids) if ids else []
+            if rows:
                 _wait_at_exit()
+                # An empty `Context` keeps the caller's context variables out of the send.
                 loop_thread().call_soon(partial(Context().run, _begin, client, rows))
             self._check_relay(table, added[-1].id)
 
     def send_in_autocommit(self, table: Table) -> None:
-        """`send` for a connection on which a read begins no transaction."""
+        """Calls `send` on a connection in autocommit mode, at a safe isolation level."""
         if not self.is_serializable:
             self.send(table)
             return
@@ -92,22 +106,31 @@ class AddedRows:
 
     @classmethod
     def _check_relay(cls, table: Table, row_id: int) -> None:
-        """Looks only at recent ids, so that it does not pass all rows that a dump keeps."""
+        """Periodically warns if an old row suggests that no relay is running.
+
+        Only recent ids are examined. During a dump, a search from the lowest id would scan all
+        deleted rows.
+        """
         if time.monotonic() >= cls._next_check:
             after = min(cls._checked_id, row_id) - BATCH_COUNT
-            cls._next_check, cls._checked_id = time.monotonic() + STUCK_SECS, row_id
-            _, age = table.first(RowState.NEW, after) or (0, 0.0)
-            if age > STUCK_SECS:
-                _log.warning("A row of the outbox is %d s old. Is a relay running?", age)
+            cls._next_check = time.monotonic() + STUCK_SECS
+            cls._checked_id = row_id
+            oldest = table.first(RowState.NEW, after)
+            if oldest is not None and oldest.age > STUCK_SECS:
+                _log.warning("A row of the outbox is %d s old. Is a relay running?", oldest.age)
 
 
 def leave_to_relay(error: Exception) -> None:
-    """The rows could not be read back. After `SET LOCAL search_path`, that is so at each commit."""
+    """Logs that the new rows could not be read back, so that only the relay will send them.
+
+    It logs each reason once, because `SET LOCAL search_path` causes this error at every commit.
+    """
     reason = str(error).partition("\n")[0]
     warn_once(_log, f"The new rows of the outbox are left to the relay: {reason}")
 
 
 def _is_rare(subject: str) -> bool:
+    """Counts a row of this subject, and returns whether the count is within the limit."""
     if len(_repeats) >= _SUBJECT_COUNT_MAX:
         _repeats.clear()
     _repeats[subject] += 1
@@ -115,6 +138,7 @@ def _is_rare(subject: str) -> bool:
 
 
 def _begin(client: Client, rows: list[Row]) -> None:
+    """Starts sending rows, unless too many sends are in progress. Runs on the client's loop."""
     if len(_sending) < _SENDING_COUNT_MAX:
         task = asyncio.ensure_future(Delivery(client.core.channel).send(rows))
         _sending.add(task)
@@ -128,7 +152,11 @@ async def _all_sent() -> None:
 
 @cache
 def _wait_at_exit() -> None:
-    """Registered late, so that it runs before apps close their clients."""
+    """Registers, once, an exit handler that waits for the sends in progress.
+
+    Exit handlers run in reverse order. Registering this one late makes it run before apps close
+    their clients.
+    """
     atexit.register(_finish)
 
 

@@ -1,7 +1,9 @@
-"""Notices an `add` on an async connection that is not awaited, and so writes no row in time.
+"""Detects a missing `await` on `outbox.add` with an async connection.
 
-Python's own warning appears once for each line and is often filtered. It does not appear at all if
-the program takes the coroutine for a handle, and awaits it after the commit.
+Without the `await`, the row is not written before the transaction commits, and the task is lost.
+Python's own warning is not enough. It appears only once for each line, and is often filtered. It
+does not appear at all if the program mistakes the coroutine for a task's handle, and awaits it
+after the commit.
 """
 
 from __future__ import annotations
@@ -20,39 +22,50 @@ from taskq.warning import warn_once
 
 _log = logging.getLogger("taskq.outbox")
 
-# A call that has not been awaited after so long is reported.
+# A call is reported if it has not been awaited after this long.
 _REPORT_AFTER_SECS = 5.0
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class _Watched(Coroutine[Any, Any, Any]):
-    """Stands in for a coroutine. To cancel or to close it is not to forget it."""
+    """Wraps a coroutine, and logs a message if it is awaited late or never.
+
+    Cancelling or closing the coroutine is deliberate, so that is not reported.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any]) -> None:
         self._coroutine = coroutine
         self._code, self._line = _place_of_caller()
-        self._is_late = False  # the caller has gone on without it
-        self._is_settled = False  # started, or reported
-        with suppress(RuntimeError):  # a caller that keeps it as a handle never lets it be deleted
-            own, loop = weakref.ref(self), asyncio.get_running_loop()
-            loop.call_later(_REPORT_AFTER_SECS, lambda: _report(own()))
-            # A task that is made of it now, as by `gather`, begins in the first of these rounds.
-            loop.call_soon(loop.call_soon, lambda: _note_late(own()))
+        # Whether the caller has continued without awaiting the coroutine.
+        self._is_late = False
+        # Whether the coroutine was started, closed or already reported.
+        self._is_settled = False
+        with suppress(RuntimeError):  # There may be no running event loop.
+            loop = asyncio.get_running_loop()
+            weak_self = weakref.ref(self)
+            # `__del__` is not enough, because the caller may keep a reference to this object.
+            loop.call_later(_REPORT_AFTER_SECS, lambda: _report(weak_self()))
+            # Mark the call as late after two iterations of the loop. If the caller wraps it in an
+            # asyncio task now, as `gather` does, that task starts in the first iteration.
+            loop.call_soon(loop.call_soon, lambda: _note_late(weak_self()))
 
     @property  # type: ignore[misc]
     def __class__(self) -> type[Any]:
-        """For `inspect.iscoroutine`."""
+        """Makes `inspect.iscoroutine` accept this object."""
         return CoroutineType
 
     def __getattr__(self, name: str) -> Any:
+        # `object.__getattribute__` avoids endless recursion if `_coroutine` is not set.
         return getattr(object.__getattribute__(self, "_coroutine"), name)
 
     def _settled(self) -> Coroutine[Any, Any, Any]:
+        """Prevents further reports, and returns the wrapped coroutine."""
         self._is_settled = True
         return self._coroutine
 
     def _started(self) -> Coroutine[Any, Any, Any]:
+        """Warns if the coroutine is being started late, and returns the wrapped coroutine."""
         if self._is_late and not self._is_settled:
             warn_once(
                 _log,
@@ -63,8 +76,11 @@ class _Watched(Coroutine[Any, Any, Any]):
         return self._settled()
 
     def __await__(self) -> Generator[Any, None, Any]:
-        code, line = _place_of_caller()  # an empty transaction commits without a round of the loop
-        self._is_late |= code is self._code and line > self._line
+        # An empty transaction commits without an iteration of the event loop. So an `await` on a
+        # later line of the calling function also counts as late.
+        code, line = _place_of_caller()
+        if code is self._code and line > self._line:
+            self._is_late = True
         return self._started().__await__()
 
     def send(self, value: Any) -> Any:
@@ -86,28 +102,34 @@ def _note_late(call: _Watched | None) -> None:
 
 
 def _report(call: _Watched | None) -> None:
+    """Logs an error if the call has still not been awaited."""
     if call is not None and not call._is_settled:
         call._is_settled = True
         _log.error(
             "outbox.add() at %s:%d was not awaited, so its task or signal is not in the"
             " transaction. The connection is async: write `await outbox.add(...)`.",
-            *(call._code.co_filename, call._line),
+            call._code.co_filename,
+            call._line,
         )
 
 
 class _Watching(partial[Any]):
-    """Unlike a plain wrapper, a partial is still a coroutine function to `inspect` and `mock`."""
+    """Wraps a coroutine function so that its calls return `_Watched` objects.
+
+    It subclasses `partial` so that `inspect` and `mock` still recognize a coroutine function.
+    """
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         return _Watched(self.func(*args, **kwargs))
 
 
 def must_be_awaited(function: Function) -> Function:
-    """Watches the calls of a coroutine function."""
+    """Decorates a coroutine function, so that calls that are not awaited at once are logged."""
     return cast("Function", update_wrapper(_Watching(function), function))
 
 
 def _place_of_caller() -> tuple[CodeType, int]:
+    """Returns the code object and the line number of the nearest caller outside this package."""
     frame = sys._getframe()
     while frame.f_back and frame.f_globals.get("__package__") == __package__:
         frame = frame.f_back

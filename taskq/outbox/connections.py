@@ -1,5 +1,8 @@
-"""The table behind a caller's connection, whichever library that is from, and whatever wraps it.
-A library is imported only for one of its own connections."""
+"""Runs the outbox's SQL on the connections of all supported database libraries.
+
+Connections are recognized by the names of their classes, so a library is imported only if the
+application uses it. A connection may be wrapped, for example by a pool or a tracing library.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +14,7 @@ from typing import Any, NamedTuple
 from taskq.client import Client
 from taskq.outbox.table import POSTGRESQL, SQLITE, Inserted, Table, has_rows
 
+# The SQL dialect of each supported driver.
 DRIVERS = {
     "sqlite3": SQLITE,
     "aiosqlite": SQLITE,
@@ -18,96 +22,120 @@ DRIVERS = {
     "psycopg2": POSTGRESQL,
     "asyncpg": POSTGRESQL,
 }
+# A named parameter in the outbox's SQL, such as `:subject`.
 _PARAMETER = re.compile(r":(\w+)")
 
-
+# A function that opens a new database connection.
 Connect = Callable[[], Any]
 
 
 class Joined(NamedTuple):
-    """A caller's transaction. `on_added` takes a row to send after the commit; it is None if the
-    library does not tell of commits."""
+    """Access to the outbox table within the application's transaction."""
 
     table: Table
+    # Registers a new row to be sent after the commit. None if the library does not report commits.
     on_added: Callable[[Client, Inserted], None] | None = None
 
 
-def _classes(given: object) -> set[tuple[str, str]]:
-    """The package and the name of a class and its bases. The proxies of tracers report the class
-    of what they wrap as `__class__`."""
-    kinds = (*type(given).__mro__, *given.__class__.__mro__)
-    return {(kind.__module__.partition(".")[0], kind.__name__) for kind in kinds}
+def _classes(instance: object) -> set[tuple[str, str]]:
+    """Returns `(package, class name)` for an object's class and all its base classes.
+
+    `__class__` is included because the proxies of tracing libraries report the wrapped class there.
+    """
+    classes = (*type(instance).__mro__, *instance.__class__.__mro__)
+    return {(cls.__module__.partition(".")[0], cls.__name__) for cls in classes}
 
 
 def library_of(connection: object) -> str:
-    """The supported package that a connection is from, or an empty string."""
+    """Returns the name of a connection's library, or "" if the library is not supported."""
     packages = {package for package, _ in _classes(connection)}
     return next((name for name in ("django", "sqlalchemy", *DRIVERS) if name in packages), "")
 
 
-def unwrapped(given: Any) -> Any:
-    """The connection or session behind a cursor, or behind a wrapper that does not pass for one.
-    The other functions here take what this returns. Raises TypeError."""
-    found = given if library_of(given) else _wrapped_by(given)
-    library = library_of(found)
+def unwrapped(candidate: Any) -> Any:
+    """Returns the real connection or session behind a cursor or a wrapper.
+
+    The other functions in this module expect such an unwrapped connection. Raises TypeError if none
+    is found.
+    """
+    connection = candidate if library_of(candidate) else _wrapped_by(candidate)
+    library = library_of(connection)
     if library == "sqlalchemy":
-        return _unscoped(found)
-    if library in DRIVERS and not hasattr(found, "cursor"):
-        # The `connection` of an aiosqlite cursor is that of sqlite3, in another thread.
-        found = None if library == "aiosqlite" else getattr(found, "connection", None)
-    if not library or found is None:
+        return _unscoped(connection)
+    if library in DRIVERS and not hasattr(connection, "cursor"):
+        # This is a cursor. The `connection` of an aiosqlite cursor cannot be used, because it is a
+        # sqlite3 connection that belongs to another thread.
+        if library == "aiosqlite":
+            connection = None
+        else:
+            connection = getattr(connection, "connection", None)
+    if not library or connection is None:
         raise TypeError(
             "connection: must be a connection of Django, SQLAlchemy, psycopg, psycopg2, asyncpg,"
-            f" sqlite3 or aiosqlite, or a session of SQLAlchemy, not {type(given).__name__}"
+            f" sqlite3 or aiosqlite, or a session of SQLAlchemy, not {type(candidate).__name__}"
         )
-    return found
+    return connection
 
 
-def _unscoped(given: Any) -> Any:
-    """For an object of SQLAlchemy: the current session of a scoped session, the driver's connection
-    of `raw_connection()`, or a session or connection itself. Raises TypeError for an engine."""
-    driver = getattr(given, "dbapi_connection", None)
+def _unscoped(candidate: Any) -> Any:
+    """Unwraps an object of SQLAlchemy.
+
+    A scoped session gives its current session. The result of `raw_connection()` gives the driver's
+    connection. A session or a connection is returned unchanged. An engine raises TypeError.
+    """
+    driver = getattr(candidate, "dbapi_connection", None)
     if library_of(driver) in DRIVERS:
         return driver
-    given = given() if hasattr(given, "registry") else given
-    if not hasattr(given, "in_transaction"):
+    is_scoped_session = hasattr(candidate, "registry")
+    if is_scoped_session:
+        candidate = candidate()
+    if not hasattr(candidate, "in_transaction"):
         raise TypeError(
-            f"connection: must be a session or a connection, not {type(given).__name__}"
+            f"connection: must be a session or a connection, not {type(candidate).__name__}"
         )
-    return getattr(given.in_transaction, "__self__", given)  # events need the object behind a proxy
+    # SQLAlchemy's events need the real object. If this is a proxy, a bound method leads to it.
+    return getattr(candidate.in_transaction, "__self__", candidate)
 
 
-def _wrapped_by(given: Any) -> Any:
-    """The owner of a method that a wrapper passes on, or else the connection of its cursors."""
+def _wrapped_by(wrapper: Any) -> Any:
+    """Returns the connection or cursor inside an unknown wrapper, or None.
+
+    A method that the wrapper forwards is still bound to the wrapped object. If there is no such
+    method, a cursor may reveal its connection.
+    """
     for name in ("cursor", "rollback", "execute", "fetchone"):
-        if library_of(owner := getattr(getattr(given, name, None), "__self__", None)):
+        method = getattr(wrapper, name, None)
+        owner = getattr(method, "__self__", None)
+        if library_of(owner):
             return owner
-    with suppress(AttributeError, TypeError), closing(given.cursor()) as cursor:
+    with suppress(AttributeError, TypeError), closing(wrapper.cursor()) as cursor:
         return cursor.connection
     return None
 
 
 def is_async(connection: object) -> bool:
-    """Whether a connection's methods are coroutines."""
-    return any(
-        package in ("asyncpg", "aiosqlite")
-        or (package in ("psycopg", "sqlalchemy") and name.startswith("Async"))
-        for package, name in _classes(connection)
-    )
+    """Returns whether a connection's methods are coroutines."""
+    for package, class_name in _classes(connection):
+        if package in ("asyncpg", "aiosqlite"):
+            return True
+        if package in ("psycopg", "sqlalchemy") and class_name.startswith("Async"):
+            return True
+    return False
 
 
 def on_cursor(connection: Any, sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
-    """Runs a statement by DB-API."""
-    # In psycopg's pipeline mode, a cursor does not know whether it has rows until they are fetched.
+    """Executes a statement on a DB-API connection, and returns its rows, if any."""
+    # In psycopg's pipeline mode, a cursor cannot tell whether it has rows. So inspect the SQL.
     is_query = has_rows(sql)
-    with closing(_tuple_cursor(connection) if is_query else connection.cursor()) as cursor:
+    new_cursor = _tuple_cursor(connection) if is_query else connection.cursor()
+    with closing(new_cursor) as cursor:
         cursor.execute(*_bound(connection, cursor, sql, parameters))
         rows = cursor.fetchall() if is_query else []
     return [tuple(row.values() if isinstance(row, Mapping) else row) for row in rows]
 
 
 async def on_async_driver(connection: Any, sql: str, parameters: Mapping[str, Any]) -> None:
-    """Runs a statement without rows on a connection of asyncpg, aiosqlite or psycopg."""
+    """Executes a statement that returns no rows, with asyncpg, aiosqlite or async psycopg."""
     if library_of(connection) == "asyncpg":
         await connection.execute(_numbered(sql, parameters), *parameters.values())
         return
@@ -116,7 +144,7 @@ async def on_async_driver(connection: Any, sql: str, parameters: Mapping[str, An
 
 
 def _tuple_cursor(connection: Any) -> Any:
-    """A cursor that ignores the application's row factory."""
+    """Returns a cursor that yields tuples, whatever row factory the application has set."""
     library = library_of(connection)
     if library == "psycopg":
         from psycopg.rows import tuple_row
@@ -125,7 +153,7 @@ def _tuple_cursor(connection: Any) -> Any:
     if library == "psycopg2":
         from psycopg2.extensions import cursor as plain
 
-        with suppress(TypeError):  # a subclass may insist on its own factory
+        with suppress(TypeError):  # A connection subclass may not accept `cursor_factory`.
             return connection.cursor(cursor_factory=plain)
     cursor = connection.cursor()
     if library == "sqlite3":
@@ -136,7 +164,7 @@ def _tuple_cursor(connection: Any) -> Any:
 def _bound(
     connection: Any, cursor: Any, sql: str, parameters: Mapping[str, Any]
 ) -> tuple[Any, ...]:
-    """The arguments of `execute`, with the cursor's own placeholders for `:name`."""
+    """Returns the arguments for `cursor.execute`, with `:name` converted to the driver's style."""
     if not parameters:
         return (sql,)
     if DRIVERS.get(library_of(connection)) == SQLITE:
@@ -147,4 +175,6 @@ def _bound(
 
 
 def _numbered(sql: str, parameters: Mapping[str, Any]) -> str:
-    return _PARAMETER.sub(lambda found: f"${list(parameters).index(found[1]) + 1}", sql)
+    """Replaces each `:name` by `$1`, `$2` and so on, in the order of `parameters`."""
+    placeholders = {name: f"${number}" for number, name in enumerate(parameters, start=1)}
+    return _PARAMETER.sub(lambda match: placeholders[match[1]], sql)

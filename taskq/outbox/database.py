@@ -1,4 +1,9 @@
-"""A relay's own connection: how it is made, whose turn it is, and how it hears of commits."""
+"""Manages the database connection of a relay, which sends the outbox table's rows to the cluster.
+
+This module opens the connection, runs transactions and waits for new rows. Several relays may serve
+one table. On PostgreSQL they take *turns*: a relay works on the table only while its transaction
+holds an advisory lock.
+"""
 
 from __future__ import annotations
 
@@ -19,20 +24,23 @@ from taskq.outbox.table import NAME, SQLITE, Table, has_rows
 
 _log = logging.getLogger("taskq.outbox")
 
-# How often SQLite is asked whether another connection has committed. That reads no table.
+# How often SQLite is polled for commits or for a free lock. Polling does not read the table.
 _VERSION_SECS = 0.005
-# How long a relay looks for a moment at which nobody uses SQLite, before it queues for the lock.
+# How long a relay waits for SQLite to be idle, before it waits for the lock like any other writer.
 _YIELD_SECS = 2.0
-# The planner's statistics say little about a table that fills and empties all the time.
-_PLANS = "; ".join(
+# The value of `sqlite3.LEGACY_TRANSACTION_CONTROL`. In this mode, reads begin no transaction.
+_LEGACY_TRANSACTION_CONTROL = -1
+# Makes PostgreSQL use index scans. Its statistics are unreliable for a table that constantly fills
+# and empties.
+_PLANNER_SETTINGS = "; ".join(
     f"SET LOCAL {name} = off"
     for name in ("enable_seqscan", "enable_bitmapscan", "enable_sort", "jit")
 )
-# Added to the table's number for its advisory lock: "tqob" in the upper half.
+# The key of the advisory lock is this number plus the table's OID. The upper half spells "tqob".
 _LOCK_KEY = 0x74716F62 << 32
-# PostgreSQL ends the session of a relay that hangs in its turn for so long.
+# PostgreSQL ends the session of a relay that is idle in a transaction for this long.
 _TURN_MS = int(3 * REQUEST_SECS * 1000)
-# Without these, a server that has vanished would be noticed after many minutes.
+# Default connection options. Without them, an unreachable server is noticed only after minutes.
 _TIME_LIMITS = {
     "connect_timeout": 10,
     "keepalives_idle": 10,
@@ -41,38 +49,49 @@ _TIME_LIMITS = {
     "tcp_user_timeout": 30_000,
 }
 _FORMS = "postgresql://USER@HOST/NAME, sqlite:///PATH or django:ALIAS"
-# What follows "postgresql:". If an @, / or % in a password is not encoded, libpq takes parts of the
-# password for something else, and quotes them in its errors.
+# An IPv6 address in brackets or a host name, with an optional port.
 _HOST = r"(?:\[[^\]@/]*\]|[^\[:,/?@]*)(?::\d*)?"
+# The part of a URL after "postgresql:". It is validated here to protect the password. If the
+# password contains an unencoded @, / or %, libpq misparses it, and quotes parts of it in errors.
 _POSTGRESQL_URL = re.compile(
-    rf"(?!.*%(?![0-9a-fA-F]{{2}}))//(?:[^@/]*@)?(?P<place>{_HOST}(?:,{_HOST})*(?:/[^?@]*)?)(?:\?.*)?",
+    r"(?!.*%(?![0-9a-fA-F]{2}))"  # every % is followed by two hex digits
+    r"//(?:[^@/]*@)?"  # user and password
+    rf"(?P<place>{_HOST}(?:,{_HOST})*(?:/[^?@]*)?)"  # hosts and database name
+    r"(?:\?.*)?",  # options
     re.DOTALL,
 )
 
 
 def connector(url: str) -> tuple[Connect, str]:
-    """What connects to the database of a URL, and the URL without its credentials and options. A
-    driver in the scheme, as SQLAlchemy has it, is ignored. Raises ValueError."""
+    """Parses a database URL. Returns a function that connects, and a URL that is safe to log.
+
+    A driver in the scheme, as in SQLAlchemy's `postgresql+psycopg://`, is ignored. Raises
+    ValueError if the URL is invalid.
+    """
     scheme, _, rest = url.partition(":")
     scheme = scheme.partition("+")[0]
     if scheme == "django":
         from taskq.outbox.in_django import connector as django_connector
 
         return django_connector(rest or "default"), url
-    if scheme == "sqlite" and rest.startswith("///") and rest[3:] not in ("", ":memory:"):
-        path = Path(rest[3:].partition("?")[0]).absolute()
-        return partial(_connect_sqlite, path), url
+    if scheme == "sqlite" and rest.startswith("///"):
+        location = rest.removeprefix("///")
+        if location not in ("", ":memory:"):
+            path = Path(location.partition("?")[0]).absolute()
+            return partial(_connect_sqlite, path), url
     if scheme in ("postgresql", "postgres") and rest.startswith("//"):
-        if not (parts := _POSTGRESQL_URL.fullmatch(rest)):
+        parts = _POSTGRESQL_URL.fullmatch(rest)
+        if not parts:
             raise ValueError(
                 "database: must be postgresql://USER:PASSWORD@HOST:PORT/NAME; within these, write"
                 " %40 for @, %2F for / and %25 for %"
             )
-        shown = f"postgresql://{parts['place']}"
-        limits = {key: one for key, one in _TIME_LIMITS.items() if f"{key}=" not in rest}
-        return partial(_driver().connect, f"postgresql:{rest}", **limits), shown
-    begin = re.sub(r"(?s)[^\w+].*", "", url)
-    raise ValueError(f"database: must be {_FORMS}, not a URL that begins with {begin!r}")
+        safe_url = f"postgresql://{parts['place']}"
+        limits = {key: value for key, value in _TIME_LIMITS.items() if f"{key}=" not in rest}
+        return partial(_driver().connect, f"postgresql:{rest}", **limits), safe_url
+    # Quote only the first word, because the rest may contain a password.
+    first_word = re.sub(r"(?s)[^\w+].*", "", url)
+    raise ValueError(f"database: must be {_FORMS}, not a URL that begins with {first_word!r}")
 
 
 def _connect_sqlite(path: Path) -> Any:
@@ -84,6 +103,7 @@ def _connect_sqlite(path: Path) -> Any:
 
 
 def _driver() -> Any:
+    """Returns the module psycopg, or else psycopg2. Raises ValueError if neither is installed."""
     try:
         import psycopg as driver
     except ImportError:
@@ -96,7 +116,7 @@ def _driver() -> Any:
 
 
 def problem_of(error: BaseException) -> str:
-    """An error of a driver in one line, with what to do if the table is missing."""
+    """Describes a database error in one line. Adds advice if the outbox table is missing."""
     text = (str(error).strip() or type(error).__name__).splitlines()[0]
     if NAME in text and re.search("no such table|does not exist", text):
         return f"{text}; create it by a migration, or with the SQL of `taskq outbox schema`"
@@ -104,41 +124,53 @@ def problem_of(error: BaseException) -> str:
 
 
 class Database:
-    """Takes over a new connection of psycopg, psycopg2 or sqlite3. For one thread."""
+    """A relay's connection to the database. Only one thread may use it.
 
-    def __init__(self, given: Any) -> None:
-        connection = unwrapped(given)
+    It takes ownership of a new connection of psycopg, psycopg2 or sqlite3, and changes its
+    settings.
+    """
+
+    def __init__(self, outer_connection: Any) -> None:
+        connection = unwrapped(outer_connection)
         library = library_of(connection)
         if library not in DRIVERS or is_async(connection):
             raise TypeError("database: must return a connection of psycopg, psycopg2 or sqlite3")
         self.table = Table(DRIVERS[library], self._execute)
-        self._given = given
+        # The connection as it was passed in. It may be a pool's wrapper around `_connection`.
+        self._outer_connection = outer_connection
         self._connection = connection
         self._is_sqlite = self.table.dialect == SQLITE
+        # SQLite's last seen `data_version`, which changes when another connection commits.
         self._version: object = None
-        self._notes: list[object] = []
+        # PostgreSQL notifications that the driver has received since `wait` last cleared the list.
+        self._notifications: list[object] = []
+        # Watches the PostgreSQL socket for notifications, once `listen` has subscribed to them.
         self._selector: selectors.BaseSelector | None = None
         if self._is_sqlite:
             if hasattr(connection, "autocommit"):  # from Python 3.12 on
-                connection.autocommit = -1  # LEGACY_TRANSACTION_CONTROL: reads begin no transaction
+                connection.autocommit = _LEGACY_TRANSACTION_CONTROL
             connection.isolation_level = "IMMEDIATE"
             return
         connection.commit()
         connection.autocommit = True
         if library == "psycopg":
             connection.prepare_threshold = None  # a pooler may not keep prepared statements
-            connection.add_notify_handler(self._notes.append)
+            connection.add_notify_handler(self._notifications.append)
         else:
-            connection.notifies = self._notes
+            connection.notifies = self._notifications
 
     def close(self) -> None:
-        """Closes the connection, which rolls back."""
+        """Closes the connection, which rolls back any open transaction."""
         if self._selector is not None:
             self._selector.close()
-        self._connection.close()  # a pool must not hand it out with the relay's settings
-        if self._given is not self._connection:
+        # Close the real connection, so that a pool cannot reuse it with the relay's settings.
+        self._connection.close()
+        if self._outer_connection is not self._connection:
             with suppress(self._connection.Error):
-                getattr(self._given, "invalidate", self._given.close)()
+                discard = getattr(
+                    self._outer_connection, "invalidate", self._outer_connection.close
+                )
+                discard()
 
     def _execute(self, sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
         if self._is_sqlite and not has_rows(sql) and not self._connection.in_transaction:
@@ -146,8 +178,12 @@ class Database:
         return on_cursor(self._connection, sql, parameters)
 
     def _lock_when_unused(self) -> None:
-        """While a writer waits for SQLite's readers, each of them that goes on to write fails with
-        "database is locked". So the relay takes the whole lock at once, or steps back."""
+        """Tries to begin an exclusive SQLite transaction at a moment when the database is idle.
+
+        Waiting for the lock would harm the application. While a writer waits for readers to finish,
+        any reader that starts to write fails with "database is locked". So the relay tries without
+        waiting, and sleeps between attempts.
+        """
         ((timeout_ms,),) = self.table.run("PRAGMA busy_timeout")
         self.table.run("PRAGMA busy_timeout = 0")
         deadline = time.monotonic() + _YIELD_SECS
@@ -160,8 +196,11 @@ class Database:
 
     @contextmanager
     def reading(self) -> Iterator[Table]:
-        """For reads outside of a turn. On PostgreSQL they share a snapshot. They are not
-        serializable even if that is the default, because they could then fail other commits."""
+        """Yields the table for reads outside a turn.
+
+        On PostgreSQL, the reads in the block share one snapshot. They are never serializable,
+        because that could make the application's commits fail.
+        """
         if self._is_sqlite:
             yield self.table
             return
@@ -171,13 +210,17 @@ class Database:
 
     def _begin(self, level: str) -> None:
         limit = f"SET LOCAL idle_in_transaction_session_timeout = {_TURN_MS}"
-        self.table.run(f"BEGIN ISOLATION LEVEL {level}; {limit}; {_PLANS}")
+        self.table.run(f"BEGIN ISOLATION LEVEL {level}; {limit}; {_PLANNER_SETTINGS}")
 
     @contextmanager
     def turn(self, *, wait: bool = False) -> Iterator[bool]:
-        """A transaction, and whether this relay may work in it. Close the database after an error.
+        """Runs the block in a transaction, and yields whether it is this relay's turn.
 
-        Turns only save work. SQLite has none, because its one lock would stop the application.
+        With `wait`, it waits until no other relay has the turn. After an error, the caller must
+        close the database.
+
+        Turns only avoid duplicate work, and are not needed for correctness. With SQLite this always
+        yields True, because holding its only lock would block the application.
         """
         run = self.table.run
         if self._is_sqlite:
@@ -185,18 +228,22 @@ class Database:
             self._connection.commit()
             return
         self._begin("READ COMMITTED")
-        ((is_ours,),) = run(
-            f"SELECT pg_{'' if wait else 'try_'}advisory_xact_lock("
-            f"{_LOCK_KEY} + CAST(CAST('{NAME}' AS regclass) AS bigint))"
-        )
-        yield wait or is_ours
+        lock_function = "pg_advisory_xact_lock" if wait else "pg_try_advisory_xact_lock"
+        table_oid = f"CAST(CAST('{NAME}' AS regclass) AS bigint)"
+        ((has_lock,),) = run(f"SELECT {lock_function}({_LOCK_KEY} + {table_oid})")
+        yield wait or has_lock
         run("COMMIT")
 
     def listen(self) -> None:
-        """Asks to be told of rows with `wake`. Behind a pooler, its other clients would be told."""
+        """Subscribes to the PostgreSQL notifications that `outbox.add(wake=True)` sends.
+
+        This is skipped behind a connection pooler, where the pooler's other clients would receive
+        them.
+        """
         if self._is_sqlite:
             return
-        if self.table.run("SELECT pg_backend_pid()")[0][0] != self._connection.info.backend_pid:
+        ((server_pid,),) = self.table.run("SELECT pg_backend_pid()")
+        if server_pid != self._connection.info.backend_pid:
             _log.info("The outbox is behind a connection pooler, so the relay polls.")
             return
         self.table.run(f"LISTEN {NAME}")
@@ -204,20 +251,27 @@ class Database:
         self._selector.register(self._connection.fileno(), selectors.EVENT_READ)
 
     def wait(self, secs: float, poll_secs: float) -> None:
-        """Returns when there may be new rows, at the latest after `secs`. PostgreSQL does not tell
-        of every commit, so there it returns after `poll_secs`."""
+        """Waits until there may be new rows, for at most `secs` seconds.
+
+        PostgreSQL does not report every commit, so there the wait also ends after `poll_secs`.
+        """
         if self._is_sqlite:
             self._wait_for_version(time.monotonic() + secs)
-        elif self._notes:
-            self._notes.clear()
+        elif self._notifications:
+            self._notifications.clear()
         elif self._selector is None:
             real_sleep(min(secs, poll_secs))
-        else:  # the next statement takes the notification in
+        else:
+            # The driver reads the notification from the socket during the next statement.
             self._selector.select(min(secs, poll_secs))
 
     def _wait_for_version(self, deadline: float) -> None:
-        while (version := self.table.run("PRAGMA data_version")) == self._version:
+        """Waits until another connection commits to SQLite, or until the deadline."""
+        while True:
+            version = self.table.run("PRAGMA data_version")
+            if version != self._version:
+                self._version = version
+                return
             if time.monotonic() >= deadline:
                 return
             real_sleep(_VERSION_SECS)
-        self._version = version

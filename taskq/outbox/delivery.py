@@ -1,7 +1,15 @@
-"""Sends a batch of rows to the cluster, and says what became of each. Knows no database.
+"""Sends a batch of outbox rows to the cluster, and reports the outcome of each row.
 
-Submits go first, in order and one request at a time. Then the signals follow, in order for each
-subject. So no signal overtakes a submit.
+This module does not access the database. A row holds either a task to submit or a signal for a
+workflow. Its *subject* identifies the task or unique key that it concerns. Rows with the same
+subject must arrive in order.
+
+Submits are sent first, in order and one request at a time. The signals follow, in order within each
+subject. So a signal never overtakes the submit of its receiver.
+
+A signal to a unique key takes two deliveries. The first finds the task that holds the key, and the
+relay *pins* that receiver by storing its id in the row. The second sends the signal. Without
+pinning, a repeated send could reach a later holder of the key.
 """
 
 from __future__ import annotations
@@ -35,9 +43,9 @@ from taskq.outbox.table import Row
 from taskq.results import Stats, TaskState
 from taskq.text.refusal_text import is_missing_role, mentions_term
 
-# The deadline of each request. After as long, the rest of a batch is left for the next one.
+# The timeout of each request. After this time, a delivery also leaves its remaining rows unsent.
 REQUEST_SECS = 5.0
-# Without a `max_age`, rows up to this age are sent whatever the cluster still keeps.
+# Without a `max_age`, a row up to this age is always sent.
 RECENT_SECS = 86_400.0
 # How far the clocks of the relay and the cluster may differ.
 _CLOCK_MARGIN_SECS = 60.0
@@ -50,21 +58,25 @@ _TOO_OLD = (
 
 
 class Fate(Enum):
-    """What is to happen to a row."""
+    """What should happen to a row after a delivery."""
 
+    # The cluster has the task or signal, so the row can be deleted.
     SENT = auto()
+    # The row cannot be sent yet, and should be retried.
     WAITS = auto()
+    # The row was rejected permanently.
     REFUSED = auto()
-    # A signal has no receiver. That is final unless an earlier row is waiting.
+    # The signal's receiver does not exist. That is final unless an earlier row is waiting.
     UNRECEIVED = auto()
-    # The holder of a signal's key must be stored first, or a repeat could reach the next one.
+    # The signal's receiver was found, and must be stored in the row before the signal is sent.
     PINNED = auto()
 
 
 class RowOutcome(NamedTuple):
-    """The fate of a row, with its reason or its receiver."""
+    """The result of trying to send one row."""
 
     fate: Fate
+    # The receiver's id for `PINNED`. Otherwise, the reason why the row was not sent.
     text: str = ""
 
 
@@ -74,28 +86,37 @@ _SENT = RowOutcome(Fate.SENT)
 async def find_submit(
     channel: Channel, submit_id: bytes, queue: str, secs: float | None = None
 ) -> tuple[bytes, bool] | None:
-    """The task of an earlier submit, and whether the submit has joined it. None if the cluster does
-    not know the id.
+    """Looks up an earlier submit by its id. Returns None if the cluster does not know the id.
 
-    It sends a submit that can never make a task: a known id is answered before a task is checked.
+    Otherwise it returns `(task_id, has_joined)`. A submit *joins* an existing task if that task
+    holds its unique key. The task's id then differs from `submit_id`.
+
+    The lookup is a deliberately invalid submit with the same id, so it can never create a task. The
+    cluster recognizes a duplicate id before it validates the task.
     """
     invalid = NewTask(submit_id, queue, delay_ms=1, run_at_wall_ms=1)
-    answer = await _ask(channel, Enqueue([invalid], True), secs)
+    answer = await _ask(channel, Enqueue([invalid], atomic=True), secs)
     if isinstance(answer, RequestRefused):
         return None
     ((is_known, found),) = answer.answers
-    return (found[0], found[1]) if is_known else None
+    if not is_known:
+        return None
+    task_id, has_joined, *_ = found
+    return task_id, has_joined
 
 
 def _concerns_the_row(error: TaskqError) -> bool:
-    """Whether an error says something about what was sent, and not about the cluster or the key."""
+    """Returns whether a row caused the error, rather than an outage or the sender's API key."""
     if isinstance(error, PermissionDenied):
         return error.code == ErrorCode.PERMISSION_DENIED and not is_missing_role(error.message)
     return isinstance(error, RequestRefused) and not isinstance(error, Unavailable)
 
 
 async def _ask(channel: Channel, command: Any, secs: float | None = None) -> Any:
-    """The reply or, as a value, a refusal that concerns the row. Raises all other errors."""
+    """Sends a command, and returns the reply.
+
+    An error that the row has caused is returned instead of raised. All other errors are raised.
+    """
     try:
         return await channel.send(command, secs or REQUEST_SECS)
     except TaskqError as error:
@@ -104,7 +125,8 @@ async def _ask(channel: Channel, command: Any, secs: float | None = None) -> Any
         return error
 
 
-def _outcome_of(answer: Any) -> RowOutcome:
+def _outcome_of(answer: object) -> RowOutcome:
+    """Converts a reply or an error to an outcome. Raises errors that the row has not caused."""
     if not isinstance(answer, TaskqError):
         return _SENT
     if not _concerns_the_row(answer):
@@ -113,82 +135,97 @@ def _outcome_of(answer: Any) -> RowOutcome:
     return RowOutcome(fate, str(with_upgrade_hint(answer)))
 
 
-def _outcome_of_signal(answer: Any) -> RowOutcome:
+def _outcome_of_signal(answer: object) -> RowOutcome:
     if isinstance(answer, RequestRefused) and answer.retry_after:
-        return RowOutcome(Fate.WAITS, str(answer))  # for the receiver's redrive, or for room
+        # The receiver has failed and may be resumed, or there is no capacity at the moment.
+        return RowOutcome(Fate.WAITS, str(answer))
     return _outcome_of(answer)
 
 
 class Delivery:
-    """One attempt to send rows. `outcomes` has those that it got to, by id. `failure` is the error
-    that has ended it early, if the cluster is away.
+    """One attempt to send a batch of rows. Call `send`, and then read `outcomes` and `failure`.
 
-    A submit older than `max_age` seconds is refused unless the cluster has it. With None, an old
-    submit is refused only if the cluster may have run and removed its task.
+    Sending a very old row is risky. If the cluster has already run and removed its task, the task
+    would run twice. So a submit that the cluster does not know is refused if it is older than
+    `max_age` seconds. If `max_age` is None, the limit is how far back the cluster still has all its
+    tasks, but at least `RECENT_SECS`.
     """
 
     def __init__(self, channel: Channel, max_age: float | None = math.inf) -> None:
+        # The outcomes by row id. Rows that were not attempted are missing.
         self.outcomes: dict[int, RowOutcome] = {}
+        # The error that ended the attempt early, for example because the cluster is unreachable.
         self.failure: TaskqError | None = None
         self._channel = channel
         self._max_age = max_age
-        # Older rows are looked up in the cluster before they are sent.
+        # Rows older than this are looked up in the cluster before they are sent.
         self._recent_secs = RECENT_SECS if max_age is None else max_age
         self._began_at = time.time()  # the moment to which the ages of the rows refer
         self._deadline = time.monotonic() + REQUEST_SECS
-        self._waiting: set[str] = set()  # subjects
+        # The subjects that have a waiting row. Their later rows must wait, too.
+        self._waiting_subjects: set[str] = set()
 
-    def _goes_on(self) -> bool:
+    def _can_continue(self) -> bool:
         return self.failure is None and time.monotonic() < self._deadline
 
-    def _note(self, row: Row, outcome: RowOutcome) -> None:
+    def _record(self, row: Row, outcome: RowOutcome) -> None:
         self.outcomes[row.id] = outcome
         if outcome.fate is Fate.WAITS:
-            self._waiting.add(row.subject)
+            self._waiting_subjects.add(row.subject)
 
     async def send(self, rows: list[Row]) -> None:
-        """Sends rows, which are in the order of their ids."""
-        submits, signals = self._sorted(rows)
+        """Sends the rows, which must be sorted by id."""
+        submits, signals = self._split_by_kind(rows)
         try:
             await self._submit_all(submits)
         except TaskqError as error:
             self.failure = error
         await asyncio.gather(*map(self._signal_in_order, signals.values()))
 
-    def _sorted(
+    def _split_by_kind(
         self, rows: list[Row]
     ) -> tuple[list[tuple[Row, Submit]], dict[str, list[tuple[Row, AnySignal]]]]:
-        """The submits, and the signals by subject. They end before a submit that must follow a
-        signal, or a submit of another lane, which a cap may refuse alone."""
+        """Decodes the rows, and returns `(submits, signals by subject)`.
+
+        To preserve the order within a subject, the batch is cut short in two cases:
+
+        - A submit follows a signal of its subject. It would overtake that signal.
+        - A submit follows a submit of its subject in another lane (tenant). It would overtake the
+          earlier submit if only that submit's lane were full.
+        """
         submits: list[tuple[Row, Submit]] = []
         signals: dict[str, list[tuple[Row, AnySignal]]] = {}
-        lanes: dict[str, str] = {}  # by subject
+        lane_by_subject: dict[str, str] = {}
         for row in rows:
-            if row.is_held or row.subject in self._waiting:
-                self._note(row, RowOutcome(Fate.WAITS, _HELD))
+            if row.is_held or row.subject in self._waiting_subjects:
+                self._record(row, RowOutcome(Fate.WAITS, _HELD))
                 continue
             try:
                 entry = decode(row.body)
             except ValueError as error:
                 fate = Fate.WAITS if isinstance(error, NewerFormat) else Fate.REFUSED
-                self._note(row, RowOutcome(fate, str(error)))
+                self._record(row, RowOutcome(fate, str(error)))
                 continue
             if isinstance(entry, AnySignal):
                 signals.setdefault(row.subject, []).append((row, entry))
                 continue
             lane = entry.terms.get("lane", "") if isinstance(entry, NewTask) else ""
-            if row.subject in signals or lanes.setdefault(row.subject, lane) != lane:
+            first_lane = lane_by_subject.setdefault(row.subject, lane)
+            if row.subject in signals or lane != first_lane:
                 break
             submits.append((row, entry))
         return submits, signals
 
     async def _safe_age(self) -> float:
-        """The age up to which a row is sent if the cluster does not know its id. Ask for the id
-        first: the cluster may remove its task in between."""
+        """Returns the age up to which a submit that the cluster does not know may be sent.
+
+        Call this after looking up the ids. In the opposite order, the cluster could remove a task
+        between the two requests, and the task would be sent again.
+        """
         if self._max_age is not None:
             return self._max_age
         stats: Stats = await self._channel.send(GetStats(), REQUEST_SECS)
-        if not stats.kept_since_wall_ms:  # a node before version 0.5
+        if not stats.kept_since_wall_ms:  # Nodes before version 0.5 do not report this.
             return RECENT_SECS
         kept_secs = self._began_at - stats.kept_since_wall_ms / 1000
         return max(RECENT_SECS, kept_secs - _CLOCK_MARGIN_SECS)
@@ -196,80 +233,93 @@ class Delivery:
     # --- submits ----------------------------------------------------------------------------------
 
     async def _submit_all(self, submits: list[tuple[Row, Submit]]) -> None:
+        """Sends the submits in order, in as many requests as their size requires."""
         old = [(row, task) for row, task in submits if row.age > self._recent_secs]
         if old:
             await self._check_old(old)
-        rest = [(row, task) for row, task in submits if row.id not in self.outcomes]
-        for frame in in_frames([task for _, task in rest]):
-            await self._submit(rest[: len(frame)])
-            del rest[: len(frame)]
+        unsent = [(row, task) for row, task in submits if row.id not in self.outcomes]
+        for frame in in_frames([task for _, task in unsent]):
+            await self._submit(unsent[: len(frame)])
+            del unsent[: len(frame)]
 
     async def _check_old(self, old: list[tuple[Row, Submit]]) -> None:
-        """Settles the old submits that the cluster has, and those that must not be sent."""
+        """Marks old submits as sent if the cluster has them, or as refused if they are too old."""
         lookups = [find_submit(self._channel, task.id or b"", task.queue) for _, task in old]
         answers = await asyncio.gather(*lookups)
         safe_age = await self._safe_age()
-        # Slow lookups must not use up the time for sending, or each round would only repeat them.
+        # Restart the clock. Otherwise, slow lookups would leave no time to send in any attempt.
         self._deadline = time.monotonic() + REQUEST_SECS
         for (row, _), found in zip(old, answers, strict=True):
             if found:
-                self._note(row, _SENT)
+                self._record(row, _SENT)
             elif row.age > safe_age:
-                self._note(row, RowOutcome(Fate.REFUSED, _TOO_OLD))
+                self._record(row, RowOutcome(Fate.REFUSED, _TOO_OLD))
 
-    async def _submit(self, some: list[tuple[Row, Submit]]) -> None:
-        """A node refuses a whole request for some faults of one task, so that is sent in halves."""
-        if not self._goes_on():
+    async def _submit(self, submits: list[tuple[Row, Submit]]) -> None:
+        """Sends submits in one request, and records their outcomes.
+
+        One invalid task can make the cluster refuse the whole request. The request is then split in
+        halves until that task is isolated.
+        """
+        if not self._can_continue():
             return
-        batch = batch_of([task for _, task in some])
+        batch = batch_of([task for _, task in submits])
         reply = await _ask(self._channel, batch)
         if not isinstance(reply, TaskqError):
             answers = batch_answers(batch, reply)
-        elif len(some) == 1 or isinstance(reply, QueueFull):
-            answers = [reply] * len(some)
+        elif len(submits) == 1 or isinstance(reply, QueueFull):
+            answers = [reply] * len(submits)
         else:
-            await self._submit(some[: len(some) // 2])
-            await self._submit(some[len(some) // 2 :])
+            await self._submit(submits[: len(submits) // 2])
+            await self._submit(submits[len(submits) // 2 :])
             return
-        again: list[tuple[Row, Submit]] = []
-        for (row, task), answer in zip(some, answers, strict=True):
+        to_resend: list[tuple[Row, Submit]] = []
+        for (row, task), answer in zip(submits, answers, strict=True):
             outcome = _outcome_of(answer)
             if (
                 isinstance(task, NewTask)
                 and SUBMITTER in task.terms
                 and mentions_term(outcome.text, SUBMITTER)
             ):
-                # The cluster is below feature level 3.
+                # An older cluster (below feature level 3) has rejected the option `SUBMITTER`.
                 terms = {name: text for name, text in task.terms.items() if name != SUBMITTER}
-                again.append((row, task._replace(terms=terms)))
+                to_resend.append((row, task._replace(terms=terms)))
             else:
-                self._note(row, outcome)
-        if again:
-            await self._submit(again)
+                self._record(row, outcome)
+        if to_resend:
+            await self._submit(to_resend)
 
     # --- signals ----------------------------------------------------------------------------------
 
     async def _signal_in_order(self, signals: list[tuple[Row, AnySignal]]) -> None:
+        """Sends the signals of one subject in order.
+
+        Sending stops at the first row that needs pinning. Later rows that are addressed to the
+        unique key are pinned to the same receiver.
+        """
         pinned: RowOutcome | None = None
-        is_guess = False  # a start may pin a task that it has not submitted yet
+        # Whether the pinned receiver may not exist yet, because the signal is going to start it.
+        # Only other signals with `start=True` can share such a receiver.
+        is_guess = False
         for row, entry in signals:
-            if not self._goes_on():
+            if not self._can_continue():
                 return
-            if row.subject in self._waiting:
-                self._note(row, RowOutcome(Fate.WAITS, _HELD))
+            if row.subject in self._waiting_subjects:
+                self._record(row, RowOutcome(Fate.WAITS, _HELD))
             elif pinned is None:
                 try:
                     outcome = await self._signal(row, entry)
                 except TaskqError as error:
                     self.failure = error
                     return
-                self._note(row, outcome)
+                self._record(row, outcome)
                 pinned = outcome if outcome.fate is Fate.PINNED else None
                 is_guess = isinstance(entry, StartEntry)
             elif entry.unique and (isinstance(entry, StartEntry) or not is_guess):
-                self._note(row, pinned)
+                self._record(row, pinned)
 
     async def _signal(self, row: Row, entry: AnySignal) -> RowOutcome:
+        """Sends one signal, or looks up its receiver if that has to be pinned first."""
         if isinstance(entry, StartEntry):
             return await self._start(row, entry)
         channel = self._channel
@@ -282,31 +332,39 @@ class Delivery:
                     return RowOutcome(Fate.WAITS, f"task {holder} is dead: redrive or replace it")
                 return RowOutcome(Fate.PINNED, holder)
         else:
-            to = UUID(row.receiver).bytes if entry.unique else entry.to
-            signal = Signal(to, entry.name, entry.key, entry.value)
+            receiver_id = UUID(row.receiver).bytes if entry.unique else entry.to
+            signal = Signal(receiver_id, entry.name, entry.key, entry.value)
             answer = await _ask(channel, signal)
-            if isinstance(answer, NotFound) and (
-                found := await find_submit(channel, to, entry.queue)
-            ):
-                answer = await _ask(channel, signal._replace(task_id=found[0]))
+            if isinstance(answer, NotFound):
+                # The id may belong to a submit that has joined another task.
+                found = await find_submit(channel, receiver_id, entry.queue)
+                if found:
+                    task_id, _ = found
+                    answer = await _ask(channel, signal._replace(task_id=task_id))
         if isinstance(answer, NotFound):
             return RowOutcome(Fate.UNRECEIVED, str(answer))
         return _outcome_of_signal(answer)
 
     async def _start(self, row: Row, entry: StartEntry) -> RowOutcome:
-        """The unique key remembers a signal only for the repeat window, but its receiver for as
-        long as that is kept. So the likely receiver is pinned, and is asked before each send."""
-        channel, (name, key, value, task) = self._channel, entry
+        """Handles a signal with `start=True`, which submits its workflow if necessary.
+
+        A late duplicate of such a signal could start a second workflow, because the cluster
+        remembers the signals to a unique key only for a limited time. A task's own signals are kept
+        as long as the task. So the likely receiver is pinned first. Before each send, this method
+        checks whether that task already has the signal.
+        """
+        channel = self._channel
+        name, key, value, task = entry
         if not row.receiver:
             holder = await _ask(channel, FindKey(task.queue, entry.unique))
-            likely = task.id if isinstance(holder, TaskqError) else holder.task_id
-            return RowOutcome(Fate.PINNED, str(UUID(bytes=likely)))
+            likely_receiver = task.id if isinstance(holder, TaskqError) else holder.task_id
+            return RowOutcome(Fate.PINNED, str(UUID(bytes=likely_receiver)))
         answer = await _ask(channel, ReadAnswer(UUID(row.receiver).bytes, name, key))
         if isinstance(answer, NotFound):
-            # A restart makes a workflow forget its signals, so what the cluster keeps is no proof.
+            # `_safe_age` does not apply here, because a workflow that restarts forgets its signals.
             if row.age > self._recent_secs:
                 return RowOutcome(Fate.REFUSED, _TOO_OLD)
             answer = await _ask(channel, Deliver(name, key, value, start=task))
         if isinstance(answer, RequestRefused) and answer.code == ErrorCode.UNKNOWN_MESSAGE:
-            return RowOutcome(Fate.WAITS, str(answer))  # for an upgrade
+            return RowOutcome(Fate.WAITS, str(answer))  # Retry until the cluster is upgraded.
         return _outcome_of_signal(answer)

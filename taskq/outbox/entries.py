@@ -1,6 +1,8 @@
-"""What a row holds: a msgpack array of the format's version, the kind, and the kind's fields.
+"""Encodes and decodes *entries*, the tasks and signals that are stored in the outbox's rows.
 
-The payload or value is encoded already, so a relay needs neither the app's code nor its keys.
+An entry is stored as the msgpack array `[version, kind, *fields]`. The task's payload or the
+signal's value is already serialized and encrypted. The relay that sends the rows therefore needs
+neither the app's code nor its encryption keys.
 """
 
 from __future__ import annotations
@@ -17,42 +19,53 @@ from taskq.fields import compile_make
 from taskq.messages.flow import NewTask, Submit, ordered_lane
 from taskq.protocol.unpack import unpack
 
-_SUBMIT, _SIGNAL, _START = "submit", "signal", "start"
-# The format that each kind came with. An older relay lets a row of a later format wait, and the
-# rows behind it that have its subject.
+_TASK_ID_SIZE = 16
+# How many hex digits of a hash make up a subject.
+_SUBJECT_LENGTH = 32
+
+_SUBMIT = "submit"
+_SIGNAL = "signal"
+_START = "start"
+# The format version that introduced each kind. A relay that is too old for a row leaves it waiting,
+# together with the later rows of the same subject (see `subject_of`).
 _VERSIONS = {_SUBMIT: 1, _SIGNAL: 1, _START: 2}
 VERSION = max(_VERSIONS.values())
 
 
 class SignalEntry(NamedTuple):
-    """A signal to the holder of the key `unique` in `queue`, or else to the task that the submit
-    with the id `to` has made or joined."""
+    """A signal to an existing workflow, which is addressed by its unique key or by an id."""
 
+    # The id with which the receiver was submitted. It is used only if `unique` is empty.
     to: bytes
     queue: str
+    # The unique key that the receiver holds in `queue`, or "".
     unique: str
+    # The signal's name.
     name: str
+    # Identifies this signal, so that the cluster can ignore duplicates.
     key: str
     value: bytes
 
 
 class StartEntry(NamedTuple):
-    """A signal to the holder of the unique key of `task`, which is submitted if there is none."""
+    """A signal with `start=True`. `SignalEntry` describes `name`, `key` and `value`."""
 
     name: str
     key: str
     value: bytes
+    # The workflow to submit if no task holds its unique key. The key's holder gets the signal.
     task: NewTask
 
     @property
     def unique(self) -> str:
-        """The unique key."""
+        """The unique key of the receiver."""
         return self.task.terms.get("unique", "")
 
 
 AnySignal = SignalEntry | StartEntry
 Entry = Submit | AnySignal
 _KINDS: dict[type, str] = {SignalEntry: _SIGNAL, StartEntry: _START}
+# The types of the fields of `StartEntry` and `SignalEntry` after decoding with msgpack.
 _START_TYPES = [str, str, bytes, list]
 _SIGNAL_TYPES = [bytes, str, str, str, str, bytes]
 
@@ -62,60 +75,82 @@ class NewerFormat(ValueError):
 
 
 def encode(entry: Entry) -> bytes:
-    """The body of a row."""
+    """Returns an entry as bytes for the column `body`."""
     kind = _KINDS.get(type(entry), _SUBMIT)
     body: bytes = msgpack.packb([_VERSIONS[kind], kind, *entry])
     return body
 
 
 def decode(body: bytes) -> Entry:
-    """The entry in a row. Raises NewerFormat, or ValueError if the row is damaged."""
+    """Returns the entry in a row's body. Raises NewerFormat, or ValueError if it is damaged."""
     try:
         version, kind, *fields = unpack(body)
     except (ProtocolError, TypeError, ValueError):
-        version, kind, fields = None, None, []
+        version = None
+        kind = None
+        fields = []
     if type(version) is int and version > VERSION:
         raise NewerFormat(f"the row has format {version}; upgrade taskq where the relay runs")
     entry: Entry | None = None
-    is_known, types = (kind, version) in list(_VERSIONS.items()), list(map(type, fields))
-    if is_known and kind == _SIGNAL and types == _SIGNAL_TYPES:
-        entry = SignalEntry(*fields) if fields[2] or len(fields[0]) == 16 else None
-    elif is_known and kind == _START and types == _START_TYPES:
-        name, key, value, start = fields
-        if isinstance(task := _submit_in(start), NewTask) and task.terms.get("unique"):
-            entry = StartEntry(name, key, value, task)
-    elif is_known and kind == _SUBMIT:
-        entry = _submit_in(fields)
+    if isinstance(kind, str) and (kind, version) in _VERSIONS.items():
+        entry = _entry_in(kind, fields)
     if entry is None:
         raise ValueError("the row is damaged, or was not written by outbox.add")
     return entry
 
 
+def _entry_in(kind: str, fields: list[Any]) -> Entry | None:
+    """Builds an entry of a known kind from its fields. Returns None if they are invalid."""
+    if kind == _SUBMIT:
+        return _submit_in(fields)
+    field_types = [type(field) for field in fields]
+    if kind == _SIGNAL and field_types == _SIGNAL_TYPES:
+        signal = SignalEntry(*fields)
+        if signal.unique or len(signal.to) == _TASK_ID_SIZE:
+            return signal
+    if kind == _START and field_types == _START_TYPES:
+        name, key, value, task_fields = fields
+        task = _submit_in(task_fields)
+        if isinstance(task, NewTask) and task.terms.get("unique"):
+            return StartEntry(name, key, value, task)
+    return None
+
+
 def _submit_in(fields: list[Any]) -> Submit | None:
-    for shape in (SubmitTask, NewTask):
-        if len(fields) == len(shape._fields) and fields[0] is not None:
-            task: Submit | None = compile_make(shape)(*fields)
+    """Builds a submit command from its fields. Returns None if they are invalid.
+
+    The number of fields determines the command. The first field is the task's id, which is
+    required.
+    """
+    for command_class in (SubmitTask, NewTask):
+        if len(fields) == len(command_class._fields) and fields[0] is not None:
+            task: Submit | None = compile_make(command_class)(*fields)
             return task
     return None
 
 
 def subject_of(entry: Entry) -> str:
-    """What an entry is about: a task's id, or a hash of a unique key or of an ordered lane. The
-    rows of one subject are sent in order."""
+    """Returns the *subject* of an entry. Rows with the same subject are sent in order.
+
+    The subject is a hash of the task's unique key, if it has one. If the task is in a lane whose
+    tasks must run in order, it is a hash of that lane. Otherwise it is the task's id.
+    """
     if isinstance(entry, StartEntry):
         entry = entry.task
     if isinstance(entry, SignalEntry):
-        task_id, unique = entry.to, entry.unique
+        task_id = entry.to
+        unique = entry.unique
     else:
         task_id = entry.id or b""
         unique = entry.terms.get("unique", "") if isinstance(entry, NewTask) else ""
-    if key := unique or ordered_lane(entry):
-        return sha256(f"{entry.queue}\0{key}".encode()).hexdigest()[:32]
+    key = unique or ordered_lane(entry)
+    if key:
+        return sha256(f"{entry.queue}\0{key}".encode()).hexdigest()[:_SUBJECT_LENGTH]
     return str(UUID(bytes=task_id))
 
 
 def describe(body: bytes) -> str:
-    """A row's entry for people, without its payload or value."""
+    """Returns a short description of a row's entry, which omits the payload or value."""
     try:
         entry = decode(body)
     except ValueError:

@@ -1,16 +1,24 @@
-"""The id at which a relay starts to read PostgreSQL.
+"""Tracks the *floor*, the row id above which a relay searches PostgreSQL's outbox table.
 
-While a dump or a long report holds a snapshot, PostgreSQL keeps the index entries of deleted rows.
-A read from the lowest id would pass all of them. The last id that was sent is no place to start
-either, because transactions commit in another order than they draw their ids.
+A relay sends the table's rows to the cluster, and deletes them. While a dump or a long report holds
+a snapshot, PostgreSQL keeps the index entries of deleted rows. A search from the lowest id would
+have to scan all these entries. The relay cannot simply start at the last id that it sent, because a
+row with a lower id may be committed later.
 
-A transaction that has drawn an id holds a lock on the sequence until it ends. So the relay reads,
-in this order, the sequence's last id, the holders of that lock (the *writers*), and the first new
-row. Below both ids, only one of those writers can still commit a row. Every later read checks in
-its own snapshot whether a writer has ended, and if so, starts below that writer's ids.
+A transaction that has drawn an id from the sequence holds a lock on the sequence until it ends.
+Such transactions are called *writers* here. To find a safe floor, the relay reads three things in
+this order:
 
-The floor is never stored, and each relay has its own. It is used only while such a snapshot is
-open, and only with the server on which it was found: after a failover, ids may be drawn again.
+1. The last id that was drawn from the sequence.
+2. The list of writers.
+3. The id of the first new row.
+
+Only the listed writers can still commit a row below both of these ids. So every later query checks
+whether a listed writer has ended. If so, the query starts below that writer's ids.
+
+The floor is never stored, and each relay has its own. It is used only while an old snapshot is
+open. It is valid only on the server where it was found, because ids may be drawn again after a
+failover.
 """
 
 from __future__ import annotations
@@ -19,34 +27,44 @@ import logging
 import time
 
 from taskq.outbox.database import Database
-from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, RowState
+from taskq.outbox.table import BATCH_COUNT, NAME, SQLITE, RowState, RowTally
 from taskq.warning import warn_once
 
-# Between two moves; longer if moving would take more than this share of the time.
-_MOVE_SECS, _MOVE_SHARE = 0.5, 0.05
-# The same for a read from the lowest id. It finds rows that were inserted with an explicit id.
-_SWEEP_SECS, _SWEEP_SHARE = 60.0, 0.001
-# So few entries fit into one page of the index, and a floor would save nothing.
+# The interval between two moves of the floor. It is extended if moving would otherwise take more
+# than `_MOVE_SHARE` of the relay's time.
+_MOVE_SECS = 0.5
+_MOVE_SHARE = 0.05
+# The corresponding limits for a sweep, which is a move that starts again from id 0. A sweep finds
+# rows that were inserted with an explicit id.
+_SWEEP_SECS = 60.0
+_SWEEP_SHARE = 0.001
+# Below this id a floor saves nothing, because all entries fit into one page of the index.
 _ID_MIN = 200
+_NO_ROWS = RowTally(rows=0, id_sum=0)
 
+# The server's start time in microseconds. It changes after a restart or a failover.
 _STARTED = "CAST(extract(epoch FROM pg_postmaster_start_time()) * 1000000 AS bigint)"
-# The server's start, the next transaction id, and the age of the oldest one that is still needed.
+# Selects the server's start time, the next transaction id, and the age of the oldest transaction
+# whose view of the data PostgreSQL must preserve. The age is a number of transactions.
 _HORIZON = f"""SELECT {_STARTED}, txid_snapshot_xmax(txid_current_snapshot()), GREATEST(
     (SELECT max(GREATEST(age(backend_xmin), age(backend_xid))) FROM pg_stat_activity
         WHERE pid <> pg_backend_pid()),
     (SELECT max(age(xmin)) FROM pg_replication_slots),
     (SELECT max(age(transaction)) FROM pg_prepared_xacts))"""
 
-# Finds nothing if ids are not drawn in ascending order. A restart gives the sequence a new file.
-# Without the right to read it, a reset would go unnoticed, so the floor then stays at 0.
+# Selects the sequence's OID, its file number and its last id. Restarting the sequence changes the
+# file number. The query finds no row if ids are not drawn in ascending order. The last id is NULL
+# if the relay lacks permission to read it, so that a reset would go unnoticed. In both cases the
+# floor stays at 0.
 _SEQUENCE = f"""SELECT seqrelid, pg_relation_filenode(seqrelid),
     CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
         THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
 FROM pg_sequence WHERE seqrelid = CAST(pg_get_serial_sequence('{NAME}', 'id') AS regclass)
     AND seqcache = 1 AND seqincrement > 0"""
 
-# The top-level transaction id of each writer, prepared ones included, or NULL if it has none yet.
-# `pg_locks` shows only the lower 32 bits, so the rest is taken from a recent id.
+# Selects the top-level transaction id of each writer, including prepared transactions. The id is
+# NULL if the writer has none yet. `pg_locks` shows only the lower 32 bits of an id, so the
+# arithmetic finds the 64-bit id with these bits that is closest to a recent id.
 _WRITERS = f"""SELECT min(recent - {2**31}
     + ((CAST(CAST(transactionid AS text) AS bigint) - recent + {2**31}) & {2**32 - 1}))
     FILTER (WHERE locktype = 'transactionid' AND mode = 'ExclusiveLock')
@@ -57,55 +75,74 @@ HAVING bool_or(relation = :sequence AND mode = 'RowExclusiveLock'
 
 
 class Floor:
-    """Keeps `Table.floors` of a relay's connection up to date. Does nothing for SQLite."""
+    """Keeps `Table.floors` up to date for one relay's connection. Does nothing for SQLite.
+
+    A row is *stuck* if it is waiting or was refused. A *turn* is the transaction in which the relay
+    sends a batch of rows; see `Database.turn`.
+    """
 
     def __init__(self, database: Database) -> None:
-        self.database, self._table = database, database.table
-        self._move_at = self._sweep_at = 0.0
-        # What `_HORIZON` returned at the last move.
-        self._started = self._next_transaction = 0
+        self.database = database
+        self._table = database.table
+        # The monotonic times at which the next move and the next sweep are due.
+        self._move_at = 0.0
+        self._sweep_at = 0.0
+        # The server's start time and its next transaction id, as of the last move.
+        self._started = 0
+        self._next_transaction = 0
         self._sequence_file: int | None = None
         self._reset()
 
     def _reset(self) -> None:
-        # An id that had been drawn before the writers were listed.
+        # The last row id that had been drawn before the writers were listed.
         self._drawn = 0
-        # For the transaction id of each writer, an id that is lower than all that it has drawn.
+        # Maps each writer's transaction id to a row id that is below all of the writer's rows.
         self._writers: dict[int, int] = {}
-        # The count and the sum of the ids of the waiting and refused rows up to `_new`.
-        self._stuck = (0, 0)
-        self._set(0, 0)
+        # A summary of the stuck rows up to `_new_rows_floor`, for noticing changes to them.
+        self._stuck = _NO_ROWS
+        self._set(new_rows_floor=0, bottom=0)
 
-    def _set(self, new: int, bottom: int) -> None:
-        """Up to the id `new`, only writers have new rows. Up to `bottom`, there are no rows."""
-        self._new, self._bottom = new, bottom
-        ended = "".join(
-            f", CASE WHEN txid_visible_in_snapshot({writer}, txid_current_snapshot())"
-            f" THEN {below} END"
-            for writer, below in self._writers.items()
-        )
-        floors = dict.fromkeys(RowState, str(bottom)) | {RowState.NEW: f"LEAST({new}{ended})"}
+    def _set(self, new_rows_floor: int, bottom: int) -> None:
+        """Sets the floors, and builds the SQL expressions through which queries use them.
+
+        Up to the id `new_rows_floor`, only the known writers can have new rows. Up to the id
+        `bottom`, there are no rows in any state.
+        """
+        self._new_rows_floor = new_rows_floor
+        self._bottom = bottom
+        candidates = [str(new_rows_floor)]
+        for writer, writer_floor in self._writers.items():
+            has_ended = f"txid_visible_in_snapshot({writer}, txid_current_snapshot())"
+            candidates.append(f"CASE WHEN {has_ended} THEN {writer_floor} END")
+        floors = dict.fromkeys(RowState, str(bottom))
+        floors[RowState.NEW] = f"LEAST({', '.join(candidates)})"
+        # On another server the expressions are NULL, which queries treat as having no floor.
         self._table.floors = {
             state: f"CASE WHEN {_STARTED} = {self._started} THEN {floor} END"
             for state, floor in floors.items()
         }
 
     def has_rows(self, state: RowState) -> bool:
-        """Whether there is a row of a state. Call it between turns."""
+        """Returns whether any row is in this state. Call it between turns."""
         with self.database.reading() as table:
             return table.first(state) is not None
 
     def move(self) -> None:
-        """Moves the floor past the rows that were sent, if that is due. Call it between turns."""
+        """Moves the floor past the sent rows, if a move is due. Call it between turns."""
         began = time.monotonic()
         if self._table.dialect == SQLITE or began < self._move_at:
             return
-        if is_sweep := began >= self._sweep_at:
-            self._set(0, 0)
+        is_sweep = began >= self._sweep_at
+        if is_sweep:
+            self._set(new_rows_floor=0, bottom=0)
+        drawn = 0
+        writers: dict[int, int] = {}
         with self.database.reading():
-            drawn, writers = self._read_writers() if self._is_needed() else (0, {})
+            if self._is_needed():
+                drawn, writers = self._read_writers()
         if drawn != self._drawn or self._bottom < drawn or self._writers:
-            with self.database.reading():  # a snapshot that is younger than the list of writers
+            # Use a second transaction, because its snapshot must be newer than the list of writers.
+            with self.database.reading():
                 self._raise_to(drawn, writers)
         now = time.monotonic()
         if is_sweep:
@@ -114,18 +151,20 @@ class Floor:
             self._move_at = now + max(_MOVE_SECS, (now - began) / _MOVE_SHARE)
 
     def _is_needed(self) -> bool:
-        """Whether a snapshot is older than the last move. If not, the floor goes back to 0."""
-        ((started, upcoming, age),) = self._table.run(_HORIZON)
-        is_old = age is not None and upcoming - age <= self._next_transaction
-        is_needed = bool(is_old and started == self._started)
-        self._started, self._next_transaction = started, upcoming
+        """Returns whether an open snapshot predates the last move. If not, resets the floor."""
+        ((started, next_transaction, age),) = self._table.run(_HORIZON)
+        has_old_snapshot = age is not None and next_transaction - age <= self._next_transaction
+        is_needed = bool(has_old_snapshot and started == self._started)
+        self._started = started
+        self._next_transaction = next_transaction
         if not is_needed:
             self._reset()
         return is_needed
 
     def _read_writers(self) -> tuple[int, dict[int, int]]:
-        """The next values of `_drawn` and `_writers`."""
-        ((sequence, file, drawn),) = self._table.run(_SEQUENCE) or [(None, None, 0)]
+        """Queries the sequence and its writers. Returns new values for `_drawn` and `_writers`."""
+        sequences = self._table.run(_SEQUENCE)
+        sequence, file, drawn = sequences[0] if sequences else (None, None, 0)
         if drawn is None:
             warn_once(
                 logging.getLogger("taskq.outbox"),
@@ -133,36 +172,53 @@ class Floor:
                 f" that, grant its role USAGE on the sequence {NAME}_id_seq.",
             )
             drawn = 0
-        if file != self._sequence_file or drawn < self._drawn:
+        was_restarted = file != self._sequence_file or drawn < self._drawn
+        if was_restarted:
             self._sequence_file = file
             self._reset()
-        if self._writers or (drawn != self._drawn and max(drawn, self._drawn) >= _ID_MIN):
-            found = [writer for (writer,) in self._table.run(_WRITERS, sequence=sequence)]
-            if None not in found:
-                return drawn, {one: self._writers.get(one, self._drawn) for one in found}
+        has_advanced = drawn != self._drawn and max(drawn, self._drawn) >= _ID_MIN
+        if self._writers or has_advanced:
+            writers = [writer for (writer,) in self._table.run(_WRITERS, sequence=sequence)]
+            # A writer without a transaction id cannot be tracked, so the old values must remain.
+            if None not in writers:
+                # A writer that was not listed last time has drawn only ids above `_drawn`.
+                return drawn, {writer: self._writers.get(writer, self._drawn) for writer in writers}
         return self._drawn, self._writers
 
     def _raise_to(self, drawn: int, writers: dict[int, int]) -> None:
+        """Moves the floors up to just below the first remaining rows, but not above `drawn`."""
         self._lower_for_retries()
-        below = {one: first[0] - 1 for one in RowState if (first := self._table.first(one))}
-        new = min(drawn, below.get(RowState.NEW, drawn))
-        self._drawn, self._writers = drawn, writers
-        self._set(new, min([new, *below.values(), *writers.values()]))
+        below_first_row = {}
+        for state in RowState:
+            first = self._table.first(state)
+            if first is not None:
+                below_first_row[state] = first.id - 1
+        new_rows_floor = min(drawn, below_first_row.get(RowState.NEW, drawn))
+        bottom = min([new_rows_floor, *below_first_row.values(), *writers.values()])
+        self._drawn = drawn
+        self._writers = writers
+        self._set(new_rows_floor, bottom)
         self._stuck = self._read_stuck()
 
     def check(self) -> None:
-        """Keeps later rows from overtaking those that an operator has just retried. Call it in a
-        turn. If there are too many stuck rows to count each time, it leaves them to `move`."""
-        if self._stuck[0] <= BATCH_COUNT:
+        """Lowers the floor if an operator has retried stuck rows. Call it during a turn.
+
+        This keeps later rows from overtaking the retried rows. If there are too many stuck rows to
+        count in every turn, only `move` notices a retry.
+        """
+        if self._stuck.rows <= BATCH_COUNT:
             self._lower_for_retries()
 
     def _lower_for_retries(self) -> None:
-        """A stuck row that is gone may be new again, with the id that it had."""
-        if self._stuck[0] and self._read_stuck() != self._stuck:
-            self._stuck = (0, 0)
-            self._set(self._bottom, self._bottom)
+        """Lowers the floor if the stuck rows have changed.
 
-    def _read_stuck(self) -> tuple[int, int]:
-        waiting = self._table.tally(RowState.WAITING, self._new)
-        refused = self._table.tally(RowState.REFUSED, self._new)
-        return waiting[0] + refused[0], waiting[1] + refused[1]
+        A retried row becomes new again but keeps its id, which may be below the floor for new rows.
+        """
+        if self._stuck.rows and self._read_stuck() != self._stuck:
+            self._stuck = _NO_ROWS
+            self._set(new_rows_floor=self._bottom, bottom=self._bottom)
+
+    def _read_stuck(self) -> RowTally:
+        waiting = self._table.tally(RowState.WAITING, self._new_rows_floor)
+        refused = self._table.tally(RowState.REFUSED, self._new_rows_floor)
+        return RowTally(waiting.rows + refused.rows, waiting.id_sum + refused.id_sum)

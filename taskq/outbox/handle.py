@@ -1,4 +1,8 @@
-"""The source of a handle whose task is in the outbox, and may not have reached the cluster yet."""
+"""Lets the handle that `outbox.add` returns wait for its task to reach the cluster.
+
+At first, such a task is only a row in the application's database. The cluster learns of it some
+time after the commit. So the handle polls for the task before it waits for the result.
+"""
 
 from __future__ import annotations
 
@@ -21,24 +25,33 @@ from taskq.messages.flow import NewTask, Submit
 from taskq.outbox.delivery import find_submit
 from taskq.outbox.entries import subject_of
 
-# The pause between two questions doubles from the first value to the second.
-_PAUSE_SECS = (0.005, 0.25)
-# Of the handles that have reached the longer pause, so many ask; the others wait for their turn.
+# The pause between two polls doubles from the minimum to the maximum.
+_PAUSE_SECS_MIN = 0.005
+_PAUSE_SECS_MAX = 0.25
+# Among the handles that have reached the maximum pause, only this many poll at a time.
 _POLLING_COUNT_MAX = 50
 
 
-@lru_cache(maxsize=1)  # a process that was forked has a new loop
+@lru_cache(maxsize=1)
 def _turns(_loop: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    """Returns the semaphore that limits polling. A forked process has a new loop and semaphore."""
     return asyncio.Semaphore(_POLLING_COUNT_MAX)
 
 
 class InOutbox(Source):
-    """Its id is that of the submit, until it learns that this has joined another task."""
+    """Tracks, on behalf of a handle, a task that was submitted through the outbox.
+
+    A submit *joins* an existing task if that task already holds its unique key. `task_id` starts as
+    the submit's own id, and changes to the existing task's id once a join is discovered.
+    """
 
     def __init__(self, task: Submit) -> None:
         assert task.id is not None
         super().__init__(task.id)
-        self.submit_id, self.queue, self.subject = task.id, task.queue, subject_of(task)
+        self.submit_id = task.id
+        self.queue = task.queue
+        # Signals to this task get the same subject, so that they are sent after the task's row.
+        self.subject = subject_of(task)
         self.may_join = isinstance(task, NewTask) and "unique" in task.terms
         self._has_arrived = False
 
@@ -46,12 +59,15 @@ class InOutbox(Source):
         return hash(self.submit_id)
 
     async def prepare(self, core: Core, method: str) -> None:
-        """Asks once which task the submit has joined."""
+        """Checks whether the submit has joined another task, without waiting for it to arrive."""
         if self.may_join and not self._has_arrived:
+            # `switch` runs a coroutine on the client's event loop. `stall` limits how long that
+            # loop may be unresponsive.
             stall = stall_of_wait(core, math.inf)
             self._has_arrived = await switch(core, self._is_there(core.channel), stall)
 
     async def arrive(self, core: Core, timeout: Duration | None) -> Duration | None:  # noqa: ASYNC109
+        """Waits until the cluster has the task, and returns the remainder of `timeout`."""
         if self._has_arrived:
             return timeout
         secs = math.inf if timeout is None else seconds_of(timeout, "timeout")
@@ -60,24 +76,30 @@ class InOutbox(Source):
         return time_left(deadline) if 0 < secs < math.inf else timeout
 
     def result(self, client: BlockingClient, timeout: Duration | None) -> bytes | None:
-        began, core = time.monotonic(), thread_core(client)
+        """Waits for the task to arrive and to end, and returns its stored result."""
+        began = time.monotonic()
+        core = thread_core(client)
         finish(self.arrive(core, timeout))
         return finish(wait_for_result(core, self.task_id, timeout, began))
 
     async def _is_there(self, channel: Channel) -> bool:
+        """Returns whether the cluster has the task. Updates the task's id after a join."""
         if self.may_join:
             found = await find_submit(channel, self.submit_id, self.queue, channel.timeout)
             self._task_id, self._joined = found or (self.submit_id, False)
             return found is not None
         try:
-            await channel.send(QueryStatus(self.submit_id, 0, False))
+            await channel.send(QueryStatus(self.submit_id, wait_ms=0, with_result=False))
         except NotFound:
             return False
         return True
 
     async def _wait(self, channel: Channel, secs: float) -> None:
-        """Waits for the task for `secs`; 0 asks once. Without a limit it waits for the client's
-        time-out, because a task that was rolled back never arrives."""
+        """Waits up to `secs` for the task to arrive, or raises TimeoutError. With 0, it polls once.
+
+        A task whose transaction was rolled back never arrives. So even an unlimited wait ends after
+        the client's timeout, and then raises NotFound.
+        """
         text = (
             f"task {UUID(bytes=self.submit_id)} has not arrived from the outbox: its"
             " transaction is open or was rolled back, or its row is stuck"
@@ -87,32 +109,39 @@ class InOutbox(Source):
                 return
             raise NotFound(ErrorCode.NOT_FOUND.value, text)
         with suppress(TimeoutError):
-            async with asyncio.timeout(secs or None):  # also ends a question that gets no answer
+            # This timeout also interrupts a request that the cluster does not answer.
+            async with asyncio.timeout(secs or None):
                 if await self._poll(channel, secs):
                     return
         raise TimeoutError(f"{text}, or the cluster does not answer" if secs else text)
 
     async def _poll(self, channel: Channel, secs: float) -> bool:
-        """Asks for `secs`, and returns whether the task has arrived."""
-        began, pause = time.monotonic(), _PAUSE_SECS[0]
+        """Polls for up to `secs` seconds, and returns whether the task has arrived."""
+        deadline = time.monotonic() + secs
+        pause = _PAUSE_SECS_MIN
         while not (self._has_arrived or await self._is_there(channel)):
-            if (left := began + secs - time.monotonic()) <= 0:
+            secs_left = deadline - time.monotonic()
+            if secs_left <= 0:
                 return False
-            if pause < _PAUSE_SECS[1]:
-                await real_sleep_async(min(pause, left))
+            if pause < _PAUSE_SECS_MAX:
+                await real_sleep_async(min(pause, secs_left))
             else:
-                await self._poll_in_turns(channel, left)
-            pause = min(2 * pause, _PAUSE_SECS[1])
+                await self._poll_in_turns(channel, secs_left)
+            pause = min(2 * pause, _PAUSE_SECS_MAX)
         self._has_arrived = True
         return True
 
     async def _poll_in_turns(self, channel: Channel, secs: float) -> None:
-        """Asks until the task is there, for at most `secs`. Only a miss keeps its turn for a pause,
-        so thousands of handles cost little, and still end quickly once their tasks arrive."""
+        """Polls for up to `secs` seconds, taking turns with the other handles.
+
+        After an unsuccessful poll, a handle keeps the semaphore while it sleeps. That limits the
+        request rate even for thousands of handles. A successful poll releases the semaphore at
+        once, so all handles finish quickly when their tasks arrive.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(secs):
                 while not self._has_arrived:
                     async with _turns(asyncio.get_running_loop()):
                         self._has_arrived = await self._is_there(channel)
                         if not self._has_arrived:
-                            await real_sleep_async(_PAUSE_SECS[1])
+                            await real_sleep_async(_PAUSE_SECS_MAX)

@@ -1,4 +1,8 @@
-"""The outbox in Django's databases: the transaction of a connection, and one for a relay."""
+"""Connects the outbox to Django's databases.
+
+`join` lets `outbox.add` insert a row within a Django transaction. `connector` opens separate
+connections for the relay, which sends committed rows to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +22,25 @@ from taskq.outbox.table import DIALECTS, Inserted, Table
 
 
 def join(connection: Any) -> Joined:
-    """The transaction of `django.db.connection`, of one of `connections`, or of a cursor."""
+    """Returns access to the outbox table within a Django connection's transaction.
+
+    `connection` is `django.db.connection`, an item of `django.db.connections`, or a cursor.
+    """
     if isinstance(connection, ConnectionProxy):
         connection = connections[connection.alias]
-    connection = getattr(connection, "db", connection)
+    connection = getattr(connection, "db", connection)  # A cursor has its connection in `db`.
     if not hasattr(connection, "vendor"):
         kind = type(connection).__name__
         raise TypeError(
             f"connection: must be django.db.connection or connections[ALIAS], not {kind}"
         )
     table = Table(connection.vendor, partial(on_cursor, connection))
-    return Joined(table, partial(_note, connection, table))
+    return Joined(table, partial(_send_on_commit, connection, table))
 
 
-def _note(connection: Any, table: Table, client: Client, row: Inserted) -> None:
+def _send_on_commit(connection: Any, table: Table, client: Client, row: Inserted) -> None:
+    """Arranges for a new row to be sent right after the commit."""
+    # Django does not support `on_commit` with manual transaction management.
     if connection.in_atomic_block or connection.get_autocommit():
         added = vars(connection).setdefault("taskq_outbox_added", AddedRows())
         added.note(client, row)
@@ -39,8 +48,11 @@ def _note(connection: Any, table: Table, client: Client, row: Inserted) -> None:
 
 
 def _committed(connection: Any, table: Table, added: AddedRows) -> None:
+    """Sends the rows that a transaction has added. Django calls this after the commit."""
     if any(block._from_testcase for block in connection.atomic_blocks):
-        for client in added.take():  # `captureOnCommitCallbacks` stands in for the commit
+        # In a `TestCase`, `captureOnCommitCallbacks` only simulates the commit. No relay can see
+        # the uncommitted rows, so send and delete them here.
+        for client in added.take():
             flush_table(table, client)
     elif added and connection.get_autocommit():
         try:
@@ -50,29 +62,36 @@ def _committed(connection: Any, table: Table, added: AddedRows) -> None:
 
 
 def check_database(alias: str, name: str) -> None:
-    """Raises ValueError, which begins with `name`, unless this database can have an outbox."""
+    """Raises ValueError unless the database `alias` exists and supports an outbox.
+
+    `name` is the setting or argument that the error message refers to.
+    """
     aliases = list(connections)
     if alias not in aliases:
         raise ValueError(f"{name}: DATABASES has no {alias!r}; it has {', '.join(aliases)}")
-    if (own := connections[alias]).vendor not in DIALECTS:
-        engine = own.settings_dict["ENGINE"]
+    connection = connections[alias]
+    if connection.vendor not in DIALECTS:
+        engine = connection.settings_dict["ENGINE"]
         raise ValueError(f"{name}: DATABASES[{alias!r}] must be PostgreSQL or SQLite, not {engine}")
 
 
 def connector(alias: str) -> Connect:
-    """What makes a connection of the driver to one of `DATABASES`. Raises ValueError."""
+    """Returns a function that opens a new driver-level connection to the database `alias`.
+
+    Raises ValueError if Django is not configured, or if the database is unsuitable.
+    """
     prepare_django()
     if not settings.configured:
         raise ValueError(f"database: django:{alias} needs DJANGO_SETTINGS_MODULE")
     check_database(alias, "database")
 
     def connect() -> Any:
-        own = connections.create_connection(alias)
-        options = {
-            name: one for name, one in own.settings_dict["OPTIONS"].items() if name != "pool"
-        }
-        own.settings_dict = own.settings_dict | {"OPTIONS": options}
-        own.connect()
-        return own.connection
+        connection = connections.create_connection(alias)
+        # Bypass Django's pool, because the relay keeps the connection and changes its settings.
+        options = dict(connection.settings_dict["OPTIONS"])
+        options.pop("pool", None)
+        connection.settings_dict = connection.settings_dict | {"OPTIONS": options}
+        connection.connect()
+        return connection.connection
 
     return connect

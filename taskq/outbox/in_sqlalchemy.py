@@ -1,4 +1,9 @@
-"""The transaction of a session or a connection of SQLAlchemy. Imported only for one of these."""
+"""Lets `outbox.add` insert a row within the transaction of a SQLAlchemy session or connection.
+
+For a session, it also sends the new rows to the cluster right after the commit. Other rows are sent
+by the relay, which polls the table. This module is imported only if the application uses
+SQLAlchemy.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +22,25 @@ from taskq.outbox.connections import Joined, on_cursor
 from taskq.outbox.table import Inserted, Table
 
 # For each session, the rows that it has added on each of its connections.
-_added: WeakKeyDictionary[Any, WeakKeyDictionary[Any, AddedRows]] = WeakKeyDictionary()
+_added: WeakKeyDictionary[Session, WeakKeyDictionary[sa.Connection, AddedRows]] = (
+    WeakKeyDictionary()
+)
 
 
-def join(given: Any) -> Joined:
-    """The transaction of a session or a connection."""
-    if not isinstance(given, Session):
-        return Joined(_table(given))
-    connection = given.connection()
-    # A session on a connection may be part of an outer transaction, which its commit does not end.
-    is_own = isinstance(given.get_bind(), sa.Engine)
-    return Joined(_table(connection), partial(_note, given, connection) if is_own else None)
+def join(session_or_connection: Session | sa.Connection) -> Joined:
+    """Returns access to the outbox table within the current transaction."""
+    if not isinstance(session_or_connection, Session):
+        return Joined(_table(session_or_connection))
+    session = session_or_connection
+    connection = session.connection()
+    if not isinstance(session.get_bind(), sa.Engine):
+        # A session that is bound to a connection may be part of an outer transaction. Committing
+        # the session then does not commit the rows, so they are left to the relay.
+        return Joined(_table(connection))
+    return Joined(_table(connection), partial(_send_on_commit, session, connection))
 
 
-def _table(connection: Any) -> Table:
+def _table(connection: sa.Connection) -> Table:
     def execute(sql: str, parameters: Mapping[str, Any]) -> list[tuple[Any, ...]]:
         result = connection.execute(sa.text(sql), parameters)
         return [tuple(row) for row in result] if result.returns_rows else []
@@ -38,29 +48,41 @@ def _table(connection: Any) -> Table:
     return Table(connection.dialect.name, execute)
 
 
-def _note(session: Any, connection: Any, client: Client, row: Inserted) -> None:
+def _send_on_commit(
+    session: Session, connection: sa.Connection, client: Client, row: Inserted
+) -> None:
+    """Arranges for a new row to be sent right after the session commits."""
     if session not in _added:
         _added[session] = WeakKeyDictionary()
-        # An event cannot get a listener while it runs. In this one, a session cannot add rows.
+        # SQLAlchemy forbids adding a listener to an event while that event is firing. That cannot
+        # happen here, because a session cannot add rows during "after_commit".
         event.listen(session, "after_commit", _after_commit)
     _added[session].setdefault(connection, AddedRows()).note(client, row)
 
 
-def _after_commit(session: Any) -> None:
-    """The session still holds its connections. This also runs for savepoints."""
+def _after_commit(session: Session) -> None:
+    """Sends the rows that a session has committed. The session still holds its connections.
+
+    The event also fires for savepoints, so connections that are still in a transaction are skipped.
+    """
     for connection, added in list(_added[session].items()):
         if added and not connection.closed and not connection.in_transaction():
             try:
                 _send(connection, added)
             except Exception as error:  # noqa: BLE001 - the commit has succeeded
                 leave_to_relay(error)
-            except BaseException:  # cancelled in the middle of a statement
+            except BaseException:
+                # A statement may have been interrupted, so the connection must not be reused.
                 connection.invalidate()
                 raise
 
 
 def _send(connection: Any, added: AddedRows) -> None:
-    """Reads by DB-API, so that the application's listeners see no second transaction."""
+    """Reads the committed rows back, and starts sending them.
+
+    It uses the DB-API connection directly, so that the application's event listeners do not see a
+    second transaction.
+    """
     driver = connection.connection.dbapi_connection
     table = Table(connection.dialect.name, partial(on_cursor, driver))
     if added.is_serializable and driver.autocommit:
@@ -71,4 +93,5 @@ def _send(connection: Any, added: AddedRows) -> None:
             table.run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
         added.send(table)
     finally:
-        driver.commit()  # after a rollback, psycopg would drop its prepared statements
+        # End the read with a commit, because a rollback makes psycopg drop its prepared statements.
+        driver.commit()

@@ -1,4 +1,4 @@
-"""The metrics of relays, for Prometheus."""
+"""Serves Prometheus metrics about relays, which send the rows of outbox tables to the cluster."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 
 from taskq.outbox.relay import Relay
 
+# The type and the help text of each metric, by its name without the prefix "taskq_outbox_".
 _METRICS = {
     "up": ("gauge", "1 if the relay can read its table."),
     "rows": ("gauge", "Rows in the table."),
@@ -20,21 +21,23 @@ _METRICS = {
 
 
 def page(relays: Sequence[Relay]) -> str:
-    """The metrics in Prometheus' text format."""
+    """Returns the relays' metrics in the Prometheus text format."""
     samples: dict[str, list[tuple[str, float]]] = {name: [] for name in _METRICS}
     for relay in relays:
-        label, census = f"database={json.dumps(relay.name, ensure_ascii=False)}", relay.census
-        samples["up"].append((label, int(bool(census))))
+        label = f"database={json.dumps(relay.name, ensure_ascii=False)}"
+        # The census counts the rows in each state. It is empty while the table cannot be read.
+        census = relay.census
+        samples["up"].append((label, 1 if census else 0))
         samples["sent_total"].append((label, relay.sent_count))
         for state, (count, age) in census.items():
             labels = f'{label},state="{state.name.lower()}"'
             samples["rows"].append((labels, count))
             samples["oldest_seconds"].append((labels, age))
     lines = []
-    for short, (kind, meaning) in _METRICS.items():
-        name = f"taskq_outbox_{short}"
-        lines += [f"# HELP {name} {meaning}", f"# TYPE {name} {kind}"]
-        lines += [f"{name}{{{labels}}} {value}" for labels, value in samples[short]]
+    for short_name, (kind, help_text) in _METRICS.items():
+        name = f"taskq_outbox_{short_name}"
+        lines += [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
+        lines += [f"{name}{{{labels}}} {value}" for labels, value in samples[short_name]]
     return "\n".join(lines) + "\n"
 
 
@@ -42,9 +45,10 @@ def page(relays: Sequence[Relay]) -> str:
 def served(
     relays: Sequence[Relay], host: str, port: int, *, reuse_port: bool = False
 ) -> Iterator[int]:
-    """Serves the page at every path while the block runs. Yields the port. Raises OSError.
+    """Serves the metrics over HTTP, at every path, while the `with` block runs.
 
-    With `reuse_port`, another process may listen on the same port.
+    Yields the port. With `reuse_port`, another process may listen on the same port. Raises OSError
+    if it cannot listen on the address.
     """
 
     class Server(ThreadingHTTPServer):
@@ -62,7 +66,7 @@ def served(
             self.wfile.write(body)
 
         def log_message(self, *_: Any, **__: Any) -> None:
-            """Requests are not logged."""
+            """Suppresses the default logging of each request."""
 
     with Server((host, port), Handler) as server:
         threading.Thread(target=server.serve_forever, name="taskq-metrics", daemon=True).start()

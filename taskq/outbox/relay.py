@@ -1,4 +1,13 @@
-"""The relay: sends the rows of one table until it is stopped, whatever fails meanwhile."""
+"""Defines the relay, which moves tasks and signals from an outbox table to the cluster.
+
+The relay works in *rounds*, each of which sends one batch of rows (see `rounds.py`). A row that
+cannot be sent yet is marked as *waiting*. A typical cause is a full *cap*, which limits the number
+of tasks that wait in a queue or in one of its lanes. The relay retries waiting rows in periodic
+*sweeps*.
+
+Several relays may serve one table, and then take turns (see `database.py`). A `Floor` speeds up
+their queries by skipping the ids of deleted rows.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +15,6 @@ import logging
 import math
 import threading
 import time
-from collections import Counter
 from collections.abc import Collection
 from contextlib import closing
 from typing import Self
@@ -28,37 +36,43 @@ from taskq.telemetry.points import outbox_counted
 _log = logging.getLogger("taskq.outbox")
 
 POLL_SECS = 0.1
-# Rows come in bursts, so the pause between two reads is this share of the time since the last row.
-_POLL_SHARE, _POLL_SECS_MIN = 0.25, 0.005
-# The table is read at least this often, in case the relay whose turn it was has died.
+# Rows come in bursts, so the relay polls faster after it has found a row. The pause between polls
+# is this fraction of the time since the last row, but at least `_POLL_SECS_MIN`.
+_POLL_SHARE = 0.25
+_POLL_SECS_MIN = 0.005
+# The table is read at least this often, in case another relay has died during its turn.
 _IDLE_SECS = 0.5
-# Between two attempts to send waiting rows.
+# The pause between two sweeps of the waiting rows.
 _RETRY_SECS = 1.0
-# The pause after a failure doubles from the first value to the second.
+# The shortest and the longest pause after a failure. The pause doubles with each failure.
 _PAUSE_SECS = (0.05, 2.0)
-# Between two counts of the rows; longer if counting would take more than this share of the time.
+_DOUBLING_COUNT_MAX = 10
+# The interval between two counts of the rows. It is extended if counting would otherwise take more
+# than `_CENSUS_SHARE` of the relay's time.
 _CENSUS_SECS = 5.0
 _CENSUS_SHARE = 0.02
 
 
 class _DefaultAge(float):
-    """Tells the default of `max_age` from the same number given by a caller, which is strict."""
+    """Marks the default of `max_age`. The same number is a strict limit if a caller passes it."""
 
 
 MAX_AGE_SECS = _DefaultAge(RECENT_SECS)
 
 
 class Relay:
-    """Sends the rows of an outbox to the cluster, and deletes them. Any number may run at once.
+    """Sends the rows of an outbox to the cluster, and deletes them. Several relays may run at once.
 
     - `database`: `postgresql://...`, `sqlite:///PATH`, `django:ALIAS`, or a function that returns a
       new connection of psycopg, psycopg2 or sqlite3.
-    - `cluster`: an app or a URL; default: `TASKQ_URL`.
-    - `max_age`: older submits are marked as refused instead of being sent. If you do not pass it,
-      a submit over a day old is still sent, unless the cluster may have run and removed its task.
-    - `poll`: the interval at which PostgreSQL is read while no rows come.
+    - `cluster`: an app or a cluster's URL. The default is the environment variable `TASKQ_URL`.
+    - `max_age`: submits older than this are marked as refused instead of being sent. By default, a
+      submit is refused only if it is over a day old and the cluster may already have run and
+      removed its task.
+    - `poll`: how often PostgreSQL is polled while the table is idle.
 
-    `with Relay(...):` runs it in a thread. Raises ValueError for an invalid URL.
+    Call `run`, or use `with Relay(...):` to run the relay in a background thread. Raises ValueError
+    for an invalid URL.
     """
 
     @hides_variables
@@ -73,7 +87,8 @@ class Relay:
         if isinstance(database, str):
             self._connect, self.name = connector(database)
         elif callable(database):
-            self._connect, self.name = database, "default"
+            self._connect = database
+            self.name = "default"
         else:
             raise TypeError(f"database: must be a URL or a function, not {type(database).__name__}")
         self._max_age: float | None = None
@@ -84,16 +99,27 @@ class Relay:
             if secs == 0:
                 raise ValueError(f"{name}: must be more than 0 seconds")
         self._url = cluster.worker_url() if isinstance(cluster, App) else cluster
-        self._new_client().close()
-        # What the metrics show. `census` is empty while the database cannot be read.
-        self.census: dict[RowState, Census] = {}
-        self.sent_count = 0
+        self._new_client().close()  # Creating a client validates the URL.
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
+        # The number of consecutive failures of the database or the cluster.
         self._failure_count = 0
-        self._retry_at = self._census_at = self._warn_at = self._complain_at = 0.0
-        # The id behind which the sweep of waiting rows goes on, and that at which the last ended.
-        self._after = self._swept_to = 0
+
+        # For metrics, the number and age of the rows in each state. Empty while reading fails.
+        self.census: dict[RowState, Census] = {}
+        self.sent_count = 0
+
+        # The monotonic times from which each periodic action is due again.
+        self._retry_at = 0.0
+        self._census_at = 0.0
+        self._stuck_warning_at = 0.0
+        self._failure_warning_at = 0.0
+
+        # The current sweep continues after this row id.
+        self._sweep_position = 0
+        # The row id at which the previous sweep stopped, or 0 if it reached the end.
+        self._swept_to = 0
+        # The refusal messages of the caps that the current sweep has found full.
         self._full_caps: set[str] = set()
 
     def __repr__(self) -> str:
@@ -118,7 +144,7 @@ class Relay:
         self._stopping.set()
 
     def run(self) -> None:
-        """Works until `stop`. Logs the errors of the database and the cluster, and tries again."""
+        """Sends rows until `stop` is called. Database and cluster errors are logged and retried."""
         _log.info("Relaying the outbox of %s.", self.name)
         with self._new_client() as client:
             while not self._stopping.is_set():
@@ -133,61 +159,84 @@ class Relay:
                     self._pause("cannot read its table", problem_of(error))
 
     def drain(self) -> int:
-        """Sends the rows that are in the table, and returns how many. Waiting rows get one more
-        attempt. Raises the errors of the database and the client."""
-        before = self.sent_count
+        """Sends the rows that are in the table now, and returns how many were sent.
+
+        Each waiting row gets one more attempt. Unlike `run`, it raises the errors of the database
+        and the client.
+        """
+        sent_before = self.sent_count
         with self._new_client() as client, closing(Database(self._connect())) as database:
-            after, floor = 0, Floor(database)
-            while (done := self._round(floor, client, RowState.WAITING, after, wait=True)).last_id:
-                after = done.last_id if done.is_held_up else after
-            told_at = time.monotonic()
+            floor = Floor(database)
+            after = 0
+            while True:
+                result = self._round(floor, client, RowState.WAITING, after, wait=True)
+                if not result.last_id:
+                    break
+                if result.is_held_up:
+                    after = result.last_id
+            logged_at = time.monotonic()
             while self._round(floor, client, RowState.NEW, wait=True).last_id:
-                if time.monotonic() >= told_at + _CENSUS_SECS:
-                    told_at = time.monotonic()
-                    _log.info("Sent %d rows so far.", self.sent_count - before)
+                if time.monotonic() >= logged_at + _CENSUS_SECS:
+                    logged_at = time.monotonic()
+                    _log.info("Sent %d rows so far.", self.sent_count - sent_before)
             self._count(database)
-        return self.sent_count - before
+        return self.sent_count - sent_before
 
     def _serve(self, database: Database, client: Client) -> None:
-        floor, found_at = Floor(database), -math.inf
+        """Runs the main loop on one connection, until the relay stops or the database fails."""
+        floor = Floor(database)
+        last_row_at = -math.inf
         while not self._stopping.is_set():
             floor.move()
             if time.monotonic() >= self._census_at:
                 self._count(database)
             try:
-                if self._failure_count:  # outside of a turn: another relay may reach the cluster
+                if self._failure_count:
+                    # Test the connection before taking a turn, so as not to block another relay
+                    # that can reach the cluster.
                     client.ping()
-                is_busy = time.monotonic() >= self._retry_at and self._retry(floor, client)
+                is_busy = False
+                if time.monotonic() >= self._retry_at:
+                    is_busy = self._retry(floor, client)
                 if floor.has_rows(RowState.NEW):
-                    is_busy |= bool(self._round(floor, client, RowState.NEW).last_id)
-                    found_at = time.monotonic()
+                    result = self._round(floor, client, RowState.NEW)
+                    if result.last_id:
+                        is_busy = True
+                    last_row_at = time.monotonic()
             except TaskqError as error:
                 self._pause("cannot send to the cluster", str(error))
                 continue
             if self._failure_count:
                 _log.info("The relay of %s works again.", self.name)
-                self._failure_count, self._complain_at = 0, 0.0
+                self._failure_count = 0
+                self._failure_warning_at = 0.0
             if not is_busy:
-                pause = max(_POLL_SECS_MIN, (time.monotonic() - found_at) * _POLL_SHARE)
+                pause = max(_POLL_SECS_MIN, (time.monotonic() - last_row_at) * _POLL_SHARE)
                 database.wait(_IDLE_SECS, min(pause, self._poll_secs))
 
     def _retry(self, floor: Floor, client: Client) -> bool:
-        """Tries a batch of waiting rows, and returns whether to go on at once.
+        """Retries one batch of waiting rows. Returns whether the sweep should continue at once.
 
-        A sweep begins with the oldest rows, and passes over those of each cap that it has found
-        full. Other rows that stay end it, and the next sweep goes on behind them.
+        A sweep first tries the oldest rows. If they must still wait, it jumps to where the previous
+        sweep stopped. Once it finds a cap full, it skips all rows that wait for that cap. It stops
+        at the end of the table, or at a further batch that must wait for another reason.
         """
-        done = Round(0, Counter(), None)
+        result = Round.empty()
         if floor.has_rows(RowState.WAITING):
-            done = self._round(floor, client, RowState.WAITING, self._after, skip=self._full_caps)
-        if not done.is_held_up:
+            result = self._round(
+                floor, client, RowState.WAITING, self._sweep_position, skip=self._full_caps
+            )
+        if not result.is_held_up:
             return True
-        self._full_caps |= done.caps
-        meets_caps = bool(done.caps) and len(self._full_caps) <= BATCH_COUNT
-        if done.last_id and (meets_caps or not self._after):
-            self._after = max(done.last_id, self._swept_to)
+        self._full_caps |= result.caps
+        can_skip_caps = bool(result.caps) and len(self._full_caps) <= BATCH_COUNT
+        is_first_batch = not self._sweep_position
+        if result.last_id and (can_skip_caps or is_first_batch):
+            self._sweep_position = max(result.last_id, self._swept_to)
             return True
-        self._swept_to, self._after, self._full_caps = done.last_id, 0, set()
+        self._swept_to = result.last_id
+        self._sweep_position = 0
+        self._full_caps = set()
         self._retry_at = time.monotonic() + _RETRY_SECS
         return False
 
@@ -200,41 +249,57 @@ class Relay:
         wait: bool = False,
         skip: Collection[str] = (),
     ) -> Round:
-        done, database = Round(0, Counter(), None), floor.database
+        """Takes a turn, and calls `run_round`. Raises the error that interrupted the round, if any.
+
+        If another relay has the turn, it returns an empty round, or blocks if `wait` is set.
+        """
+        result = Round.empty()
+        database = floor.database
         floor.move()
-        with database.turn(wait=wait) as is_ours:
-            if is_ours:
+        with database.turn(wait=wait) as has_turn:
+            if has_turn:
                 floor.check()
                 channel = client.core.channel
-                done = run_round(database.table, channel, state, after, self._max_age, skip)
-        self.sent_count += done.fates[Fate.SENT]
-        if done.fates[Fate.REFUSED]:
+                result = run_round(database.table, channel, state, after, self._max_age, skip)
+        self.sent_count += result.fates[Fate.SENT]
+        if result.fates[Fate.REFUSED]:
+            # Count the rows soon, so that the metrics and the log show the refusal.
             self._census_at = min(self._census_at, time.monotonic() + _IDLE_SECS)
-        if done.failure is not None:
-            raise done.failure
-        return done
+        if result.failure is not None:
+            raise result.failure
+        return result
 
-    def _pause(self, what: str, why: str) -> None:
-        if time.monotonic() >= self._complain_at:
-            self._complain_at = time.monotonic() + STUCK_SECS
-            _log.warning("The relay of %s %s, and keeps trying: %s", self.name, what, why)
+    def _pause(self, problem: str, reason: str) -> None:
+        """Backs off after a failure. Logs the failure, unless one was logged recently."""
+        if time.monotonic() >= self._failure_warning_at:
+            self._failure_warning_at = time.monotonic() + STUCK_SECS
+            _log.warning("The relay of %s %s, and keeps trying: %s", self.name, problem, reason)
         shortest, longest = _PAUSE_SECS
-        self._stopping.wait(min(shortest * 2 ** min(self._failure_count, 10), longest))
+        doublings = min(self._failure_count, _DOUBLING_COUNT_MAX)
+        self._stopping.wait(min(shortest * 2**doublings, longest))
         self._failure_count += 1
 
     def _count(self, database: Database) -> None:
+        """Counts the table's rows for the metrics, and warns if rows are stuck."""
         began = time.monotonic()
         with database.reading() as table:
-            self.census = census = table.census()
+            census = table.census()
+            self.census = census
         now = time.monotonic()
         self._census_at = now + max(_CENSUS_SECS, (now - began) / _CENSUS_SHARE)
-        outbox_counted(self.name, {state.name.lower(): one for state, one in census.items()})
-        new, waiting, refused = (census[state] for state in RowState)
+        outbox_counted(self.name, {state.name.lower(): counts for state, counts in census.items()})
+        new = census[RowState.NEW]
+        waiting = census[RowState.WAITING]
+        refused = census[RowState.REFUSED]
         age = max(new.age, waiting.age)
-        if (refused.rows or age > STUCK_SECS) and now >= self._warn_at:
-            self._warn_at = now + STUCK_SECS
+        if (refused.rows or age > STUCK_SECS) and now >= self._stuck_warning_at:
+            self._stuck_warning_at = now + STUCK_SECS
             _log.warning(
                 "The outbox of %s has stuck rows: %d refused, %d waiting, %d new; the oldest is"
                 " %d s old. See `taskq outbox list`.",
-                *(self.name, refused.rows, waiting.rows, new.rows, max(age, refused.age)),
+                self.name,
+                refused.rows,
+                waiting.rows,
+                new.rows,
+                max(age, refused.age),
             )

@@ -1,4 +1,12 @@
-"""One round of a relay: reads a batch, sends it, and writes down what became of it."""
+"""Runs one *round* of the outbox: reads a batch of rows, sends them, and stores the outcomes.
+
+Rows that were sent are deleted. Other rows are marked as waiting or refused, with the reason. A
+signal to a unique key is first *pinned*, which means that its receiver's id is stored in the row. A
+later round sends it (see `delivery.py`).
+
+A *cap* limits the number of tasks that wait in a queue or in one of its lanes. A full cap is
+identified by the message with which the cluster refuses a task.
+"""
 
 from __future__ import annotations
 
@@ -20,23 +28,33 @@ from taskq.text.refusal_text import is_cap_refusal
 
 _log = logging.getLogger("taskq.outbox")
 
-# Of the rows that a round has marked as refused, so many get a line in the log.
+# A round logs at most this many refused rows.
 _LOGGED_COUNT_MAX = 10
 
 
 class Round(NamedTuple):
-    """`last_id`: of the last row that was tried; 0 if there was none. `caps`: the reasons of rows
-    that the cap of a queue or lane has refused."""
+    """The result of one round."""
 
+    # The id of the last row that was attempted, or 0 if there were no rows.
     last_id: int
+    # The number of rows with each outcome.
     fates: Counter[Fate]
+    # The error that interrupted the round, if any.
     failure: TaskqError | None
+    # The refusal messages of the caps that were full.
     caps: frozenset[str] = frozenset()
+
+    @staticmethod
+    def empty() -> Round:
+        """Returns the result of a round that attempted no rows."""
+        return Round(last_id=0, fates=Counter(), failure=None)
 
     @property
     def is_held_up(self) -> bool:
-        """Whether it would be useless to send the same rows again at once."""
-        return not self.last_id or bool(self.fates[Fate.WAITS] and not self.fates[Fate.PINNED])
+        """Whether it would be useless to repeat this round immediately."""
+        if not self.last_id:
+            return True
+        return self.fates[Fate.WAITS] > 0 and self.fates[Fate.PINNED] == 0
 
 
 def run_round(
@@ -47,14 +65,20 @@ def run_round(
     max_age: float | None = math.inf,
     skip: Collection[str] = (),
 ) -> Round:
-    """Sends the first rows of a state behind the id `after`, except those that wait for a reason
-    in `skip`. `max_age` is as in `Delivery`. The caller commits."""
+    """Sends one batch of the rows in `state`, and updates the table. The caller must commit.
+
+    - `after`: only rows with a higher id are sent.
+    - `max_age`: the age limit for new rows; see `Delivery`.
+    - `skip`: rows that wait with one of these error messages are left out.
+    """
     rows = table.batch(state, after, skip=skip)
     if not rows:
-        return Round(0, Counter(), None)
-    # Read before the cluster is asked: another relay may send that row meanwhile.
-    first_waiting, _ = table.first(RowState.WAITING) or (math.inf, 0.0)
-    # The cluster has said of a waiting row that it does not have it, so its age does not matter.
+        return Round.empty()
+    # Find the first waiting row before sending, because another relay may delete it meanwhile.
+    first_waiting = table.first(RowState.WAITING)
+    first_waiting_id = math.inf if first_waiting is None else first_waiting.id
+    # The age limit guards against running a task twice. A waiting row needs no limit, because the
+    # cluster is known not to have accepted it.
     delivery = Delivery(channel, max_age if state is RowState.NEW else math.inf)
     try:
         loop_thread().run(delivery.send(rows), StallTimeout(4 * REQUEST_SECS))
@@ -62,44 +86,60 @@ def run_round(
         return Round(rows[0].id, Counter(), error)
     settled = [(row, delivery.outcomes[row.id]) for row in rows if row.id in delivery.outcomes]
     if max_age is None:
-        # No signal is sent before it is pinned, so its time in the table until then is no risk.
+        # A signal that is pinned only now cannot have been sent before, so its age restarts.
         pinned = [row.id for row, outcome in settled if outcome.fate is Fate.PINNED]
         table.reset_age(pinned)
-    last = settled[-1][0] if settled else rows[0]
-    caps = frozenset(filter(is_cap_refusal, {one.text for _, one in settled}))
-    return Round(last.id, _write(table, state, settled, first_waiting), delivery.failure, caps)
+    last_row = rows[0]
+    if settled:
+        last_row, _ = settled[-1]
+    reasons = {outcome.text for _, outcome in settled}
+    caps = frozenset(filter(is_cap_refusal, reasons))
+    fates = _store_outcomes(table, state, settled, first_waiting_id)
+    return Round(last_row.id, fates, delivery.failure, caps)
 
 
 def flush_table(table: Table, client: Client) -> int:
-    """Runs rounds until no row can be sent. Returns how many were; raises the client's errors."""
+    """Runs rounds until no more rows can be sent, and returns the number of rows sent.
+
+    Raises the client's errors.
+    """
     count = 0
     for state in (RowState.WAITING, RowState.NEW):
-        while (done := run_round(table, client.core.channel, state)).last_id:
-            count += done.fates[Fate.SENT]
-            if done.failure is not None:
-                raise done.failure
-            if state is RowState.WAITING and done.is_held_up:
+        while True:
+            result = run_round(table, client.core.channel, state)
+            if not result.last_id:
+                break
+            count += result.fates[Fate.SENT]
+            if result.failure is not None:
+                raise result.failure
+            if state is RowState.WAITING and result.is_held_up:
                 break
     return count
 
 
-def _write(
-    table: Table, state: RowState, settled: list[tuple[Row, RowOutcome]], first_waiting: float
+def _store_outcomes(
+    table: Table, state: RowState, settled: list[tuple[Row, RowOutcome]], first_waiting_id: float
 ) -> Counter[Fate]:
-    table.delete([row.id for row, one in settled if one.fate is Fate.SENT])
+    """Deletes or updates each row according to its outcome, and returns the count of each fate.
+
+    `state` is the state in which the rows were read.
+    """
+    table.delete([row.id for row, outcome in settled if outcome.fate is Fate.SENT])
     fates: Counter[Fate] = Counter()
     changes: dict[RowOutcome, list[int]] = {}
     for row, (fate, text) in settled:
         if fate is Fate.UNRECEIVED:
-            fate = Fate.WAITS if first_waiting < row.id else Fate.REFUSED
+            # The signal's receiver does not exist, but an earlier waiting row may yet create it.
+            fate = Fate.WAITS if first_waiting_id < row.id else Fate.REFUSED
         if fate is Fate.WAITS:
-            first_waiting = min(first_waiting, row.id)
+            first_waiting_id = min(first_waiting_id, row.id)
         fates[fate] += 1
         if fate is Fate.REFUSED and fates[fate] <= _LOGGED_COUNT_MAX:
             _log.error("Outbox row %d (%s) was refused: %s", row.id, describe(row.body), text)
+        # A row that keeps waiting is rewritten only if it now waits for a different cap.
         has_other_cap = is_cap_refusal(text) and not row.stays_for(text)
-        is_as_before = fate is Fate.WAITS and state is RowState.WAITING and not has_other_cap
-        if fate is not Fate.SENT and not is_as_before:
+        is_unchanged = fate is Fate.WAITS and state is RowState.WAITING and not has_other_cap
+        if fate is not Fate.SENT and not is_unchanged:
             changes.setdefault(RowOutcome(fate, text), []).append(row.id)
     for (fate, text), ids in changes.items():
         if fate is Fate.PINNED:

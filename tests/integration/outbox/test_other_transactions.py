@@ -268,7 +268,8 @@ async def test_many_handles_ask_in_turns_and_all_hear_of_their_tasks(shop, db, u
     db.commit()
     monkeypatch.setattr(outbox.handle.InOutbox, "_is_there", is_there)
     monkeypatch.setattr(outbox.handle, "_turns", lambda _, one=asyncio.Semaphore(1): one)  # noqa: B008
-    monkeypatch.setattr(outbox.handle, "_PAUSE_SECS", (0.05, 0.05))
+    monkeypatch.setattr(outbox.handle, "_PAUSE_SECS_MIN", 0.05)
+    monkeypatch.setattr(outbox.handle, "_PAUSE_SECS_MAX", 0.05)
     waits = asyncio.gather(*handles)
     await asyncio.to_thread(until, lambda: len(asked) >= 30, what="questions")
     assert asked[29] - asked[0] > 0.4  # each asks once, and the ten others come one by one
