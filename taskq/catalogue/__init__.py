@@ -1,1 +1,5 @@
-"""Calls of published functions by programs that lack the app: the gateway and the command line."""
+"""Lets the HTTP gateway and the command line submit an app's tasks without importing the app.
+
+Workers publish the options and types of their functions in the cluster's *catalogue*. This package
+reads these definitions, validates calls against them, and builds the tasks.
+"""

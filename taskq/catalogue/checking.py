@@ -1,8 +1,15 @@
-"""Checks JSON data against a schema that `cleaned` has returned.
+"""Validates JSON arguments against the JSON Schema that a worker has published for a function.
 
-A general validator would not do. The schema is a tenant's input, so the work must be bounded and
-must pause, and formats must be read exactly as a worker reads them. In doubt a value is accepted:
-the worker has the last word. No message shows a value, because arguments may be hidden.
+Schemas must first pass through `taskq.typed.schemas.cleaned`. A general validator is unsuitable for
+three reasons:
+
+- The schema is untrusted, so the work must be bounded.
+- Validation must not block the event loop. The methods here are generators (`Steps`), and the
+  caller can pause at each `yield`.
+- Formats such as dates must be parsed exactly as a worker parses them.
+
+A doubtful value is accepted, because the worker validates it again. Error messages never quote a
+value, because arguments may be confidential.
 """
 
 from __future__ import annotations
@@ -17,33 +24,49 @@ from taskq.typed.scalars import BY_FORMAT
 from taskq.typed.schemas import ACCEPTS, DEFINITIONS, KINDS, REQUIRED_ALIASES, JsonSchema
 from taskq.typed.shape import Mismatch
 
-# Comparisons in one check, and schemas inside each other. The rest is not checked.
+# Limits on the number of comparisons in one check, and on the nesting of schemas. Data beyond these
+# limits is accepted without validation.
 WORK_MAX = 200_000
 DEPTH_MAX = 60
-# Longer than any date, id or duration.
+# Deeply nested values count as more work. This many levels count as one further comparison.
+_LEVELS_PER_COMPARISON = 8
+# Only this many characters of a string are parsed. That is more than any date, id or duration has.
 _PARSED_LENGTH_MAX = 100
 _NOT_BASE64 = re.compile("[^A-Za-z0-9+/=]")
-_SHOWN_LENGTH_MAX = 200
-_SPELLED_COUNT_MAX = 4
-# As in Python, true is an integer.
+# The JSON types that also accept a value of a given type. As in Python, a boolean is an integer.
 _WIDER = {"boolean": ("integer", "number"), "integer": ("number",)}
+
+# Limits that keep error messages and descriptions of types short.
+NAME_LENGTH_MAX = 60  # characters of a name or an enum value
+_SHOWN_LENGTH_MAX = 200  # characters of an error message
+_TYPE_LENGTH_MAX = 400  # characters of a type's description
+_FIELD_COUNT_MAX = 50  # fields of an object, or values of an enum
+_MEMBER_COUNT_MAX = 20  # members of a union or a tuple
+_EXPANDED_COUNT_MAX = 4  # classes whose fields are shown
 
 
 class Check:
-    """The check of one request. `definitions` are the `$defs` of its schemas."""
+    """Validates the values of one request, which share one work limit.
+
+    `definitions` holds the named schemas (`$defs`) to which `$ref` can refer.
+    """
 
     def __init__(self, definitions: Mapping[str, JsonSchema]) -> None:
         self._definitions = definitions
         self._work = 0
 
     def require(self, schema: JsonSchema, data: Any, place: str) -> Steps[None]:
-        """Raises ValueError, which names the part of `place` that does not fit."""
-        if flaw := (yield from self._flaw(schema, data, 0)):
+        """Raises ValueError if `data` does not match. `place` is its name in the message."""
+        flaw = yield from self._flaw(schema, data, depth=0)
+        if flaw:
             raise ValueError(f"{place}{flaw.place}: {flaw.problem}")
 
     def _flaw(self, schema: JsonSchema, data: Any, depth: int) -> Steps[Mismatch | None]:
+        """Returns the first mismatch between `data` and `schema`, or None."""
+        # If a worker accepts more than the schema says, `ACCEPTS` holds the more lenient schema.
         schema = schema.get(ACCEPTS, schema)
-        self._work += 1 + depth // 8 + len(schema.get("enum", ())) + len(schema.get("required", ()))
+        self._work += 1 + depth // _LEVELS_PER_COMPARISON
+        self._work += len(schema.get("enum", ())) + len(schema.get("required", ()))
         yield
         if not schema or depth > DEPTH_MAX or self._work > WORK_MAX:
             return None
@@ -52,118 +75,156 @@ class Check:
             return (yield from self._flaw(named, data, depth + 1))
         if "anyOf" in schema:
             return (yield from self._flaw_of_union(schema["anyOf"], data, depth))
-        if flaw := _wrong_kind(schema, data) or _wrong_content(schema, data):
+        flaw = _wrong_kind(schema, data) or _wrong_content(schema, data)
+        if flaw:
             return flaw
-        for place, inner, member in _members(schema, data):
-            if flaw := (yield from self._flaw(inner, member, depth + 1)):
+        for place, member_schema, member in _members(schema, data):
+            flaw = yield from self._flaw(member_schema, member, depth + 1)
+            if flaw:
                 return Mismatch(flaw.problem, place + flaw.place)
         return None
 
     def _flaw_of_union(
         self, members: list[JsonSchema], data: Any, depth: int
     ) -> Steps[Mismatch | None]:
-        """That of the member which the data has followed furthest."""
+        """Returns None if `data` matches any member of a union.
+
+        Otherwise it returns the mismatch that lies deepest in the data. If all members fail at the
+        top level, it returns a mismatch that lists the alternatives.
+        """
         flaws = []
         for member in members:
-            if (flaw := (yield from self._flaw(member, data, depth + 1))) is None:
+            flaw = yield from self._flaw(member, data, depth + 1)
+            if flaw is None:
                 return None
             flaws.append(flaw)
-        if (deepest := max(flaws, key=lambda one: len(one.place))).place:
+        deepest = max(flaws, key=lambda flaw: len(flaw.place))
+        if deepest.place:
             return deepest
-        wanted = dict.fromkeys(one.problem.removeprefix("must be ") for one in flaws)
+        wanted = dict.fromkeys(flaw.problem.removeprefix("must be ") for flaw in flaws)
         return Mismatch(f"must be {' or '.join(wanted)}"[:_SHOWN_LENGTH_MAX])
 
 
 def _kinds_of(schema: JsonSchema) -> list[str]:
+    """Returns the JSON types that a schema allows. An empty list allows all types."""
     kinds = schema.get("type", [])
     return [kinds] if isinstance(kinds, str) else kinds
 
 
 def _wrong_kind(schema: JsonSchema, data: Any) -> Mismatch | None:
+    """Checks the keywords `enum` and `type`. Returns the mismatch, if any."""
     if "enum" in schema:
         if data in schema["enum"]:
             return None
         return Mismatch(f"must be {' or '.join(_values_of(schema))}"[:_SHOWN_LENGTH_MAX])
-    kinds, kind = _kinds_of(schema), KINDS[type(data)]
-    if not kinds or any(one in kinds for one in (kind, *_WIDER.get(kind, ()))):
+    allowed_kinds = _kinds_of(schema)
+    data_kind = KINDS[type(data)]
+    matching_kinds = (data_kind, *_WIDER.get(data_kind, ()))
+    if not allowed_kinds or any(kind in allowed_kinds for kind in matching_kinds):
         return None
-    words = (
-        one if one == "null" else f"an {one}" if one[0] in "aio" else f"a {one}" for one in kinds
-    )
-    return _wrong_format(schema) or Mismatch(f"must be {' or '.join(words)}")
+    alternatives = map(_with_article, allowed_kinds)
+    return _wrong_format(schema) or Mismatch(f"must be {' or '.join(alternatives)}")
+
+
+def _with_article(kind: str) -> str:
+    """Returns a JSON type's name for use in a sentence, such as "an array"."""
+    if kind == "null":
+        return kind
+    article = "an" if kind[0] in "aio" else "a"
+    return f"{article} {kind}"
 
 
 def _wrong_format(schema: JsonSchema) -> Mismatch | None:
-    is_known = schema.get("format") in BY_FORMAT
-    return Mismatch(f"must be a valid {schema['format']}") if is_known else None
+    """Returns a mismatch that names the schema's format, or None if it has no known format."""
+    if schema.get("format") in BY_FORMAT:
+        return Mismatch(f"must be a valid {schema['format']}")
+    return None
 
 
 def _values_of(schema: JsonSchema) -> list[str]:
-    return [
-        json.dumps(one[:60] if type(one) is str else one, ensure_ascii=False)
-        for one in schema["enum"][:50]
-    ]
+    """Returns the values of an enum as JSON texts, shortened for display."""
+    texts = []
+    for value in schema["enum"][:_FIELD_COUNT_MAX]:
+        shortened = value[:NAME_LENGTH_MAX] if type(value) is str else value
+        texts.append(json.dumps(shortened, ensure_ascii=False))
+    return texts
 
 
 def _wrong_content(schema: JsonSchema, data: Any) -> Mismatch | None:
+    """Checks required fields, array lengths and formats. Returns the mismatch, if any."""
     if isinstance(data, dict):
-        others, required = schema.get(REQUIRED_ALIASES, {}), schema.get("required", ())
-        missing = (name for name in required if name not in data and others.get(name) not in data)
-        return next((Mismatch("is required", f".{name[:60]}") for name in missing), None)
-    if isinstance(data, list):
+        aliases = schema.get(REQUIRED_ALIASES, {})
+        for name in schema.get("required", ()):
+            if name not in data and aliases.get(name) not in data:
+                return Mismatch("is required", f".{name[:NAME_LENGTH_MAX]}")
+    elif isinstance(data, list):
         if len(data) < schema.get("minItems", 0):
             return Mismatch(f"must be an array of at least {schema['minItems']} items")
         if len(data) > schema.get("maxItems", len(data)):
             return Mismatch(f"must be an array of at most {schema['maxItems']} items")
     elif schema.get("contentEncoding") == "base64" and isinstance(data, str):
-        if _NOT_BASE64.search(data, 0, _PARSED_LENGTH_MAX):
+        if _NOT_BASE64.search(data, endpos=_PARSED_LENGTH_MAX):
             return Mismatch("must be base64")
-    elif (shape := BY_FORMAT.get(schema.get("format", ""))) and len(
-        str(data)
-    ) <= _PARSED_LENGTH_MAX:
-        try:
-            shape.read(data)
-        except Mismatch:
-            return _wrong_format(schema)
+    else:
+        parser = BY_FORMAT.get(schema.get("format", ""))
+        if parser and len(str(data)) <= _PARSED_LENGTH_MAX:
+            try:
+                parser.read(data)
+            except Mismatch:
+                return _wrong_format(schema)
     return None
 
 
 def _members(schema: JsonSchema, data: Any) -> Iterator[tuple[str, JsonSchema, Any]]:
-    """The place, the schema and the data of each member."""
+    """Yields the path, the schema and the value of each member of an array or object."""
     if isinstance(data, list):
-        first, rest = schema.get("prefixItems", ()), schema.get("items", {})
-        for index, one in enumerate(data):
-            yield f"[{index}]", first[index] if index < len(first) else rest, one
+        prefix_schemas = schema.get("prefixItems", ())
+        default_schema = schema.get("items", {})
+        for index, value in enumerate(data):
+            item_schema = prefix_schemas[index] if index < len(prefix_schemas) else default_schema
+            yield f"[{index}]", item_schema, value
     elif isinstance(data, dict):
-        named, rest = schema.get("properties", {}), schema.get("additionalProperties")
-        for name, one in data.items():
-            yield f".{name[:60]}", named.get(name, rest if isinstance(rest, dict) else {}), one
+        properties = schema.get("properties", {})
+        default_schema = schema.get("additionalProperties")
+        if not isinstance(default_schema, dict):
+            default_schema = {}
+        for name, value in data.items():
+            yield f".{name[:NAME_LENGTH_MAX]}", properties.get(name, default_schema), value
 
 
 def type_text(schema: JsonSchema, definitions: Mapping[str, JsonSchema]) -> str:
-    """A schema for people, much as in TypeScript. The first classes are spelled out, once."""
-    spelled: set[str] = set()
+    """Describes a schema in a notation like TypeScript's, such as `{id: integer, note?: string}`.
 
-    def text(one: JsonSchema) -> str:
-        if "$ref" in one:
-            name: str = one["$ref"].removeprefix(DEFINITIONS)
-            if name in spelled or name not in definitions or len(spelled) == _SPELLED_COUNT_MAX:
+    The first few classes are expanded where they first occur. Elsewhere, only a name is shown.
+    """
+    expanded: set[str] = set()
+
+    def describe(node: JsonSchema) -> str:
+        if "$ref" in node:
+            name: str = node["$ref"].removeprefix(DEFINITIONS)
+            if name in expanded or name not in definitions or len(expanded) == _EXPANDED_COUNT_MAX:
                 return name
-            spelled.add(name)
-            return text(definitions[name])
-        if "anyOf" in one or "enum" in one:
-            return " | ".join(_values_of(one) if "enum" in one else map(text, one["anyOf"][:20]))
-        if "properties" in one:
-            fields, required = list(one["properties"].items())[:50], one.get("required", ())
-            pairs = (f"{key}{'' if key in required else '?'}: {text(it)}" for key, it in fields)
-            return f"{{{', '.join(pairs)}}}"
-        if "prefixItems" in one:
-            return f"[{', '.join(map(text, one['prefixItems'][:20]))}]"
-        if "items" in one:
-            return f"[{text(one['items'])}, …]"
-        return (
-            one.get("format") or one.get("contentEncoding") or " | ".join(_kinds_of(one)) or "any"
-        )
+            expanded.add(name)
+            return describe(definitions[name])
+        if "enum" in node:
+            return " | ".join(_values_of(node))
+        if "anyOf" in node:
+            return " | ".join(map(describe, node["anyOf"][:_MEMBER_COUNT_MAX]))
+        if "properties" in node:
+            fields = []
+            for key, field_schema in list(node["properties"].items())[:_FIELD_COUNT_MAX]:
+                optional_mark = "" if key in node.get("required", ()) else "?"
+                fields.append(f"{key}{optional_mark}: {describe(field_schema)}")
+            return "{" + ", ".join(fields) + "}"
+        if "prefixItems" in node:
+            members = map(describe, node["prefixItems"][:_MEMBER_COUNT_MAX])
+            return f"[{', '.join(members)}]"
+        if "items" in node:
+            return f"[{describe(node['items'])}, …]"
+        format_name = node.get("format") or node.get("contentEncoding")
+        return format_name or " | ".join(_kinds_of(node)) or "any"
 
-    found = text(schema)
-    return found if len(found) <= 2 * _SHOWN_LENGTH_MAX else found[: 2 * _SHOWN_LENGTH_MAX] + "…"
+    text = describe(schema)
+    if len(text) > _TYPE_LENGTH_MAX:
+        return text[:_TYPE_LENGTH_MAX] + "…"
+    return text

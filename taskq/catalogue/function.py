@@ -1,8 +1,16 @@
-"""A published function: checks a call that is given as JSON, and makes its task.
+"""Builds a task from JSON arguments and the definition that a worker has published for a function.
 
-Options, unique keys, lanes and tags are made by the code of Python's own submit. That gets a
-signature without annotations, and each argument in the form that its annotation would have written.
-`taskq/app/publishing.py` writes the definition, but any key of a worker can, so it is not trusted.
+The HTTP gateway and the command line use this to submit tasks without importing the app.
+`taskq/app/publishing.py` writes the definitions. They are not trusted, because anyone with a
+worker's API key can publish one.
+
+A task's unique key, lane (its tenant) and tags can be computed from its arguments. Together they
+are called *keys* here. They must come out the same as in a submit from Python, so this module
+reuses the code in `taskq/app/`. The function's annotations are not available, so each argument is
+first normalized to the form in which Python would have serialized it.
+
+Functions that return `Steps` are generators. The caller can pause at each `yield`, so that a large
+request does not block the event loop.
 """
 
 from __future__ import annotations
@@ -17,7 +25,7 @@ from typing import Any, NamedTuple
 from taskq.app.arguments import Arguments
 from taskq.app.given_options import MADE_OF_ARGUMENTS, GivenOptions
 from taskq.app.keys import CallKeys, tags_of_call
-from taskq.catalogue.checking import Check
+from taskq.catalogue.checking import NAME_LENGTH_MAX, Check
 from taskq.client.submission import TaskSpec
 from taskq.errors import ErrorCode, NotFound, RequestRefused
 from taskq.functions.hooks.carry import HEADER_PREFIX, Carry
@@ -30,118 +38,155 @@ from taskq.typed.schemas import JsonSchema, cleaned
 from taskq.typed.shape import Mismatch
 from taskq.typed.signature import CallArguments, Types
 
-# The question for `with_similar`.
+# The query that lists the known functions for `with_similar`.
 ALL_NAMES = ListFunctions(limit=BATCH_COUNT_MAX, names_only=True)
-# Values that the keys of one call are made of, at most: that work cannot pause.
+# The keys of a call may be computed from at most this many values, because that work cannot pause.
 KEY_VALUE_COUNT_MAX = 1_000
 ARGUMENT_COUNT_MAX = 255
-# From 0 to 1, as `difflib` counts.
+# A function is suggested if its name has at least this `difflib` similarity, from 0 to 1.
 _SIMILARITY = 0.6
+_SUGGESTION_COUNT_MAX = 3
+# The end of the error message for an argument that cannot be normalized.
 _ONLY_PYTHON = "whose exact form only Python knows, as for all floats, objects and models"
+# The error codes that mean that no usable definition is available.
 _NOT_KNOWN = (ErrorCode.NOT_FOUND, ErrorCode.UNKNOWN_MESSAGE, ErrorCode.WRONG_STATE)
 
+# A function that sends a query to the cluster, and returns the reply.
 Ask = Callable[[Any], Awaitable[Any]]
 
 
 class MustBeGiven(ValueError):
-    """A call lacks `options` that only Python could make of its arguments."""
+    """The caller must set `options` explicitly, because only the app's code could compute them."""
 
-    def __init__(self, options: list[str], why: str) -> None:
-        super().__init__(f"{', '.join(options)}: must be given with this call, because {why}")
+    def __init__(self, options: list[str], reason: str) -> None:
+        super().__init__(f"{', '.join(options)}: must be given with this call, because {reason}")
         self.options = options
 
 
 class Argument(NamedTuple):
-    """A parameter. `*args` is given as an array under its name, `**kwargs` as further names."""
+    """One parameter of a published function.
+
+    In a JSON call, `*args` is an array under the parameter's name. The entries of `**kwargs` appear
+    next to the other arguments.
+    """
 
     parameter: Parameter
     required: bool
     schema: JsonSchema
-    # See `Shape.key_form`.
+    # How a value is normalized for keys, such as "integer" or "date". See `Shape.key_form`.
     key_form: str
-    # It has a default, which is not published.
+    # Whether the parameter has a default that was not published.
     is_withheld: bool
-    # Whether the codec writes it otherwise than JSON does: as a "whole", or somewhere "inside".
+    # "whole" if the value is bytes, which a JSON call passes as base64. "inside" if it contains
+    # data that the task's codec represents differently from JSON. Otherwise empty.
     binary: str
 
     @staticmethod
     def of(data: Mapping[str, Any]) -> Argument:
-        """Reads its part of a definition."""
-        kind, schema = getattr(Parameter, data["kind"].upper()), cleaned(data["schema"])
+        """Parses one item of a definition's list of arguments."""
+        kind = getattr(Parameter, data["kind"].upper())
+        schema = cleaned(data["schema"])
+        if kind is Parameter.VAR_POSITIONAL:
+            schema = {"type": "array", "items": schema}
         return Argument(
-            Parameter(data["name"], kind, default=data.get("default", Parameter.empty)),
-            bool(data["required"]),
-            {"type": "array", "items": schema} if kind is Parameter.VAR_POSITIONAL else schema,
-            str(data["key_form"]),
-            bool(data.get("default_withheld")),
-            str(data.get("binary", "")),
+            parameter=Parameter(data["name"], kind, default=data.get("default", Parameter.empty)),
+            required=bool(data["required"]),
+            schema=schema,
+            key_form=str(data["key_form"]),
+            is_withheld=bool(data.get("default_withheld")),
+            binary=str(data.get("binary", "")),
         )
 
     def bindable(self) -> Parameter:
-        """The parameter, with a default that no key includes if its own is not known."""
-        one = self.parameter
-        is_variadic = one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
-        is_known = self.required or is_variadic or one.default is not one.empty
-        return one if is_known else one.replace(default=object())
+        """Returns the parameter for use in a `Signature`.
+
+        An unknown default is replaced by a sentinel. The parameter then remains optional, and the
+        sentinel never appears in a key.
+        """
+        parameter = self.parameter
+        is_variadic = parameter.kind in (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+        if self.required or is_variadic or parameter.default is not Parameter.empty:
+            return parameter
+        return parameter.replace(default=object())
 
 
 class PublishedFunction:
-    """Made by `read_function`, and never changed."""
+    """The parsed, immutable definition of a function. Use `read_function` to create it.
+
+    In the methods, `named` holds the JSON arguments of a call by name.
+    """
 
     def __init__(self, queue: str, name: str, data: Mapping[str, Any]) -> None:
-        self.queue, self.name = queue, name
-        self.summary, self.is_encrypted = str(data["summary"]), bool(data["encrypted"])
+        self.queue = queue
+        self.name = name
+        self.summary = str(data["summary"])
+        self.is_encrypted = bool(data["encrypted"])
+        # Whether the app rejects data that is not encrypted.
         self.refuses_clear = bool(data.get("refuses_clear"))
+
         self.options = dict(data["options"].items())
-        # The options that code of the app makes, so that each call must bring them.
-        self._by_function = [one for one in MADE_OF_ARGUMENTS if one in data["computed"]]
+        # The options that the task's decorator sets to a function.
+        self._by_function = [option for option in MADE_OF_ARGUMENTS if option in data["computed"]]
+        # The options that each call must set, because a function or a submit hook may compute them.
         self.computed = list(MADE_OF_ARGUMENTS) if data.get("submit_hook") else self._by_function
+
+        # The JSON Schemas of the result, and of classes, signals, answers and values by name.
         self.result = cleaned(data["result"])
-        self.definitions, self.signals, self.answers, self.values = (
-            {key: cleaned(one) for key, one in data[part].items()}
-            for part in ("$defs", "signals", "answers", "values")
-        )
-        listed = [Argument.of(one) for one in data["arguments"][:ARGUMENT_COUNT_MAX]]
-        types = Types(None)
-        types.signature = self._signature = Signature([one.bindable() for one in listed])
-        # That of `**kwargs`, which is not among `arguments`.
+        self.definitions = _cleaned_schemas(data["$defs"])
+        self.signals = _cleaned_schemas(data["signals"])
+        self.answers = _cleaned_schemas(data["answers"])
+        self.values = _cleaned_schemas(data["values"])
+
+        arguments = [Argument.of(item) for item in data["arguments"][:ARGUMENT_COUNT_MAX]]
+        self._signature = Signature([argument.bindable() for argument in arguments])
+        # The parameter `**kwargs`, if any. It is not included in `self.arguments`.
         self.further: Argument | None = None
-        if listed and listed[-1].parameter.kind is Parameter.VAR_KEYWORD:
-            self.further = listed.pop()
-        self.arguments = {one.parameter.name: one for one in listed}
+        if arguments and arguments[-1].parameter.kind is Parameter.VAR_KEYWORD:
+            self.further = arguments.pop()
+        self.arguments = {argument.parameter.name: argument for argument in arguments}
+
+        types = Types(None)
+        types.signature = self._signature
         is_raw = data["codec"] == "raw"
         codec = JSON if is_raw else codec_named(data["codec"])
-        self._payloads, self._keys = (
-            Arguments(name, types, codec, raw=is_raw),
-            Arguments(name, types, codec),
-        )
+        # The serializers for the payload and for keys. They differ only if the task takes raw
+        # bytes.
+        self._payload_serializer = Arguments(name, types, codec, raw=is_raw)
+        self._key_serializer = Arguments(name, types, codec)
         self._carry = Carry.of_data(data["carry"])
-        # The headers of the carried variables that are part of unique keys.
+        # The names of the headers whose context variables are part of unique keys.
         self.carried = [HEADER_PREFIX + name for name in data["carry"]]
-        self._settings = GivenOptions.of_data(self.options, queue, self._keys)
-        self._settings.check(name, self._keys)
+        self._settings = GivenOptions.of_data(self.options, queue, self._key_serializer)
+        self._settings.check(name, self._key_serializer)
 
     def check_signal(self, name: str, value: Any) -> Steps[None]:
-        """Raises ValueError if the type of the signal is known, and the value does not fit it."""
+        """Raises ValueError if `value` does not match the published type of the signal `name`."""
         yield from Check(self.definitions).require(self.signals.get(name, {}), value, "value")
 
     def spec(self, named: Mapping[str, Any], options: Mapping[str, Any]) -> Steps[TaskSpec]:
-        """The task of a call. `options` are those of `Task.options`, and override the function's.
-        Raises ValueError, which names the argument or the option."""
+        """Validates a call, and returns the task to submit.
+
+        `options` are keywords of `Task.options`, and override the published options. Raises
+        ValueError if an argument or an option is invalid.
+        """
         if self.is_encrypted:
             raise ValueError(f"{self.name} is encrypted, so only its app can submit it")
         yield from self._check(named)
-        if missing := [one for one in self.computed if one not in options]:
-            why = "the app may compute that by a function or a submit hook"
-            raise MustBeGiven(missing, f"{why}. An empty value does without that code")
-        of_hook = set(self.computed).difference(self._by_function)
-        options = {name: one for name, one in options.items() if one or name not in of_hook}
+        missing = [option for option in self.computed if option not in options]
+        if missing:
+            reason = "the app may compute that by a function or a submit hook"
+            raise MustBeGiven(missing, f"{reason}. An empty value does without that code")
+        # If an option is required only because of a hook, an empty value keeps the published value.
+        hook_options = set(self.computed).difference(self._by_function)
+        options = {
+            name: value for name, value in options.items() if value or name not in hook_options
+        }
         try:
             settings = self._settings.changed(options, self.name)
             if options:
-                settings.check(self.name, self._keys)
+                settings.check(self.name, self._key_serializer)
             yield
-            spec = settings.spec(self.name, self._packed(named), self._payloads.headers)
+            spec = settings.spec(self.name, self._payload(named), self._payload_serializer.headers)
             yield
             self._add_keys(spec, settings, named, has_tags="tags" in options)
         except (TypeError, RecursionError) as error:
@@ -149,19 +194,23 @@ class PublishedFunction:
         return spec
 
     def _check(self, named: Mapping[str, Any]) -> Steps[None]:
+        """Raises ValueError if an argument is unknown, invalid or missing."""
         check = Check(self.definitions)
         for name, value in named.items():
-            if (argument := self.arguments.get(name, self.further)) is None:
+            shown_name = name[:NAME_LENGTH_MAX]
+            argument = self.arguments.get(name, self.further)
+            if argument is None:
                 known = ", ".join(self.arguments) or "none"
                 raise ValueError(
-                    f"{name[:60]}: unknown argument; those of {self.name} are: {known}"
+                    f"{shown_name}: unknown argument; those of {self.name} are: {known}"
                 )
-            yield from check.require(argument.schema, value, name[:60])
+            yield from check.require(argument.schema, value, shown_name)
         for name, argument in self.arguments.items():
             if argument.required and name not in named:
                 raise ValueError(f"{name}: is a required argument of {self.name}")
 
-    def _packed(self, named: Mapping[str, Any]) -> bytes:
+    def _payload(self, named: Mapping[str, Any]) -> bytes:
+        """Returns the payload of a call. Arguments of type bytes are decoded from base64."""
         named = dict(named)
         for name, value in named.items():
             argument = self.arguments.get(name, self.further)
@@ -173,104 +222,153 @@ class PublishedFunction:
                 named[name] = Base64(bytes).read(value)
             except Mismatch:
                 raise ValueError(f"{name}: must be base64") from None
-        args, kwargs = self._placed(named)
-        if self._payloads.raw:
-            return self._payloads.pack(args, kwargs)
-        body = {part: one for part, one in (("args", args), ("kwargs", kwargs)) if one}
-        return self._payloads.codec.encode(body) if body else b""
+        args, kwargs = self._split_arguments(named)
+        if self._payload_serializer.raw:
+            return self._payload_serializer.pack(args, kwargs)
+        body: dict[str, Any] = {}
+        if args:
+            body["args"] = args
+        if kwargs:
+            body["kwargs"] = kwargs
+        return self._payload_serializer.codec.encode(body) if body else b""
 
-    def _placed(self, named: Mapping[str, Any]) -> CallArguments:
-        """The call, with those arguments by position that Python takes in no other way."""
+    def _split_arguments(self, named: Mapping[str, Any]) -> CallArguments:
+        """Splits named arguments into `args` and `kwargs`.
+
+        Arguments are passed by keyword where possible. A positional-only argument or `*args` forces
+        all earlier arguments to be positional, too.
+        """
         args: list[Any] = []
-        kwargs, waiting = dict(named), deque[Parameter]()
+        kwargs = dict(named)
+        # The parameters so far that have not been moved to `args`.
+        pending: deque[Parameter] = deque()
+        positional_kinds = (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL)
         for name, argument in self.arguments.items():
-            waiting.append(one := argument.parameter)
-            if name not in named or one.kind not in (one.POSITIONAL_ONLY, one.VAR_POSITIONAL):
+            pending.append(argument.parameter)
+            if name not in named or argument.parameter.kind not in positional_kinds:
                 continue
-            while waiting:
-                one = waiting.popleft()
-                if (value := kwargs.pop(one.name, one.default)) is one.empty:
-                    raise ValueError(f"{one.name}: is required if {name} is given")
-                args += value if one.kind is one.VAR_POSITIONAL else [value]
+            while pending:
+                parameter = pending.popleft()
+                value = kwargs.pop(parameter.name, parameter.default)
+                if value is Parameter.empty:
+                    raise ValueError(f"{parameter.name}: is required if {name} is given")
+                if parameter.kind is Parameter.VAR_POSITIONAL:
+                    args.extend(value)
+                else:
+                    args.append(value)
         return args, kwargs
 
     def by_name(self, args: list[Any]) -> dict[str, Any]:
-        """Positional arguments as `spec` takes them. Raises TypeError if there are too many."""
+        """Names positional arguments for `spec`. Raises TypeError if there are too many."""
         named = self._signature.bind_partial(*args).arguments
-        return {name: list(one) if type(one) is tuple else one for name, one in named.items()}
+        # `*args` is bound as a tuple, but JSON data must be a list.
+        return {
+            name: list(value) if type(value) is tuple else value for name, value in named.items()
+        }
 
     # --- unique key, lane and tags ----------------------------------------------------------------
 
     def _add_keys(
         self, spec: TaskSpec, settings: GivenOptions, named: Mapping[str, Any], *, has_tags: bool
     ) -> None:
+        """Computes the unique key, the lane and the tags of a call, and sets them on `spec`.
+
+        Raises MustBeGiven if a needed argument cannot be normalized. If the caller has set tags
+        (`has_tags`), a tag that needs such an argument is dropped instead.
+        """
         if not (settings.has_keys or settings.tags):
             return
         if len(named) > KEY_VALUE_COUNT_MAX:
             raise ValueError(f"{self.name} takes at most {KEY_VALUE_COUNT_MAX:,} arguments here")
-        # Arguments that no key reads may be large, so they are replaced.
-        data: dict[str, Any] = {name: [None] * bool(one) for name, one in named.items()}
-        tags, room = list(settings.tags), [KEY_VALUE_COUNT_MAX]
+        # Arguments may be large, so first replace each by a tiny list with the same truth value.
+        # The second loop fills in the arguments that the keys really use.
+        data: dict[str, Any] = {}
+        for name, value in named.items():
+            data[name] = [None] if value else []
+        tags = list(settings.tags)
+        normalizer = _Normalizer()
         for option in MADE_OF_ARGUMENTS:
-            for name in self._read_by(option, settings, named):
+            for name in self._arguments_used_by(option, settings, named):
                 try:
-                    data |= self._key_data(name, named, room)
+                    data |= self._key_data(name, named, normalizer)
                 except Mismatch as mismatch:
                     if not (option == "tags" and has_tags):
-                        why = f"it is made of {name[:60]}, {mismatch.problem}"
-                        raise MustBeGiven([option], why) from None
-                    tags = [one for one in tags if one != name]
+                        reason = f"it is made of {name[:NAME_LENGTH_MAX]}, {mismatch.problem}"
+                        raise MustBeGiven([option], reason) from None
+                    tags = [tag for tag in tags if tag != name]
         carried = self._carry.in_keys(spec.headers or {})
-        keys = CallKeys(self.name, self._keys, *self._placed(data), carried)
+        keys = CallKeys(self.name, self._key_serializer, *self._split_arguments(data), carried)
         if settings.has_keys:
             settings.add_keys(spec, keys)
         if tags:
-            spec.tags = tags_of_call(tags, self._keys, keys)
+            spec.tags = tags_of_call(tags, self._key_serializer, keys)
 
-    def _read_by(self, option: str, settings: GivenOptions, named: Iterable[str]) -> list[str]:
-        """The arguments that an option is made of. A name that the call lacks may be misspelt, and
-        `CallKeys` then takes all of them."""
-        everything = dict.fromkeys([*self.arguments, *named])
-        names = settings.names_in(option, self._keys)
-        if names is None or (option == "unique" and any(one not in everything for one in names)):
-            return list(everything)
+    def _arguments_used_by(
+        self, option: str, settings: GivenOptions, named: Iterable[str]
+    ) -> list[str]:
+        """Returns the names of the arguments from which an option is computed."""
+        all_names = dict.fromkeys([*self.arguments, *named])
+        names = settings.names_in(option, self._key_serializer)
+        if names is None:
+            return list(all_names)
+        if option == "unique" and any(name not in all_names for name in names):
+            # The missing name may be misspelt, and `CallKeys` then uses all arguments.
+            return list(all_names)
         return names
 
-    def _key_data(self, name: str, named: Mapping[str, Any], room: list[int]) -> dict[str, Any]:
+    def _key_data(
+        self, name: str, named: Mapping[str, Any], normalizer: _Normalizer
+    ) -> dict[str, Any]:
+        """Returns `{name: normalized value}`, or an empty dict if the call omits the argument.
+
+        Raises Mismatch if the value that Python would use is not known.
+        """
         argument = self.arguments.get(name, self.further)
         if argument is not None and name in named:
-            return {name: _as_python_writes(named[name], argument.key_form, room)}
+            return {name: normalizer.normalize(named[name], argument.key_form)}
         if argument is not None and argument.is_withheld:
             raise Mismatch("whose default is not published. Or pass that argument")
-        if argument is self.further and name in self._keys.parameters:
+        if argument is self.further and name in self._key_serializer.parameters:
+            # The option names the whole `**kwargs` dict.
             raise Mismatch(_ONLY_PYTHON)
         return {}
 
 
-def _as_python_writes(data: Any, form: str, room: list[int]) -> Any:
-    """`room` has the number of values that may still follow. Raises Mismatch."""
-    room[0] -= 1
-    if room[0] < 0:
-        raise Mismatch(f"which has more than {KEY_VALUE_COUNT_MAX:,} values")
-    if data is None:
-        return None
-    if form and isinstance(data, list):
-        return [_as_python_writes(one, form, room) for one in data]
-    if form in BY_FORMAT:
-        return BY_FORMAT[form].write(data)
-    if form == "integer" and isinstance(data, int):
-        return int(data)
-    if form == "plain" and isinstance(data, str | int):
-        return data
-    raise Mismatch(_ONLY_PYTHON)
+class _Normalizer:
+    """Normalizes the arguments of one call, up to `KEY_VALUE_COUNT_MAX` values in total."""
+
+    def __init__(self) -> None:
+        self._value_count = 0
+
+    def normalize(self, data: Any, key_form: str) -> Any:
+        """Returns JSON data as a submit from Python would serialize it. Raises Mismatch."""
+        self._value_count += 1
+        if self._value_count > KEY_VALUE_COUNT_MAX:
+            raise Mismatch(f"which has more than {KEY_VALUE_COUNT_MAX:,} values")
+        if data is None:
+            return None
+        if key_form and isinstance(data, list):
+            return [self.normalize(item, key_form) for item in data]
+        if key_form in BY_FORMAT:
+            return BY_FORMAT[key_form].write(data)
+        if key_form == "integer" and isinstance(data, int):
+            return int(data)
+        if key_form == "plain" and isinstance(data, str | int):
+            return data
+        raise Mismatch(_ONLY_PYTHON)
+
+
+def _cleaned_schemas(schemas: Mapping[str, Any]) -> dict[str, JsonSchema]:
+    return {name: cleaned(schema) for name, schema in schemas.items()}
 
 
 @lru_cache(maxsize=64)
 def read_function(function: Function) -> PublishedFunction:
-    """Raises RequestRefused if the definition is not one that this version can follow."""
+    """Parses a published definition. Raises RequestRefused if it is invalid or too new."""
     try:
         data = JSON.decode(function.definition)
-        if flaw := JSON.flaw(data, "it"):
+        flaw = JSON.flaw(data, "it")
+        if flaw:
             raise ValueError(flaw)
         return PublishedFunction(function.queue, function.name, data)
     except Exception as error:  # noqa: BLE001 - any part may be missing, or of any type
@@ -281,9 +379,11 @@ def read_function(function: Function) -> PublishedFunction:
 
 
 async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | None:
-    """A function, or None if nothing is known of it."""
+    """Fetches a function's definition from the cluster. Returns None if there is no usable one."""
+    if not name:
+        return None
     try:
-        return read_function(await ask(GetFunction(queue, name))) if name else None
+        return read_function(await ask(GetFunction(queue, name)))
     except RequestRefused as error:
         if error.code not in _NOT_KNOWN:
             raise
@@ -291,13 +391,20 @@ async def find_function(ask: Ask, queue: str, name: str) -> PublishedFunction | 
 
 
 def with_similar(error: NotFound, name: str, known: Iterable[Function]) -> Steps[NotFound]:
-    """The error for a function that nobody has published, with the most similar ones."""
-    matcher, ranked = SequenceMatcher(b=name.rpartition(".")[2][:60].lower()), []
-    for one in known:
-        matcher.set_seq1(one.name.rpartition(".")[2][:60].lower())
+    """Returns a copy of `error` that suggests known functions with names similar to `name`."""
+    matcher = SequenceMatcher(b=_comparable_name(name))
+    ranked = []
+    for function in known:
+        matcher.set_seq1(_comparable_name(function.name))
         if matcher.quick_ratio() >= _SIMILARITY and matcher.ratio() >= _SIMILARITY:
-            ranked.append((-matcher.ratio(), f"{one.name} in {one.queue}"))
+            ranked.append((-matcher.ratio(), f"{function.name} in {function.queue}"))
         yield
-    similar = ", ".join(text for _, text in sorted(ranked)[:3])
+    similar = ", ".join(text for _, text in sorted(ranked)[:_SUGGESTION_COUNT_MAX])
     advice = f"similar functions: {similar}" if similar else "start a worker of its app"
     return NotFound(error.code, f"{error.message}; {advice}")
+
+
+def _comparable_name(name: str) -> str:
+    """Returns a function's name without its module, shortened and in lower case."""
+    _, _, short_name = name.rpartition(".")
+    return short_name[:NAME_LENGTH_MAX].lower()
