@@ -1,12 +1,15 @@
-"""Backup files: their format, where they are kept, and how they are written, read and checked.
+"""Writes, reads, verifies and stores the backup files of a cluster.
 
-    file_format   the bytes of a file, its writer and its reader
-    contents      counts what the chunks hold
-    store         what a place for backups can do; folder and bucket are the two kinds
-    s3_service    requests to a bucket, their settings and errors; the only importer of botocore
-    location      the store and the name that an argument means
-    series        the backups of a store: their names, the newest one, and those to delete
+    file_format   defines the file format, with its writer and its reader
+    fetching      downloads a backup from a node
+    contents      counts the records in a backup, and checks that they are consistent
+    store         defines the interface of a place where backups are kept
+    folder        implements that interface for a local folder
+    bucket        implements that interface for S3
+    s3_service    sends requests to S3; no other module imports botocore
+    location      parses the path or URL of a backup
+    series        names backups, finds the newest, and selects old backups for deletion
 
-None of it needs the broker. `taskq/backup/fetching.py` fetches a backup from a node, and
-`cluster/replication/offline/restoring.py` makes a data folder of one.
+This package does not depend on the server's code. `cluster/replication/offline/restoring.py`
+creates a data folder from a backup.
 """

@@ -1,4 +1,7 @@
-"""Backups under one prefix of a bucket, in S3 or a compatible server. It needs the extra [s3]."""
+"""Stores backups in Amazon S3 or a compatible server. This requires the package extra `[s3]`.
+
+`store.py` documents the interfaces `Store` and `Sink`, which are implemented here.
+"""
 
 from __future__ import annotations
 
@@ -19,21 +22,23 @@ from taskq.limits import MIB
 # The size of one read from the connection.
 READ_SIZE = 256 * 1024
 
-
+# The bounds for the size of one part of a multipart upload.
 PART_SIZE_MIN = 8 * MIB
 PART_SIZE_MAX = 5 * 1024 * MIB
-# S3 allows 10,000 parts. So many have the same size, which some servers require of all.
+# S3 allows 10,000 parts. Up to this number, all parts have the same size, because some servers do
+# not accept parts of different sizes.
 EQUAL_COUNT = 5_000
-# If the backup is much larger than expected, the size then doubles after every so many parts.
+# A backup that is much larger than expected needs further parts. Their size doubles each time this
+# many have been sent.
 DOUBLING_COUNT = 500
-# The answers of servers that have no conditional writes.
+# The error codes of servers that do not support conditional writes.
 _UNSUPPORTED = ("NotImplemented", "501", "InvalidArgument", "InvalidRequest")
-# The download fails after so many connections in a row that brought no byte.
+# A download fails after this many consecutive connections that delivered no data.
 BREAKS_MAX = 5
 
 
 class Bucket:
-    """A `Store`. `prefix` is empty or ends in a slash."""
+    """A `Store` for the objects under one prefix. `prefix` is empty or ends in a slash."""
 
     def __init__(self, service: Service, prefix: str) -> None:
         self._service = service
@@ -55,65 +60,85 @@ class Bucket:
 
     def sizes(self, suffix: str) -> dict[str, int]:
         pages = self._service.pages("list_objects_v2", Prefix=self._prefix, Delimiter="/")
-        found = (entry for page in pages for entry in self._named(page.get("Contents")))
-        return {name: one["Size"] for name, one in found if name.endswith(suffix)}
+        sizes = {}
+        for page in pages:
+            for name, entry in self._named(page.get("Contents")):
+                if name.endswith(suffix):
+                    sizes[name] = entry["Size"]
+        return sizes
 
     def delete(self, name: str) -> None:
-        # One at a time: a request for many needs a checksum on which the servers do not agree.
+        # Bulk deletion is not used, because servers disagree on the checksum that it requires.
         try:
             self._service.call("delete_object", Key=self._prefix + name)
         except FileNotFoundError:
-            pass  # Amazon reports success here, and some other servers do not
+            pass  # Unlike Amazon, some servers report an error if the object is already gone.
 
     def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
         for page in list(self._service.pages("list_multipart_uploads", Prefix=self._prefix)):
-            for name, one in self._named(page.get("Uploads")):
-                upload = {"Key": one["Key"], "UploadId": one["UploadId"]}
+            for name, entry in self._named(page.get("Uploads")):
+                upload = {"Key": entry["Key"], "UploadId": entry["UploadId"]}
                 try:
-                    if wanted(name) and self._is_abandoned(upload, one.get("Initiated"), page):
+                    if wanted(name) and self._is_abandoned(upload, entry.get("Initiated"), page):
                         self._service.call("abort_multipart_upload", **upload)
                 except StoreError as error:
-                    if error.code != "NoSuchUpload":  # else it has just ended
+                    # "NoSuchUpload" means that the upload has ended since it was listed.
+                    if error.code != "NoSuchUpload":
                         raise
 
     def _named(self, entries: list[Any] | None) -> Iterator[tuple[str, Any]]:
-        """The entries of a list that are directly under the prefix, with their names."""
-        for one in entries or ():
-            name = one["Key"][len(self._prefix) :]
-            if one["Key"].startswith(self._prefix) and "/" not in name:
-                yield name, one
+        """Yields `(name, entry)` for each listed entry that is directly under the prefix."""
+        for entry in entries or ():
+            name = entry["Key"][len(self._prefix) :]
+            if entry["Key"].startswith(self._prefix) and "/" not in name:
+                yield name, entry
 
     def _is_abandoned(self, upload: dict[str, str], begun: datetime | None, page: Any) -> bool:
-        """Compares the server's times with its own clock, so that this machine's does not matter.
-        Some servers do not tell when an upload began."""
+        """Returns whether an upload has been inactive for longer than `ABANDONED_SECS`.
+
+        `begun` is None if the server does not report when the upload began. The current time is
+        taken from the server's response `page`, so this machine's clock does not matter.
+        """
         date = page["ResponseMetadata"]["HTTPHeaders"].get("date")
         now = parsedate_to_datetime(date) if date else datetime.now(UTC)
         times = [begun] if begun else []
         for parts in self._service.pages("list_parts", **upload):
             times += [part["LastModified"] for part in parts.get("Parts", ())]
-        return bool(times) and now.timestamp() - max(times).timestamp() > ABANDONED_SECS
+        if not times:
+            return False
+        return now.timestamp() - max(times).timestamp() > ABANDONED_SECS
 
 
 def part_size(number: int, expected: int) -> int:
-    """The size of the part with this number, from 1. `expected` is the size of the state on the
-    node's disk, where it is compressed."""
+    """Returns the size of a part of an upload. Parts are numbered from 1.
+
+    `expected` is the size of the data on the node's disk. The data is compressed there, so the
+    parts are sized for a backup that is twice as large.
+    """
     size = max(PART_SIZE_MIN, 2 * expected // EQUAL_COUNT)
-    doublings = max(0, (number - EQUAL_COUNT - 1) // DOUBLING_COUNT + 1)
-    return min(size << doublings, PART_SIZE_MAX)
+    if number > EQUAL_COUNT:
+        doublings = (number - EQUAL_COUNT - 1) // DOUBLING_COUNT + 1
+        size <<= doublings
+    return min(size, PART_SIZE_MAX)
 
 
 class _Upload:
-    """A `Sink` that writes an object in parts, with one part in memory. S3 shows the object only
-    after the last request."""
+    """A `Sink` that writes an object as a multipart upload.
+
+    Only one part is held in memory. The object becomes visible when `commit` completes the upload.
+    """
 
     def __init__(self, service: Service, key: str, *, overwrite: bool) -> None:
         self._service = service
         self._key = key
         self._overwrite = overwrite
         self._expected = 0
-        # Sent as a file: a time-out then applies to each block, and not to the whole part.
+        # The part that is being filled. It is sent as a file object, so that the timeout applies to
+        # each block instead of the whole part.
         self._part = io.BytesIO()
+        # The last `END_SIZE` bytes written. At the end, they contain the backup's checksum.
         self._end = b""
+        # The number and the ETag of each uploaded part.
         self._parts: list[dict[str, Any]] = []
         self._committed = False
         self._refuse_existing()
@@ -128,42 +153,45 @@ class _Upload:
         self._end = (self._end + data[-END_SIZE:])[-END_SIZE:]
         rest = memoryview(data)
         while rest:
-            room = part_size(len(self._parts) + 1, self._expected) - self._part.tell()
-            self._part.write(rest[:room])
-            if len(rest) >= room:
+            free_size = part_size(len(self._parts) + 1, self._expected) - self._part.tell()
+            self._part.write(rest[:free_size])
+            if len(rest) >= free_size:
                 self._send_part()
-            rest = rest[room:]
+            rest = rest[free_size:]
 
     def commit(self) -> None:
         if self._part.tell():
             self._send_part()
-        self._refuse_existing()  # some servers ignore the condition below
+        self._refuse_existing()  # Some servers ignore the `IfNoneMatch` condition in `_complete`.
         try:
             self._complete()
         except (StoreError, FileExistsError):
-            # If an answer was lost, the repeated request fails although the first succeeded.
+            # If a response was lost, the retry fails even though the first request succeeded.
             if not self._is_stored():
                 raise
         self._committed = True
 
     def close(self) -> None:
         if not self._committed:
-            with contextlib.suppress(StoreError, OSError):  # a later backup removes it
+            # If aborting fails, a later backup removes the abandoned upload.
+            with contextlib.suppress(StoreError, OSError):
                 self._call("abort_multipart_upload", hasty=True)
 
     def _call(self, request: str, **fields: Any) -> Any:
         return self._service.call(request, Key=self._key, UploadId=self._id, **fields)
 
     def _send_part(self) -> None:
-        part, self._part = self._part, io.BytesIO()
+        part = self._part
+        self._part = io.BytesIO()
         part.seek(0)
         number = len(self._parts) + 1
         digest = hashlib.md5(part.getbuffer(), usedforsecurity=False).digest()
         md5 = base64.b64encode(digest).decode()
-        answer = self._call("upload_part", PartNumber=number, Body=part, ContentMD5=md5)
-        self._parts.append({"PartNumber": number, "ETag": answer["ETag"]})
+        response = self._call("upload_part", PartNumber=number, Body=part, ContentMD5=md5)
+        self._parts.append({"PartNumber": number, "ETag": response["ETag"]})
 
     def _complete(self) -> None:
+        """Completes the upload. Uses a conditional write, if supported, to avoid overwriting."""
         parts = {"Parts": self._parts}
         if not self._overwrite:
             try:
@@ -175,6 +203,7 @@ class _Upload:
         self._call("complete_multipart_upload", MultipartUpload=parts)
 
     def _refuse_existing(self) -> None:
+        """Raises FileExistsError if the object exists and must not be overwritten."""
         if self._overwrite:
             return
         try:
@@ -182,8 +211,9 @@ class _Upload:
         except FileNotFoundError:
             return
         except StoreError as error:
-            # The credentials may be for writing only. If they or the region are wrong, the next
-            # request says so: an answer to HEAD has no text.
+            # Continue if access is denied, because the credentials may be write-only. Continue,
+            # too, if the region may be wrong. A response to HEAD has no body, so the next request
+            # will give a better error message.
             if error.code not in (*DENIED, "301", "400"):
                 raise
         else:
@@ -191,29 +221,33 @@ class _Upload:
             raise name_taken(self._service.url(self._key), advice)
 
     def _is_stored(self) -> bool:
-        """Whether the object ends as this backup does, with the checksum of all its bytes."""
+        """Returns whether the stored object is this backup, by comparing the final checksum."""
         try:
-            answer = self._service.call(
+            response = self._service.call(
                 "get_object", hasty=True, Key=self._key, Range=f"bytes=-{END_SIZE}"
             )
             with self._service.translated("get_object", self._key):
-                return bool(answer["Body"].read(END_SIZE + 1) == self._end)
+                return bool(response["Body"].read(END_SIZE + 1) == self._end)
         except (StoreError, OSError):
             return False
 
 
 class _Download(io.RawIOBase):
-    """Reads an object from `start`: `size` bytes, or all the rest. `end`: where it stops. After a
-    broken connection it continues at the same byte."""
+    """A file object that reads `size` bytes of an S3 object, beginning at the offset `start`.
+
+    By default it reads the whole object. If the connection breaks, it resumes at the same byte.
+    """
 
     def __init__(self, service: Service, key: str, start: int = 0, size: int | None = None) -> None:
         self._service = service
         self._key = key
         self._position = start
+        # The body of the current response, or None while disconnected.
         self._body: Any = None
-        answer = self._get(None if size is None else start + size)
-        self._version = answer.get("ETag")
-        self.end: int = start + answer["ContentLength"]
+        response = self._get(None if size is None else start + size)
+        self._version = response.get("ETag")
+        # The offset at which reading stops.
+        self.end: int = start + response["ContentLength"]
 
     def readable(self) -> bool:
         return True
@@ -232,7 +266,8 @@ class _Download(io.RawIOBase):
             except StoreError as error:
                 if error.code != BROKEN:
                     raise
-                data, failure = b"", error
+                data = b""
+                failure = error
             if data:
                 buffer[: len(data)] = data
                 self._position += len(data)
@@ -245,17 +280,18 @@ class _Download(io.RawIOBase):
         super().close()
 
     def _get(self, end: int | None) -> Any:
+        """Requests the bytes from the current position to `end`. None requests everything."""
         if end is None:
-            answer = self._service.call("get_object", Key=self._key)
+            response = self._service.call("get_object", Key=self._key)
         else:
             span = f"{self._position}-{end - 1}"
-            answer = self._service.call("get_object", Key=self._key, Range=f"bytes={span}")
-        self._body = answer["Body"]
-        if "ContentLength" not in answer:
+            response = self._service.call("get_object", Key=self._key, Range=f"bytes={span}")
+        self._body = response["Body"]
+        if "ContentLength" not in response:
             raise self._error(NOT_S3)
-        if self._position and "ContentRange" not in answer:
+        if self._position and "ContentRange" not in response:
             raise self._error("the server cannot send a part of an object")
-        return answer
+        return response
 
     def _resume(self) -> None:
         if self._get(self.end).get("ETag") != self._version:

@@ -1,7 +1,8 @@
-"""Counts what a state holds, chunk by chunk, and checks that nothing is missing.
+"""Counts the records in a copy of a cluster's state, and checks that none are missing.
 
-It keeps only counts. Snapshots, backups and exports use it when a state leaves a node or arrives at
-one. `taskq/machine/account.py` says what has to add up.
+The state is a set of key-value pairs, which is transferred in *chunks* of consecutive pairs.
+Snapshots, backups and exports pass each chunk through `Contents`, which keeps only counts.
+`taskq/machine/account.py` defines which counts must agree.
 """
 
 from __future__ import annotations
@@ -14,26 +15,27 @@ from taskq.results import TaskState
 
 
 class Contents:
-    """Counts chunks, which must come in order. `pairs`: the number of pairs so far."""
+    """Accumulates statistics about a state from its chunks, which must be added in order."""
 
     def __init__(self) -> None:
+        # The number of key-value pairs so far.
         self.pairs = 0
         self._account = Account()
-        self._last: bytes | None = None
+        self._last_key: bytes | None = None
 
     def add(self, chunk: bytes) -> None:
-        """Counts a chunk. Raises NotWhole if it cannot be part of a state."""
+        """Counts the records in a chunk. Raises NotWhole if the chunk is invalid."""
         try:
-            pairs = unpack_pairs(chunk, self._last)
+            pairs = unpack_pairs(chunk, self._last_key)
             for key, value in pairs:
                 self._account.take(key, value)
-                if key == keys.CLOCKS:
+                if key == keys.CLOCKS:  # This record also holds the version of the format.
                     self._check_format()
         except NotWhole:
             raise
         except (ValueError, LookupError, TypeError, AssertionError) as error:
             raise NotWhole(f"the content is not a readable state: {error}") from error
-        self._last = pairs[-1][0]
+        self._last_key, _ = pairs[-1]
         self.pairs += len(pairs)
 
     def _check_format(self) -> None:
@@ -55,22 +57,22 @@ class Contents:
 
     @property
     def elapsed_ms(self) -> int:
-        """Cluster time of its last entry."""
+        """The time of the state's last change, by the cluster's monotonic clock."""
         return self._account.elapsed_ms
 
     @property
     def wall_ms(self) -> int:
-        """Wall time of its last entry."""
+        """The time of the state's last change, in Unix milliseconds."""
         return self._account.wall_ms
 
     @property
     def level(self) -> int:
-        """Its feature level."""
+        """The state's feature level, which is the version of the rules that the cluster follows."""
         return self._account.level
 
     @property
     def states(self) -> dict[str, int]:
-        """The number of tasks in each state, as counted here."""
+        """The number of tasks found for each task state, such as "ready"."""
         return {state.name.lower(): self._account.states[state] for state in TaskState}
 
     @property
@@ -79,7 +81,7 @@ class Contents:
         return sum(self._account.states)
 
     def check(self) -> None:
-        """Raises NotWhole if the counts differ from those that the state itself holds."""
+        """Raises NotWhole if the counts differ from the counters that are stored in the state."""
         mistakes = list(self._account.mistakes())
         if mistakes:
             raise NotWhole(f"the state is inconsistent: {'; '.join(mistakes)}")

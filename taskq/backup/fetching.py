@@ -1,7 +1,7 @@
-"""Fetches a backup from one node of a cluster, piece by piece.
+"""Downloads a backup from one node of a cluster, for the command `taskq backup`.
 
-The state is read from that node's disk, over one connection. A change of leader does not matter
-meanwhile. If the node stops, the backup fails.
+The node reads a snapshot of its state from its own disk, and sends it in chunks over one
+connection. A change of leader does not affect the transfer. If the node stops, the backup fails.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ from taskq.errors import ConnectionFailed, PermissionDenied, ProtocolError, Task
 from taskq.membership.quorum import OUTSIDE
 from taskq.results import BackupBegun, BackupChunk, ClusterStatus, MemberRole
 
-# Time-out in seconds for the beginning and for each chunk. The node answers when its disk has all
-# that was acknowledged before, which takes about a second, and longer under load.
+# The timeout for opening a backup and for each read. Before the node opens a backup, it waits until
+# its disk has all acknowledged changes. That takes about a second, and longer under load.
 TIMEOUT_SECS = 15.0
+# The timeout for closing a backup that was not read to its end.
+_ABORT_SECS = 1.0
 
 
 class BackupInterrupted(TaskqError):
@@ -38,14 +40,16 @@ class BackupInterrupted(TaskqError):
 
 
 class BackupSource:
-    """An open state at a node, to be read in chunks; an async context manager. `head` says which
-    state it is."""
+    """A backup that is open on a node. Read its `chunks` inside an `async with` block."""
 
     def __init__(self, channel: Channel, begun: BackupBegun, *, stale: bool) -> None:
         self._channel = channel
+        # The number by which the node identifies this backup on this connection.
         self._number = begun.backup
         self._done = False
+        # The approximate size of the backup in bytes.
         self.size = begun.size
+        # The description that is stored at the beginning of the backup file.
         self.head = BackupHead(
             cluster_id=begun.cluster_id,
             node_id=begun.node_id,
@@ -65,14 +69,14 @@ class BackupSource:
     async def __aexit__(self, *_: object) -> None:
         try:
             if not self._done:
-                await self._channel.send(EndBackup(self._number), 1.0)
+                await self._channel.send(EndBackup(self._number), _ABORT_SECS)
         except TaskqError:
-            pass  # the node also closes the state when the connection ends
+            pass  # The node also closes the backup when the connection ends.
         finally:
             await self._channel.close()
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """All chunks, each checked against its checksum. Raises BackupInterrupted."""
+        """Yields all chunks in order, after verifying their checksums. Raises BackupInterrupted."""
         while True:
             try:
                 chunk = await self._chunk()
@@ -87,6 +91,7 @@ class BackupSource:
             yield chunk
 
     async def _chunk(self) -> bytes:
+        """Reads the next chunk, which may span several replies. An empty chunk marks the end."""
         pieces: list[bytes] = []
         while True:
             reply: BackupChunk = await self._channel.send(ReadBackup(self._number), TIMEOUT_SECS)
@@ -106,29 +111,37 @@ async def open_backup(
     stale: bool = False,
     timeout: float = TIMEOUT_SECS,  # noqa: ASYNC109
 ) -> BackupSource:
-    """Opens the state of a node for a backup.
+    """Opens a backup on one node, and returns the source to read it from.
 
-    `node`: its id or address. If it is empty, a follower is asked if one can be reached, to spare
-    the leader. The state holds everything that was acknowledged before this call; with `stale` it
-    holds what is on the node's disk now. Raises ValueError if the cluster does not name the node
-    or another one is at its address, and TaskqError.
+    - `url`: the cluster's URL. The default is the environment variable `TASKQ_URL`.
+    - `node`: the id or address of the node. By default a follower is preferred, to keep the load
+      off the leader.
+    - `stale`: take whatever is on the node's disk now. By default, the backup includes everything
+      that the cluster has acknowledged before this call.
+    - `timeout`: the time limit for reaching the cluster, in seconds.
+
+    Raises ValueError if the node's address is unknown, or if a different node answers there. Raises
+    TaskqError if no node can provide a backup.
     """
     async with AsyncClient(url, timeout=timeout, name="taskq backup") as client:
-        least_index = 0 if stale else (await client.stats()).applied_index
+        # The index of the last log entry that the backup must include.
+        required_index = 0
+        if not stale:
+            stats = await client.stats()
+            required_index = stats.applied_index
         status: ClusterStatus = await client.call(GetCluster(stale=True))
-        places = _places(
-            status, node, parse_url(url or os.environ.get(URL_VARIABLE) or URL_DEFAULT)
-        )
-        is_id = any(member[0] == node for member in status.members)
+        cluster_url = parse_url(url or os.environ.get(URL_VARIABLE) or URL_DEFAULT)
+        addresses = _places(status, node, cluster_url)
+        is_node_id = any(member.node_id == node for member in status.members)
         failure: TaskqError | None = None
-        for place in places:
-            channel = Channel(url, timeout, "taskq backup", None, only=place)
+        for address in addresses:
+            channel = Channel(url, timeout, "taskq backup", None, only=address)
             try:
-                await channel.send(Ping(), timeout / len(places))
-                begun = await channel.send(BeginBackup(least_index), TIMEOUT_SECS)
-                if is_id and begun.node_id != node:
+                await channel.send(Ping(), timeout / len(addresses))
+                begun = await channel.send(BeginBackup(required_index), TIMEOUT_SECS)
+                if is_node_id and begun.node_id != node:
                     raise ValueError(
-                        f"{node} advertises {place}, but {begun.node_id} answers there: correct"
+                        f"{node} advertises {address}, but {begun.node_id} answers there: correct"
                         f" broker.advertise of {node}, or specify its host:port"
                     )
                 return BackupSource(channel, begun, stale=stale)
@@ -141,15 +154,24 @@ async def open_backup(
 
 
 def _places(status: ClusterStatus, node: str, target: ClusterUrl) -> list[Address]:
-    """The addresses to ask, in order: followers, the leader, the nodes of the url."""
+    """Returns the addresses to try, in order.
+
+    If `node` is set, only its address is returned. Otherwise the followers come first, then the
+    leader, and then the addresses in the URL `target`.
+    """
     members = status.members
-    known = {one.node_id: one.address for one in members if one.address}
+    address_by_id = {member.node_id: member.address for member in members if member.address}
     if node:
-        if node not in known and ":" not in node:
+        if node not in address_by_id and ":" not in node:
             names = ", ".join(member.node_id for member in members)
             raise ValueError(f"the address of {node} is not known; the members are {names}")
-        return [parse_address(known.get(node, node))]
-    unfit = (MemberRole.NON_VOTING, MemberRole.UNREACHABLE, *OUTSIDE)
-    fit = [one.node_id for one in members if one.role not in unfit and one.node_id in known]
-    fit.sort(key=lambda node_id: node_id == status.leader)
-    return list(dict.fromkeys([*(parse_address(known[one]) for one in fit), *target.addresses]))
+        return [parse_address(address_by_id.get(node, node))]
+    unsuitable_roles = (MemberRole.NON_VOTING, MemberRole.UNREACHABLE, *OUTSIDE)
+    node_ids = [
+        member.node_id
+        for member in members
+        if member.role not in unsuitable_roles and member.node_id in address_by_id
+    ]
+    node_ids.sort(key=lambda node_id: node_id == status.leader)  # Move the leader to the end.
+    addresses = [parse_address(address_by_id[node_id]) for node_id in node_ids]
+    return list(dict.fromkeys([*addresses, *target.addresses]))

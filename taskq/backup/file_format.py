@@ -1,14 +1,21 @@
-"""The bytes of a backup file, and the classes that write and read them.
+"""Defines the format of a backup file, with a writer and a reader.
 
-    "taskq backup\n"  format (2)
-    kind (1)  size (4)  CRC-32 of kind, size and body (4)  body        and again, ...
+A file begins with the line "taskq backup" and a 2-byte format version. A sequence of records
+follows. Each record has these fields, and all numbers are big-endian:
 
-    H  the head, first: JSON, for people, too
-    C  a chunk of pairs of the state (`taskq/primitives/pairs.py`)
-    E  the end, last: chunks (8), their bytes (8), SHA-256 of everything before this record (32)
+    kind        1 byte
+    size        4 bytes, the length of the body
+    checksum    4 bytes, the CRC-32 of kind, size and body
+    body
 
-Numbers are big-endian. Nothing follows the end: a file that was cut has none. So each record is
-checked when it is read, but that the file is complete is known only at its end.
+There are three kinds of record:
+
+- H, the *head*, comes first. It describes the backup in human-readable JSON.
+- C is a *chunk* of the cluster's state, as key-value pairs (see `taskq/primitives/pairs.py`).
+- E, the *end*, comes last. It holds the number of chunks (8 bytes), their total size (8 bytes), and
+  the SHA-256 of everything before this record (32 bytes).
+
+Each record is verified as it is read. Only the end record proves that the file is complete.
 """
 
 from __future__ import annotations
@@ -27,13 +34,18 @@ FORMAT = 1
 MAGIC = b"taskq backup\n"
 START = MAGIC + struct.pack(">H", FORMAT)
 
-HEAD, CHUNK, END = b"H", b"C", b"E"
-# The log of a new cluster ends here: a state cannot be older.
+HEAD = b"H"
+CHUNK = b"C"
+END = b"E"
+# The index of the last Raft log entry in a new cluster. No valid backup has a lower index.
 INDEX_MIN = 2
-# The largest record: a chunk ends with a whole pair, and a pair may be as large as a frame.
+# The size limit of a record. It is generous because a pair is never split between chunks, and one
+# pair can be as large as the largest request.
 BODY_SIZE_MAX = 32 * 1024 * 1024
 
+# The header of a record: kind, size and checksum.
 RECORD = struct.Struct(">cII")
+# The body of the end record: number of chunks, their total size, and SHA-256.
 _ENDING = struct.Struct(">QQ32s")
 END_SIZE = RECORD.size + _ENDING.size
 
@@ -44,33 +56,40 @@ class NotWhole(ValueError):
 
 @dataclass(frozen=True)
 class BackupHead:
-    """Which state a backup holds. `stale`: it was taken without asking the leader, so that the
-    latest acknowledged tasks may be missing. `wall_ms`: when it was taken, by the client's clock.
-    See `BackupBegun` for the other fields."""
+    """Describes a backup. Most fields are copied from the node's `BackupBegun` reply."""
 
     cluster_id: str
     node_id: str
     server_version: str
+    # The index of the last Raft log entry that the state includes.
     index: int
+    # The Raft terms of the entries at `index - 1` and `index`.
     terms: tuple[int, int]
+    # The checksum by which nodes compare their states at `index`.
     digest: int
+    # The version of the format of the key-value pairs.
     record_format: int
     member_count: int
+    # Whether the backup was taken without contacting the leader. If so, the most recently
+    # acknowledged tasks may be missing.
     stale: bool
+    # When the backup was taken, in Unix milliseconds by the client's clock.
     wall_ms: int
 
 
 class BackupWriter:
-    """Writes a backup to a sink. `size`: bytes written so far. Raises OSError and StoreError.
+    """Writes a backup to a sink, such as a file or an S3 upload.
 
-    It is a context manager. The backup gets its name only when `finish` has made it complete and
-    durable. Otherwise what was written is removed at the end of the block.
+    Use it as a context manager, and call `begin`, `add` and `finish`. If the block ends before
+    `finish` has succeeded, the partial backup is removed. The methods raise OSError or StoreError.
     """
 
     def __init__(self, sink: Sink) -> None:
         self._sink = sink
         self._sha = hashlib.sha256()
-        self._count = self._body_size = 0
+        self._chunk_count = 0
+        self._chunks_size = 0
+        # The number of bytes written so far.
         self.size = 0
 
     def __enter__(self) -> Self:
@@ -80,21 +99,24 @@ class BackupWriter:
         self._sink.close()
 
     def begin(self, head: BackupHead, size: int = 0) -> None:
-        """Writes the head. `size`: about how many bytes will follow."""
+        """Writes the head. `size` is an estimate of how many bytes will follow."""
         self._sink.expect(size)
         self._write(START)
         self._record(HEAD, json.dumps(asdict(head), indent=1).encode() + b"\n")
 
     def add(self, chunk: bytes) -> None:
         """Writes a chunk."""
-        self._count += 1
-        self._body_size += len(chunk)
+        self._chunk_count += 1
+        self._chunks_size += len(chunk)
         self._record(CHUNK, chunk)
 
     def finish(self) -> str:
-        """Writes the end and gives the backup its name. Returns the SHA-256 of the whole file in
-        hex. Raises FileExistsError if a file of this name was made meanwhile."""
-        self._record(END, _ENDING.pack(self._count, self._body_size, self._sha.digest()))
+        """Writes the end record, and stores the backup durably under its final name.
+
+        Returns the SHA-256 of the whole file in hex. Raises FileExistsError if a file with this
+        name was created in the meantime.
+        """
+        self._record(END, _ENDING.pack(self._chunk_count, self._chunks_size, self._sha.digest()))
         self._sink.commit()
         return self._sha.hexdigest()
 
@@ -109,17 +131,18 @@ class BackupWriter:
 
 
 class BackupReader:
-    """Reads `head` at once, and the rest by `chunks`. `size`: bytes read so far. `sha256`: that of
-    the whole file in hex, when its end was reached.
+    """Reads and verifies a backup. The constructor reads `head`, and `chunks` reads the rest.
 
-    Raises NotWhole if the file is not a backup, is cut or changed, or has a later format, and
-    OSError.
+    Raises NotWhole if the file is not a backup, is truncated or damaged, or has a newer format.
+    Raises OSError if it cannot be read.
     """
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._sha = hashlib.sha256()
+        # The number of bytes read so far.
         self.size = 0
+        # The SHA-256 of the whole file in hex. It is empty until the end has been verified.
         self.sha256 = ""
         start = self._take(len(START))
         if not start.startswith(MAGIC):
@@ -135,38 +158,42 @@ class BackupReader:
         self.head: BackupHead = decode_head(body)
 
     def chunks(self) -> Iterator[bytes]:
-        """All chunks, in order. Only when it ends without an error is the backup known to be
-        complete.
+        """Yields all chunks in order.
+
+        The backup is known to be complete only when the iteration has ended without an error.
         """
-        count = size = 0
+        count = 0
+        size = 0
         while True:
-            before = self._sha.digest()
-            at = self.size
+            digest_so_far = self._sha.digest()
+            offset = self.size
             kind, body = self._record()
             if kind == END:
                 break
             if kind != CHUNK or not body:
-                raise NotWhole(f"there is an unexpected record {kind!r} at byte {at}")
+                raise NotWhole(f"there is an unexpected record {kind!r} at byte {offset}")
             count += 1
             size += len(body)
             yield body
-        if decode_end(body) != (count, size, before):
+        if decode_end(body) != (count, size, digest_so_far):
             raise NotWhole("the checksums at the end do not match the file")
         if self._file.read(1):
             raise NotWhole(f"there is more data after the end, at byte {self.size}")
         self.sha256 = self._sha.hexdigest()
 
     def _record(self) -> tuple[bytes, bytes]:
-        at = self.size
+        """Reads and verifies the next record, and returns its kind and body."""
+        offset = self.size
         kind, size, crc = RECORD.unpack(self._take(RECORD.size))
         if size > BODY_SIZE_MAX:
-            raise NotWhole(f"the record at byte {at} is damaged")
+            raise NotWhole(f"the record at byte {offset} is damaged")
         body = self._take(size)
         if _checksum(kind, body) != crc:
-            raise NotWhole(f"the record at byte {at} does not match its checksum")
+            raise NotWhole(f"the record at byte {offset} does not match its checksum")
         return kind, body
 
     def _take(self, size: int) -> bytes:
+        """Reads exactly `size` bytes, and adds them to the file's hash."""
         data = self._file.read(size)
         self.size += len(data)
         if len(data) < size:
@@ -176,13 +203,13 @@ class BackupReader:
 
 
 def is_end(data: bytes) -> bool:
-    """Whether the last `END_SIZE` bytes of a file are its end, so that it was not cut."""
+    """Returns whether `data`, the last `END_SIZE` bytes of a file, is a valid end record."""
     body = data[RECORD.size :]
     return len(data) == END_SIZE and data.startswith(pack_record(END, body))
 
 
 def pack_record(kind: bytes, body: bytes) -> bytes:
-    """The bytes of a record, except its body."""
+    """Returns the header that precedes `body` in a record."""
     return RECORD.pack(kind, len(body), _checksum(kind, body))
 
 
@@ -191,11 +218,10 @@ def _checksum(kind: bytes, body: bytes) -> int:
 
 
 def decode_head(body: bytes) -> BackupHead:
-    """The head in this body. Fields that this version does not know are ignored. Raises
-    NotWhole."""
+    """Parses the head record, ignoring unknown fields. Raises NotWhole if it is invalid."""
     try:
-        found: dict[str, Any] = json.loads(body)
-        head = BackupHead(**{field.name: found[field.name] for field in fields(BackupHead)})
+        data: dict[str, Any] = json.loads(body)
+        head = BackupHead(**{field.name: data[field.name] for field in fields(BackupHead)})
     except (ValueError, KeyError, TypeError) as error:
         raise NotWhole(f"the head is unreadable: {error}") from error
     terms = tuple(head.terms)
@@ -205,7 +231,7 @@ def decode_head(body: bytes) -> BackupHead:
 
 
 def decode_end(body: bytes) -> tuple[int, int, bytes]:
-    """(chunks, their bytes, SHA-256). Raises NotWhole."""
+    """Returns the end record's chunk count, total chunk size and SHA-256. Raises NotWhole."""
     if len(body) != _ENDING.size:
         raise NotWhole(f"an end of {len(body)} bytes")
     count, size, digest = _ENDING.unpack(body)

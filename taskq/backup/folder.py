@@ -1,4 +1,8 @@
-"""Backups in a folder. Each is written as NAME.PID.part, and renamed when it is on disk."""
+"""Stores backups in a local folder.
+
+A backup is written to NAME.PID.part, and renamed once it is completely on disk. `store.py`
+documents the interfaces `Store` and `Sink`, which are implemented here.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,13 @@ from taskq.backup.store import ABANDONED_SECS, name_taken
 
 # The file is synced after this many bytes, so that the sync at the end is short.
 SYNC_SIZE = 32 * 1024 * 1024
-# Only its owner may read it, because it holds all payloads.
+# Only the owner may read a backup, because it contains the payloads of all tasks.
 MODE = 0o600
-_PARTIAL = re.compile(r"(.+)\.\d+\.part")
+_PARTIAL = re.compile(r"(?P<final_name>.+)\.\d+\.part")
 
 
 class Folder:
-    """A `Store`."""
+    """A `Store` for the files in one folder."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -50,27 +54,30 @@ class Folder:
     def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
         for name, status in self._files(".part"):
             partial = _PARTIAL.fullmatch(name)
-            if partial and wanted(partial[1]) and time.time() - status.st_mtime > ABANDONED_SECS:
+            is_abandoned = time.time() - status.st_mtime > ABANDONED_SECS
+            if partial and wanted(partial["final_name"]) and is_abandoned:
                 self.delete(name)
 
     def _files(self, suffix: str) -> Iterator[tuple[str, os.stat_result]]:
         for path in list(self._path.iterdir()):
-            with contextlib.suppress(FileNotFoundError):  # another command has just deleted it
+            with contextlib.suppress(FileNotFoundError):  # Another process may delete the file.
                 if path.name.endswith(suffix) and path.is_file():
                     yield path.name, path.stat()
 
 
 class NewFile:
-    """A `Sink`."""
+    """A `Sink` that writes to a temporary file, and renames the file on commit."""
 
     def __init__(self, path: Path, *, overwrite: bool) -> None:
         if not overwrite and path.exists():
             raise name_taken(str(path))
         self._path = path
         self._overwrite = overwrite
+        # The number of bytes written since the last sync.
         self._unsynced = 0
         self._partial = path.with_name(f"{path.name}.{os.getpid()}.part")
-        self._file = open(_created(self._partial), "wb")  # noqa: SIM115 - closed by `close`
+        descriptor = _create_file(self._partial)
+        self._file = open(descriptor, "wb")  # noqa: SIM115 - closed by `close`
 
     def expect(self, size: int) -> None:
         pass
@@ -99,19 +106,25 @@ class NewFile:
         os.fsync(self._file.fileno())
 
     def _give_name(self) -> None:
+        """Gives the temporary file its final name."""
         if not self._overwrite:
             try:
-                os.link(self._partial, self._path)  # fails if the name is taken
+                # Unlike a rename, a hard link fails if the name is taken.
+                os.link(self._partial, self._path)
                 return
-            except OSError:  # or if the file system has no hard links
+            except OSError:
+                # Either the name is taken, or the file system does not support hard links.
                 if self._path.exists():
                     raise name_taken(str(self._path)) from None
         os.replace(self._partial, self._path)
 
 
-def _created(partial: Path) -> int:
-    """Creates the temporary file and returns its descriptor. If the folder is the problem, the
-    OSError names the folder, because users do not know the temporary file."""
+def _create_file(partial: Path) -> int:
+    """Creates the temporary file, and returns its descriptor.
+
+    If the folder is missing or not writable, the OSError names the folder. Users would not
+    recognize the name of the temporary file.
+    """
     try:
         return os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, MODE)
     except (FileNotFoundError, NotADirectoryError, PermissionError) as error:
@@ -119,7 +132,7 @@ def _created(partial: Path) -> int:
 
 
 def _sync_folder(folder: Path) -> None:
-    """Makes the new name durable. Windows does so by itself, and cannot open folders."""
+    """Makes a rename durable. Windows does that by itself, and cannot open folders."""
     if sys.platform != "win32":
         descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:

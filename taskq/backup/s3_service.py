@@ -1,4 +1,8 @@
-"""Requests to one bucket. Credentials, endpoint and region are found as by Amazon's own tools."""
+"""Sends requests to one S3 bucket through botocore, on behalf of `bucket.py`.
+
+It retries transient failures, and turns errors into messages that tell the user what to do.
+Credentials, endpoint and region are configured in the same way as for Amazon's own tools.
+"""
 
 from __future__ import annotations
 
@@ -13,22 +17,24 @@ from typing import Any
 from taskq.backup.store import ARCHIVED, BROKEN, StoreError, name_taken
 
 CONNECT_SECS = 10
-# The default of AWS_MAX_ATTEMPTS. The pauses between so many add up to 95 s, which outlasts the
-# restart of a server. They double from 1 s to the maximum.
+# The default for AWS_MAX_ATTEMPTS. The pause between attempts doubles from 1 s to `PAUSE_SECS_MAX`.
+# All pauses add up to 95 s, which is long enough for a server to restart.
 ATTEMPTS = 15
 PAUSE_SECS_MAX = 8
-# The time-out of a request that cleans up: the user may be waiting after Ctrl-C. Seconds.
+# The timeout of clean-up requests. It is short because the user may be waiting after Ctrl-C.
 HASTY_SECS = 5
+# The error codes for a missing permission.
 DENIED = ("AccessDenied", "403")
 NOT_S3 = "the answer is not that of an S3 server. Check AWS_ENDPOINT_URL"
 
-# Answers that may be different a moment later. 520 to 524 are those of Cloudflare's proxies.
-_PASSING_STATUSES = (408, 429, 500, 502, 503, 504, *range(520, 525))
-_PASSING_CODES = ("BadDigest", "RequestTimeout", "SlowDown", "Throttling", "ThrottlingException")
+# The HTTP statuses and error codes that are worth a retry. 520 to 524 come from Cloudflare.
+_TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504, *range(520, 525))
+_TRANSIENT_CODES = ("BadDigest", "RequestTimeout", "SlowDown", "Throttling", "ThrottlingException")
 
 _CREDENTIALS = "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 _REGION = "Set AWS_REGION to the region of the bucket"
 _EXPIRED = "Renew the credentials, including AWS_SESSION_TOKEN"
+# The advice to append to an error message, by error code.
 _ADVICE = {
     ARCHIVED: "Restore the object from its archive storage class first",
     "AuthorizationHeaderMalformed": _REGION,
@@ -41,7 +47,7 @@ _ADVICE = {
     "RequestTimeTooSkewed": "Set the clock of this machine",
     "SignatureDoesNotMatch": f"Check {_CREDENTIALS}, also for a line end in them",
 }
-# For errors: what each request does, and the permission that it needs.
+# For each request, how error messages describe it, and the permission that it needs.
 _REQUESTS = {
     "abort_multipart_upload": ("remove the unfinished upload of", "s3:AbortMultipartUpload"),
     "complete_multipart_upload": ("write", "s3:PutObject"),
@@ -57,40 +63,51 @@ _REQUESTS = {
 
 
 class Service:
-    """Sends the requests for one bucket, with retries. Methods raise the errors of a `Store`."""
+    """Sends the requests for one bucket, with retries.
+
+    The methods raise FileNotFoundError, FileExistsError or StoreError.
+    """
 
     def __init__(self, bucket: str, warn: Callable[[str], None] = lambda text: None) -> None:
-        """`warn` is told why a request takes long. Raises ModuleNotFoundError without the extra."""
+        """Prepares the service. `warn` is called with a message when a request keeps failing.
+
+        Raises ModuleNotFoundError if botocore is not installed.
+        """
         import botocore.session
 
         self._bucket = bucket
         self._warn = warn
         self._session = botocore.session.get_session()
+        # The botocore clients for normal requests (False) and for hasty requests (True).
         self._clients: dict[bool, Any] = {}
 
     def url(self, key: str) -> str:
-        """The URL of an object or a prefix."""
+        """Returns the URL of an object or a prefix."""
         return f"s3://{self._bucket}/{key}"
 
     def call(self, request: str, *, hasty: bool = False, **fields: Any) -> Any:
-        """Sends a request and returns the answer. `hasty`: only once, with a short time-out."""
+        """Calls the botocore method named `request`, and returns the response.
+
+        A `hasty` request has a short timeout, and is not retried.
+        """
         with self.translated(request, fields.get("Key", fields.get("Prefix", ""))):
             return getattr(self._client(hasty), request)(Bucket=self._bucket, **fields)
 
     def pages(self, request: str, **fields: Any) -> Iterator[Any]:
-        """All answers to a request for a list."""
+        """Yields all pages of the response to a listing request."""
         with self.translated(request, fields.get("Key", fields.get("Prefix", ""))):
-            paginator = self._client(False).get_paginator(request)
+            paginator = self._client(hasty=False).get_paginator(request)
             yield from paginator.paginate(Bucket=self._bucket, **fields)
 
     @contextmanager
     def translated(self, request: str, key: str) -> Iterator[None]:
-        """Turns the errors of botocore into those of a `Store`, with advice."""
+        """Converts botocore's errors in the `with` block to the errors that this class raises."""
         from botocore.exceptions import BotoCoreError, ClientError
         from botocore.parsers import ResponseParserError
         from urllib3.exceptions import HTTPError
 
-        failed = f"cannot {_REQUESTS[request][0]} {self.url(key)}"
+        action, permission = _REQUESTS[request]
+        failed = f"cannot {action} {self.url(key)}"
         try:
             yield
         except ClientError as error:
@@ -110,62 +127,82 @@ class Service:
             if error.operation_name.startswith("AssumeRole"):
                 advice = "Check AWS_ROLE_ARN or the profile, and the trust policy of the role"
             elif code in DENIED:
-                advice = f"Check that the credentials have the permission {_REQUESTS[request][1]}"
-            text = f"{str(details.get('Message') or 'request refused').rstrip('.')} ({code})"
+                advice = f"Check that the credentials have the permission {permission}"
+            message = str(details.get("Message") or "request refused").rstrip(".")
+            text = f"{message} ({code})"
             raise StoreError(f"{failed}: {text}. {advice}".rstrip(". "), code) from error
         except ResponseParserError as error:
             raise StoreError(f"{failed}: {NOT_S3}") from error
         except (BotoCoreError, HTTPError, OSError, ValueError) as error:
-            text, code = _without_answer(error)
+            text, code = _describe_local_error(error)
             raise StoreError(f"{failed}: {text}", code) from error
 
     def _client(self, hasty: bool) -> Any:
+        """Returns the botocore client for normal or for hasty requests, creating it if needed."""
         from botocore.config import Config
 
         if hasty not in self._clients:
             session = self._session
-            # Amazon's other tools read this variable, and botocore only AWS_DEFAULT_REGION.
-            if region := os.environ.get("AWS_REGION"):
+            # Amazon's other tools read AWS_REGION, but botocore reads only AWS_DEFAULT_REGION.
+            region = os.environ.get("AWS_REGION")
+            if region:
                 session.set_config_variable("region", region)
-            attempts = 1 if hasty else session.get_config_variable("max_attempts") or ATTEMPTS
+            if hasty:
+                attempts = 1
+                timeouts = {"connect_timeout": HASTY_SECS, "read_timeout": HASTY_SECS}
+            else:
+                attempts = session.get_config_variable("max_attempts") or ATTEMPTS
+                timeouts = {"connect_timeout": CONNECT_SECS}
             config = Config(
-                connect_timeout=HASTY_SECS if hasty else CONNECT_SECS,
-                retries={"mode": "standard", "total_max_attempts": 1},  # see `_pause`
-                # Many servers refuse the checksums that botocore sends by default, or store their
-                # framing as content. Each part has Content-MD5, and a backup has its own checksums.
+                # Turn off botocore's own retries. `_pause` decides about retries instead.
+                retries={"mode": "standard", "total_max_attempts": 1},
+                # Many servers refuse the checksums that botocore sends by default, or store them as
+                # part of the object. They are not needed, because each uploaded part has
+                # Content-MD5, and a backup has its own checksums.
                 request_checksum_calculation="when_required",
                 response_checksum_validation="when_required",
-                **({"read_timeout": HASTY_SECS} if hasty else {}),
+                **timeouts,
             )
-            client = self._clients[hasty] = session.create_client("s3", config=config)
+            client = session.create_client("s3", config=config)
+            self._clients[hasty] = client
             client.meta.events.register_last("needs-retry.s3", partial(self._pause, attempts))
         return self._clients[hasty]
 
     def _pause(
         self, attempts_max: int, *, attempts: int, response: Any, caught_exception: Any, **_: Any
     ) -> float | None:
-        """Tells botocore how many seconds to wait for the next attempt; None for no further one.
-        Its own pauses are random, may be only milliseconds, and differ between its versions."""
-        if attempts >= attempts_max or not (why := _passing_failure(response, caught_exception)):
+        """Returns the seconds that botocore should wait before a retry, or None for no retry.
+
+        Botocore's own pauses are random, can be very short, and differ between its versions.
+        """
+        if attempts >= attempts_max:
             return None
-        if attempts == 2:  # a single failure is common
-            self._warn(f"{self.url('')}: {why}. Trying up to {attempts_max} times.")
-        return min(1 << attempts - 1, PAUSE_SECS_MAX)
+        reason = _transient_failure(response, caught_exception)
+        if not reason:
+            return None
+        if attempts == 2:  # A single failure is too common to deserve a warning.
+            self._warn(f"{self.url('')}: {reason}. Trying up to {attempts_max} times.")
+        pause_secs: int = 2 ** (attempts - 1)
+        return min(pause_secs, PAUSE_SECS_MAX)
 
 
-def _passing_failure(response: Any, error: Exception | None) -> str:
-    """What went wrong with an attempt, if another one may succeed; otherwise ""."""
+def _transient_failure(response: Any, error: Exception | None) -> str:
+    """Describes a failure that is worth a retry. Returns "" for any other outcome."""
     if error is not None:
-        text, code = _without_answer(error)
-        # A server that stops during the handshake causes an error of TLS.
-        return text if code == BROKEN or "EOF" in str(error) else ""
-    status, code = response[0].status_code, response[1].get("Error", {}).get("Code")
-    is_passing = status in _PASSING_STATUSES or code in _PASSING_CODES
-    return f"the server answers with {code or status}" if is_passing else ""
+        text, code = _describe_local_error(error)
+        # A server that stops during the TLS handshake causes an "EOF" error.
+        is_transient = code == BROKEN or "EOF" in str(error)
+        return text if is_transient else ""
+    http_response, parsed_body = response
+    status = http_response.status_code
+    code = parsed_body.get("Error", {}).get("Code")
+    if status in _TRANSIENT_STATUSES or code in _TRANSIENT_CODES:
+        return f"the server answers with {code or status}"
+    return ""
 
 
-def _without_answer(error: Exception) -> tuple[str, str]:
-    """The text and the code of an error that the server did not send."""
+def _describe_local_error(error: Exception) -> tuple[str, str]:
+    """Returns the message and the `StoreError` code for an error that the server did not send."""
     from botocore import exceptions as errors
     from urllib3.exceptions import HTTPError
 
@@ -173,9 +210,11 @@ def _without_answer(error: Exception) -> tuple[str, str]:
         return f"no credentials were found. Set {_CREDENTIALS}, or AWS_PROFILE", ""
     if isinstance(error, errors.ProfileNotFound):
         return f"{error}. Check AWS_PROFILE and AWS_CONFIG_FILE", ""
-    if "header value" in str(error):  # its text would show the credentials
+    if "header value" in str(error):  # The original message would reveal the credentials.
         return "the credentials contain a line end or another invalid character", ""
-    text = " ".join(re.sub(r'(https?://[^/"\s]+)[^"\s]*', r"\1", str(error)).split()).rstrip(".")
+    # Shorten each URL to its scheme and host, and put the message on one line.
+    text = re.sub(r'(https?://[^/"\s]+)[^"\s]*', r"\1", str(error))
+    text = " ".join(text.split()).rstrip(".")
     if isinstance(error, errors.SSLError):
         return f"{text}. Check AWS_ENDPOINT_URL; for a private CA, set AWS_CA_BUNDLE", ""
     if isinstance(error, errors.ConnectionError):

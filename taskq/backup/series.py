@@ -1,13 +1,16 @@
-"""The backups of one folder or prefix: their names, the newest one, and those to delete.
+"""Names new backups, finds the newest backup, and selects old backups for deletion.
 
-A generated name has the time and the beginning of the cluster's id:
+Backups are kept in a *store*, which is a folder or an S3 prefix. A generated name contains the time
+and the beginning of the cluster's id:
 
     taskq-20261226T021700.123Z-118fbd66351c.backup
 
-Backups are counted for each cluster. So clusters may share a store, and a new, empty cluster never
-displaces the backups of the one that was lost. The jobs of version 0.2.0 wrote
-taskq-20261226T021700Z.backup. For those, and for other files that end in .backup, the time and the
-cluster are read from the head.
+Each cluster's backups are counted separately, so clusters can share a store. In particular, the
+backups of a new, empty cluster never displace the backups of a lost cluster.
+
+Other names do not identify the cluster. Version 0.2.0, for example, wrote
+`taskq-20261226T021700Z.backup`. For such files, the time and the cluster are read from the *head*,
+which is the file's first record.
 """
 
 from __future__ import annotations
@@ -22,47 +25,59 @@ from taskq.backup.file_format import END_SIZE, BackupHead, BackupReader, is_end
 from taskq.backup.store import ARCHIVED, Store, StoreError
 
 SUFFIX = ".backup"
+# How many characters of the cluster's id appear in a name.
 CLUSTER_LENGTH = 12
-# A head has about 300 bytes.
+# How many bytes are read to get a file's head, which has about 300 bytes.
 HEAD_SIZE_MAX = 4096
-# How many clusters an error lists.
+# An error message lists at most this many clusters.
 NAMED_MAX = 5
 
-_NAME = re.compile(r"taskq-(\d{8}T\d{6}\.\d{3}Z)-([0-9a-f]{12})\.backup", re.ASCII)
+_NAME = re.compile(
+    r"taskq-(?P<time>\d{8}T\d{6}\.\d{3}Z)-(?P<cluster>[0-9a-f]{12})\.backup", re.ASCII
+)
 _NAME_OF_0_2 = re.compile(r"taskq-\d{8}T\d{6}Z\.backup", re.ASCII)
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
 
 class Backup(NamedTuple):
-    """A file of a store. `cluster`: the beginning of its cluster's id. It is empty, and `taken`
-    means nothing, if only the head tells them and the file is archived."""
+    """A backup file in a store. Backups sort by the time at which they were taken."""
 
     taken: datetime
     name: str
+    # The beginning of the cluster's id. An archived S3 object cannot be read, so its cluster may be
+    # unknown. This field is then empty, and `taken` is meaningless.
     cluster: str
     size: int
 
 
 def name_for(head: BackupHead) -> str:
-    """The name of a new backup."""
+    """Returns the generated name for a new backup."""
     time = f"{_taken(head):%Y%m%dT%H%M%S}.{head.wall_ms % 1000:03}Z"
     return f"taskq-{time}-{head.cluster_id[:CLUSTER_LENGTH]}{SUFFIX}"
 
 
 def is_generated(name: str) -> bool:
-    """Whether taskq chose this name. No other file is ever deleted."""
+    """Returns whether taskq generated this name. Files with other names are never deleted."""
     return bool(_NAME.fullmatch(name) or _NAME_OF_0_2.fullmatch(name))
 
 
 def backups(store: Store, wanted: Callable[[str], bool] = lambda name: True) -> list[Backup]:
-    """The backups with a wanted name, the newest first."""
-    names = [one for one in store.sizes(SUFFIX).items() if wanted(one[0])]
-    return sorted(filter(None, (_backup(store, *one) for one in names)), reverse=True)
+    """Returns the backups for which `wanted(name)` is true, newest first."""
+    found = []
+    for name, size in store.sizes(SUFFIX).items():
+        if wanted(name):
+            backup = _backup(store, name, size)
+            if backup is not None:
+                found.append(backup)
+    return sorted(found, reverse=True)
 
 
 def is_complete(store: Store, backup: Backup) -> bool | None:
-    """Whether a backup has its end. A copy that another program made may have been cut.
-    None if it is archived: it then counts as complete, because it was when taskq wrote it."""
+    """Returns whether a backup has its end record. A copy by another program may be truncated.
+
+    Returns None if S3 has archived the file, so that it cannot be read. Callers treat such a backup
+    as complete, because it was complete when taskq wrote it.
+    """
     try:
         start = backup.size - END_SIZE
         return start > 0 and is_end(store.read(backup.name, start, END_SIZE))
@@ -75,51 +90,57 @@ def is_complete(store: Store, backup: Backup) -> bool | None:
 
 
 def newest(store: Store, cluster_id: str, on_skipped: Callable[[Backup], None]) -> Backup:
-    """The newest complete backup of the cluster whose id begins with `cluster_id`. Raises
-    StoreError if there is none, or if there are several such clusters."""
-    found: dict[str, Backup] = {}
-    for one in backups(store):
-        is_other = one.cluster and not one.cluster.startswith(cluster_id[:CLUSTER_LENGTH])
-        if one.cluster in found or is_other:
+    """Returns the newest complete backup of the cluster whose id begins with `cluster_id`.
+
+    `on_skipped` is called for each backup that is skipped as incomplete or unidentifiable. Raises
+    StoreError if no complete backup is found, or if several clusters match.
+    """
+    by_cluster: dict[str, Backup] = {}
+    id_prefix = cluster_id[:CLUSTER_LENGTH]
+    for backup in backups(store):
+        is_other_cluster = backup.cluster and not backup.cluster.startswith(id_prefix)
+        if backup.cluster in by_cluster or is_other_cluster:
             continue
-        if one.cluster and is_complete(store, one) is not False:
-            found[one.cluster] = one
+        if backup.cluster and is_complete(store, backup) is not False:
+            by_cluster[backup.cluster] = backup
         else:
-            on_skipped(one)
-    if not found:
-        whose = f" of cluster {cluster_id}" if cluster_id else ""
-        raise StoreError(f"there is no complete backup{whose} (*{SUFFIX}) in {store.path('')}")
-    if len(found) > 1:
-        paths = [f"\n  {store.path(one.name)}" for one in found.values()]
+            on_skipped(backup)
+    if not by_cluster:
+        of_cluster = f" of cluster {cluster_id}" if cluster_id else ""
+        raise StoreError(f"there is no complete backup{of_cluster} (*{SUFFIX}) in {store.path('')}")
+    if len(by_cluster) > 1:
+        paths = [f"\n  {store.path(backup.name)}" for backup in by_cluster.values()]
         raise StoreError(
-            f"There are backups of {len(found)} clusters in {store.path('')}. Specify a backup, or"
-            " pass --cluster ID (restore.cluster in the Helm chart). The newest of each"
+            f"There are backups of {len(by_cluster)} clusters in {store.path('')}. Specify a"
+            " backup, or pass --cluster ID (restore.cluster in the Helm chart). The newest of each"
             f" cluster:{''.join(paths[:NAMED_MAX])}"
         )
-    return next(iter(found.values()))
+    return next(iter(by_cluster.values()))
 
 
 def surplus(store: Store, new: BackupHead, keep: int) -> Iterator[Backup]:
-    """The backups to delete so that the new one and `keep - 1` complete older ones remain.
+    """Yields the backups to delete, so that `new` and `keep - 1` older complete backups remain.
 
-    Backups that are newer than the new one are left out: otherwise two commands that run at once
-    could delete each other's.
+    Backups taken after `new` are never deleted. Otherwise, two commands that run at the same time
+    could delete each other's backups.
     """
     kept = 1
-    for one in backups(store, is_generated):
-        if one.cluster != new.cluster_id[:CLUSTER_LENGTH] or one.taken >= _taken(new):
+    for backup in backups(store, is_generated):
+        if backup.cluster != new.cluster_id[:CLUSTER_LENGTH] or backup.taken >= _taken(new):
             continue
         if kept >= keep:
-            yield one
-        elif is_complete(store, one) is not False:
+            yield backup
+        elif is_complete(store, backup) is not False:
             kept += 1
 
 
 def _backup(store: Store, name: str, size: int) -> Backup | None:
-    """None if the file is not a backup, or has just been deleted."""
+    """Identifies a file by its name or head. Returns None if it is missing or is not a backup."""
     try:
-        if generated := _NAME.fullmatch(name):
-            return Backup(datetime.fromisoformat(generated[1]), name, generated[2], size)
+        generated = _NAME.fullmatch(name)
+        if generated:
+            taken = datetime.fromisoformat(generated["time"])
+            return Backup(taken, name, generated["cluster"], size)
         start = store.read(name, 0, min(size, HEAD_SIZE_MAX)) if size else b""
         head = BackupReader(io.BytesIO(start)).head
     except (ValueError, FileNotFoundError):
@@ -127,7 +148,7 @@ def _backup(store: Store, name: str, size: int) -> Backup | None:
     except StoreError as error:
         if error.code != ARCHIVED:
             raise
-        return Backup(_EPOCH, name, "", size)
+        return Backup(taken=_EPOCH, name=name, cluster="", size=size)
     return Backup(_taken(head), name, head.cluster_id[:CLUSTER_LENGTH], size)
 
 

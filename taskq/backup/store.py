@@ -1,7 +1,10 @@
-"""A place for backups: a folder, or a prefix in a bucket. Names are those directly in it.
+"""Defines the interface of a *store*, which is a place where backups are kept.
 
-Methods raise FileNotFoundError for a missing backup, FileExistsError for a name that is taken, and
-otherwise OSError or StoreError.
+`folder.py` implements it for a local folder, and `bucket.py` for a prefix in an S3 bucket. A store
+is flat, so subfolders are ignored.
+
+The methods raise FileNotFoundError for a missing backup, and FileExistsError for a name that is
+taken. Other failures raise OSError or StoreError.
 """
 
 from __future__ import annotations
@@ -13,8 +16,8 @@ from typing import BinaryIO, Protocol
 
 from taskq.errors import TaskqError
 
-# An unfinished backup that has not grown for this time belongs to a command that was killed. A
-# running one cannot pause for so long: its node would have closed the state. Seconds.
+# An unfinished backup that has not grown for this long was left by a command that was killed. A
+# running command cannot pause this long, because the node would have ended the transfer.
 ABANDONED_SECS = 2 * 3600
 # The code of a StoreError for a connection that failed.
 BROKEN = "Broken"
@@ -23,7 +26,7 @@ ARCHIVED = "InvalidObjectState"
 
 
 class StoreError(TaskqError):
-    """A store cannot be used. `code`: the server's name for the error, if it sent one."""
+    """An operation on a store has failed. `code` is the server's error code, if it sent one."""
 
     def __init__(self, message: str, code: str = "") -> None:
         super().__init__(message)
@@ -36,16 +39,16 @@ class StoreError(TaskqError):
 
 
 class Sink(Protocol):
-    """A backup that is being written. It has no name until `commit`."""
+    """The destination of a backup that is being written. The backup appears only on `commit`."""
 
     def expect(self, size: int) -> None:
-        """Tells the approximate size, before the first write."""
+        """Announces the backup's approximate size. It is called before the first write."""
 
     def write(self, data: bytes) -> None:
         """Appends bytes."""
 
     def commit(self) -> None:
-        """Makes the content durable, and gives it its name in one step."""
+        """Makes the content durable, and publishes it atomically under its name."""
 
     def close(self) -> None:
         """Removes the content unless it was committed. Raises nothing."""
@@ -55,34 +58,37 @@ class Store(Protocol):
     """The backups in one folder, or under one prefix of a bucket."""
 
     def path(self, name: str) -> str:
-        """The path or URL of a backup, as the commands accept it."""
+        """Returns the path or URL of a backup, in the form that `taskq backup` accepts."""
 
     def create(self, name: str, *, overwrite: bool) -> Sink:
-        """Begins a backup."""
+        """Begins a new backup, and returns the sink to write it to."""
 
     def open(self, name: str) -> tuple[BinaryIO, int]:
-        """A backup to be read from its beginning, and its size."""
+        """Opens a backup for reading, and returns the file object and its size."""
 
     def read(self, name: str, start: int, size: int) -> bytes:
-        """A piece of a backup. It must not reach past the end."""
+        """Returns `size` bytes from the offset `start`. The range must lie within the backup."""
 
     def sizes(self, suffix: str) -> dict[str, int]:
-        """The sizes of the files whose names end in `suffix`, by name."""
+        """Returns the name and size of each file whose name ends in `suffix`."""
 
     def delete(self, name: str) -> None:
         """Deletes a backup, if it exists."""
 
     def remove_abandoned(self, wanted: Callable[[str], bool]) -> None:
-        """Removes the unfinished backups with a wanted name, after `ABANDONED_SECS`."""
+        """Removes unfinished backups that have not grown for `ABANDONED_SECS`.
+
+        Only backups for which `wanted(name)` is true are removed.
+        """
 
 
 def name_taken(path: str, advice: str = "") -> FileExistsError:
-    """The error for a name that is taken."""
+    """Returns the error to raise when a backup already exists at `path`."""
     return FileExistsError(errno.EEXIST, f"the file already exists. {advice}".rstrip(". "), path)
 
 
 class StandardOutput:
-    """A `Sink` that cannot take back what it was given."""
+    """A `Sink` that writes to standard output. It cannot remove a partial backup."""
 
     def expect(self, size: int) -> None:
         pass
