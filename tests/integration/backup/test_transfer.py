@@ -10,7 +10,7 @@ import pytest
 
 from chaos.live.cluster import LiveCluster
 from taskq import AsyncClient
-from taskq.backup import backup
+from taskq.backup import fetching
 from taskq.backup.contents import Contents
 from taskq.backup.fetching import BackupInterrupted, open_backup
 from taskq.commands import TransferLeadership
@@ -65,8 +65,8 @@ async def test_another_node_at_the_address_is_not_read(
     cluster: LiveCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As if n2 advertised the address of n1."""
-    places = backup._places
-    monkeypatch.setattr(backup, "_places", lambda status, _, url: places(status, "n1", url))
+    places = fetching._places
+    monkeypatch.setattr(fetching, "_places", lambda status, _, url: places(status, "n1", url))
     with pytest.raises(ValueError, match=r"n2 advertises 127\S+:\d+, but n1 answers there"):
         await open_backup(cluster.url, node="n2", stale=True)
 
