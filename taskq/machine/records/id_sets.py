@@ -152,11 +152,17 @@ def remove(view: View, name: bytes, places: Places, layout: Layout = IDS) -> Non
             continue
         left: Sequence[bytes] = split_ids(ids, size)
         if place != _NO_TIME:
-            for place_of in _SHARED:
-                parts = _cut(sorted(left), place_of)
-                left = [one for at, some in parts for one in take(view, prefix + at, some, size)]
+            left = _take_shared(view, prefix, left, size)
         for task_id in left:
             view.delete(prefix + task_id)
+
+
+def _take_shared(view: View, prefix: bytes, ids: Sequence[bytes], size: int) -> Sequence[bytes]:
+    """Takes ids out of the records in `_SHARED`. Returns those that have keys of their own."""
+    for place_of in _SHARED:
+        parts = _cut(sorted(ids), place_of)
+        ids = [task_id for at, some in parts for task_id in take(view, prefix + at, some, size)]
+    return ids
 
 
 def add_sparse(view: View, name: bytes, ids: list[bytes], layout: Layout = IDS) -> None:
@@ -192,8 +198,11 @@ def remove_sparse(view: View, name: bytes, ids: list[bytes], layout: Layout = ID
         view.delete(prefix + task_id)
     for place, some in _cut(timed, _four_seconds):
         left = take(view, prefix + place, some, layout.size)
-        if left:
+        if len(left) > _FEW:  # they may have skipped the records of their quarters
             remove(view, name, _timed_by_place(left), layout)
+        elif left:
+            for task_id in _take_shared(view, prefix, left, layout.size):
+                view.delete(prefix + task_id)
 
 
 def ids_after(view: View, name: bytes, after: bytes) -> Iterator[bytes]:

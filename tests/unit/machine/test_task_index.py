@@ -168,7 +168,7 @@ def test_a_machine_that_was_loaded_anew_writes_the_same(shape: str) -> None:
             life.step()
             if turn == 25:
                 life.apply(commands.RaiseLevel(LEVEL))
-        restarted.machine = Machine(restarted.view, LEVEL)
+        restarted.machine = Machine(restarted.view)
         assert restarted.view.values == straight.view.values
 
 

@@ -171,6 +171,7 @@ class History(Cluster):
 )
 def test_search_and_count_equal_a_look_at_every_task(seed, monkeypatch):
     monkeypatch.setattr(task_index, "GENERATION_COUNT", 12)
+    monkeypatch.setattr(task_index, "FILED_COUNT", 2)
     monkeypatch.setattr(id_records, "RECORD_COUNT_MAX", 4)
     monkeypatch.setattr(walk, "LIST_SCAN_MAX", 12)
     monkeypatch.setattr(plan, "LIST_SCAN_MAX", [2, 8][seed % 2])
