@@ -1,18 +1,20 @@
-"""Workflows: functions that run again from the top at each wake, and whose steps run once.
+"""Runs workflows: tasks that store their progress, and can wait without occupying a worker.
 
-Each of these layers imports only those below it:
+A workflow's function is called from the top each time its task resumes. Each such call is a *run*.
+A *step* is a named piece of work whose result is stored, so that later runs do not repeat it.
 
-steps children         what a workflow's code calls
-compensation settling  declaring undos | running them
-call direct checking   a run in a worker | in a direct call | in `taskq check`
-blocking               drives the run of a plain function
+Each of these layers imports only the layers below it:
 
-coroutines/            drives the run of a coroutine
+1. `steps`, `children`, `receiving` and `compensation` have the functions that workflows call.
+2. `call`, `direct` and `checking` start a run in a worker, in a direct call and in `taskq check`.
+3. `blocking` drives the run of a plain function.
+4. `coroutines/` drives the run of a coroutine.
+5. `runs/` holds the state of a run: its steps, requests, cancellation, waits and values.
+6. `inferred/` decides which `except` blocks are compensation.
 
-runs/                  what every run has: its steps, requests, cancel, waits and values
-inferred/              which `except` blocks are compensation; frozen
+Apart from these, `settling` runs compensation tasks, `plan` parses the payload of a graph, and
+`shown/` lays out steps for the command line and the web UI.
 
-`plan` is the payload of a graph, and `shown/` lays out steps for the command line and the web page.
-`docs/internals/runs.md` follows a step through them. This package imports neither `taskq.app` nor
-`taskq.worker`.
+`docs/internals/runs.md` follows a step through the layers. This package imports neither `taskq.app`
+nor `taskq.worker`.
 """

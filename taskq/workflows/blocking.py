@@ -1,7 +1,9 @@
-"""Drives the run of a plain function, in that function's thread.
+"""Runs a workflow that is a plain function, in that function's thread.
 
-A plain function has one thing to do at a time. So each request blocks until its reply is there, and
-a wait without a result suspends the run, unless it lingers. `Suspended` unwinds the function.
+A *run* is one call of the workflow's function. A plain function does one thing at a time, so each
+request to the cluster blocks until its reply arrives. If the function waits for a result that does
+not exist yet, the run *halts*: `Suspended` unwinds the function, which is called again later. A
+busy workflow first waits briefly in its worker (`runs/linger.py`).
 """
 
 from __future__ import annotations
@@ -21,7 +23,12 @@ from taskq.workflows.runs.waits import Waitable
 
 
 def blocking_run(caller: str, instead: str = "") -> Run:
-    """`workflow_run` for a `caller` that would block an event loop."""
+    """Returns the current run for a function that may block.
+
+    Raises RuntimeError unless it is called in the thread of a plain workflow. That error names the
+    function `caller`. In a coroutine, it recommends `instead`, or else the async version of
+    `caller`.
+    """
     run = running_workflow()
     if run is not None and run.thread_id == get_ident():
         return run
@@ -29,15 +36,21 @@ def blocking_run(caller: str, instead: str = "") -> Run:
     if run.conductor is None:
         text = f"{caller}() works only in the workflow's own thread; use children, or asyncio"
     else:
-        text = f"{caller}() would block a coroutine; await {instead or f'{caller}_async(...)'}"
+        alternative = instead or f"{caller}_async(...)"
+        text = f"{caller}() would block a coroutine; await {alternative}"
     raise run.final(RuntimeError(text))
 
 
 def drive(run: Run, function: Callable[[], Any]) -> Any:
-    """Calls the function of a workflow. Returns what it has returned, or raises what
-    `Run.outcome` raises. If that is a coroutine, it returns one that goes on with the run."""
-    value, error = None, None
-    token, run.thread_id = current_workflow.set(run), get_ident()
+    """Calls a workflow's function, stores its remaining steps, and returns its result.
+
+    Raises the exceptions of `Run.outcome`. If the function returns a coroutine, the result is a
+    coroutine that continues the run.
+    """
+    value = None
+    error = None
+    token = current_workflow.set(run)
+    run.thread_id = get_ident()
     try:
         exchange(run)
         value = function()
@@ -53,23 +66,23 @@ def drive(run: Run, function: Callable[[], Any]) -> Any:
 
 
 def exchange(run: Run) -> None:
-    """Sends what the run requests. Raises Suspended if it has halted."""
+    """Sends the run's requests, and then raises Suspended if the run has halted."""
     send_all(run)
     if run.is_halted:
         raise Suspended
 
 
 def send_all(run: Run) -> None:
-    """The same, also for a run that has halted."""
+    """Sends the run's requests one by one, even if the run has halted."""
     try:
         while (command := run.exchange.request()) is not None:
             run.exchange.answered(command, ask(run.host, command))
-    except BaseException as error:  # noqa: BLE001 - a time limit; it is the run's failure
+    except BaseException as error:  # noqa: BLE001 - such as a time limit, which fails the run
         run.exchange.cut_off(error)
 
 
 def wait(run: Run, waitable: Waitable) -> Any:
-    """What a wait returns or raises. Suspends the run if it has no result yet."""
+    """Returns the result of a wait, or raises its error. Suspends the run if it has neither yet."""
     if run.is_halted:
         raise Suspended
     waitable.begin(run)

@@ -1,4 +1,9 @@
-"""The run of a workflow in a worker: from a claimed task to the command that ends the run."""
+"""Runs a workflow in a worker, from the claimed task to the command that reports the outcome.
+
+A *run* is one call of the workflow's function. It can return or fail like any task. It can also end
+with a *report*: a command that suspends, restarts or releases the task. An *undo* is a task that
+the workflow has declared as compensation.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +32,22 @@ from taskq.workflows.settling import settle
 
 
 class WorkflowCall(FunctionCall):
-    """Hooks see a suspension as the exception Suspended, or as the error of a step that will be
-    retried (`hook_calls.py`). Whatever they make of that exception, the suspension counts."""
+    """The call of a workflow's function, including its hooks.
 
-    __slots__ = ("_given", "_key", "_last", "_own", "_reading", "_retried")
+    Hooks see a suspension as the exception Suspended, or as the error of a step that will be
+    retried (`hook_calls.py`). The workflow is suspended even if a hook catches that exception.
+    """
 
+    __slots__ = (
+        "_decoded",
+        "_history_key",
+        "_last_run",
+        "_reading",
+        "_retried_errors",
+        "_workflow_function",
+    )
+
+    # The class of the runs. `taskq check` uses a subclass.
     _RUN: Callable[..., Run] = Run
 
     def __init__(
@@ -42,50 +58,65 @@ class WorkflowCall(FunctionCall):
         rules: Rules,
         run: TaskContext | None = None,
     ) -> None:
-        driven = partial(self._drive_async if is_coroutine(function) else self._drive)
-        super().__init__(raw(driven) if is_raw(function) else driven, payload, headers, rules, run)
-        self._own = function
-        self._last: Run | None = None
-        # The errors of retried steps in the runs before `_last`, if a hook has repeated the call.
-        self._retried: list[BaseException] = []
-        self._key = None
+        driver: Callable[..., Any]
+        driver = partial(self._drive_async if is_coroutine(function) else self._drive)
+        if is_raw(function):
+            driver = raw(driver)
+        super().__init__(driver, payload, headers, rules, run)
+        self._workflow_function = function
+        # There is more than one run only if a hook repeats the call.
+        self._last_run: Run | None = None
+        # The errors of retried steps in the runs before `_last_run`.
+        self._retried_errors: list[BaseException] = []
+        # The task's key in the worker's cache of steps. None if the task has not begun its steps.
+        self._history_key = None
         if RESUMED_HEADER in headers:
-            self._key = state_of(self.run).task_id, headers[RESUMED_HEADER]
-            own = self.run.headers.items()
-            self.run.headers = {name: value for name, value in own if name != RESUMED_HEADER}
-        # A task that has begun its steps has accepted its arguments.
-        self._reading = Reading(checks_time=self._key is None)
-        self._given: tuple[list[Any], dict[str, Any]] = [], {}
+            self._history_key = state_of(self.run).task_id, headers[RESUMED_HEADER]
+            self.run.headers = {
+                name: value for name, value in self.run.headers.items() if name != RESUMED_HEADER
+            }
+        # A resumed task has already accepted its arguments, so their dates are not checked again.
+        self._reading = Reading(checks_time=self._history_key is None)
+        # The arguments before hooks can replace them. Only kept if they have generated defaults.
+        self._decoded: tuple[list[Any], dict[str, Any]] = [], {}
 
     def arguments(self) -> tuple[list[Any], dict[str, Any]]:
-        """See `Call`."""
+        """Decodes the arguments, and records generated defaults in them, such as random ids."""
         args, kwargs = self._reading(super().arguments)
         if self._reading.defaults or self._reading.unstable:
-            self._given = args.copy(), kwargs.copy()  # hooks may replace some
+            self._decoded = args.copy(), kwargs.copy()
         return args, kwargs
 
     def _call(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Calls the function, once the run has read its steps."""
+        """Calls the function, or runs its undos if it has ended in an earlier run.
+
+        The run has already read its stored steps.
+        """
         if run.undos.log.ending:
             return settle(run) if run.conductor is None else _settle_async(run)
         if self._reading.is_timed:
-            run.exchange.wait_in_place()  # so it has begun even if its first step is retried
+            # Mark the task as begun, so that a retry of its first step checks no dates again.
+            run.exchange.wait_in_place()
         if self._reading.defaults or self._reading.unstable:
-            args, kwargs = self.run.args, self.run.kwargs = self._settled(run, args, kwargs)
-        return self._own(*args, **kwargs)
+            args, kwargs = self._with_first_defaults(run, args, kwargs)
+            self.run.args = args
+            self.run.kwargs = kwargs
+        return self._workflow_function(*args, **kwargs)
 
-    def _settled(
+    def _with_first_defaults(
         self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> tuple[Sequence[Any], Mapping[str, Any]]:
-        """The arguments with the defaults of the first run."""
+        """Returns the arguments with the generated defaults that they had in the first run."""
         name, defaults = stored_defaults(run, ARGUMENTS, self._codec)
         if defaults:
-            fresh = _values(*self._given)
+            # Decode the arguments again, and swap in those that no hook has replaced.
+            old_values = _values(*self._decoded)
             self._reading = Reading(checks_time=False, defaults=dict(defaults))
             self.arguments()
-            first = dict(zip(map(id, fresh), _values(*self._given), strict=True))
-            args = [first.get(id(one), one) for one in args]
-            kwargs = {key: first.get(id(one), one) for key, one in kwargs.items()}
+            new_values = _values(*self._decoded)
+            replacements = dict(zip(map(id, old_values), new_values, strict=True))
+            args = [replacements.get(id(value), value) for value in args]
+            kwargs = {key: replacements.get(id(value), value) for key, value in kwargs.items()}
         store_defaults(run, name, self._codec, self._reading, defaults)
         return args, kwargs
 
@@ -98,80 +129,92 @@ class WorkflowCall(FunctionCall):
         return await Conductor(run).drive(partial(self._call, run, args, kwargs))
 
     def _begin(self) -> Run:
+        """Creates a run with the stored steps that this process has already read."""
         host = state_of(self.run).host
         if not isinstance(host, Host):
             raise NoRetry("This worker cannot run workflows.")
         history: History | None = None
-        if self._last is not None:  # a hook calls the function once more
-            if self._last.report is not None:
+        if self._last_run is not None:  # a hook calls the function once more
+            if self._last_run.report is not None:
                 raise Suspended
-            history = self._last.history
-            self._retried += self._last.steps.failures
-        elif self._key is not None:
-            history = host.histories.take(self._key)
-        self._last = self._RUN(self.run, self.rules.workflow, self._codec, host, history)
-        self._last.find_loop = self.rules.hooks.loop
-        return self._last
+            history = self._last_run.history
+            self._retried_errors += self._last_run.steps.failures
+        elif self._history_key is not None:
+            history = host.histories.take(self._history_key)
+        self._last_run = self._RUN(self.run, self.rules.workflow, self._codec, host, history)
+        self._last_run.find_loop = self.rules.hooks.loop
+        return self._last_run
 
     def within_hooks(self, function: Callable[[Any], Any]) -> Any:
-        """See `FunctionCall`."""
+        """Calls `function` inside the `around_run` hooks, which also see errors of retried steps."""
         return HookCalls(function, self._last_failures).run(super().within_hooks)
 
     def within_hooks_async(self, function: Callable[[Any], Any]) -> Awaitable[Any]:
-        """See `FunctionCall`."""
+        """Does the same as `within_hooks` for a coroutine function."""
         return HookCalls(function, self._last_failures).run_async(super().within_hooks_async)
 
     def _last_failures(self) -> list[BaseException]:
-        return [] if self._last is None else self._last.steps.failures
+        return [] if self._last_run is None else self._last_run.steps.failures
 
     def returned(self, value: Any) -> Ended:
-        """See `Call`."""
-        if reported := self._reported():
+        """Returns the outcome of a call that has returned `value`. A report takes precedence."""
+        if reported := self._outcome_of_report():
             return reported
-        run = self._last
+        run = self._last_run
         if run is not None and run.state.output is not None and run.is_repeating:
-            run.state.output.release(run.step_count)  # no earlier run has returned here
+            # No earlier run has returned here, so the output since the last step is new.
+            run.state.output.release(run.step_count)
         return super().returned(value)
 
     def raised(self, error: BaseException) -> Ended:
-        """See `Call`."""
-        if reported := self._reported():
+        """Returns the outcome of a call that has raised `error`. A report takes precedence."""
+        if reported := self._outcome_of_report():
             return reported
         ended = super().raised(error)
-        if self._last is not None and (output := self._last.state.output) is not None:
-            output.release(len(self._last.steps.used))
+        if self._last_run is not None and self._last_run.state.output is not None:
+            self._last_run.state.output.release(len(self._last_run.steps.used))
         if isinstance(error, RolledBack):
             return ended._replace(error=cut_middle(str(error)))
         if self._is_last_try(error):
             self.run.retries_left = 0
             ended = ended._replace(retry=False, retry_ms=None)
-        pending = [] if self._last is None else self._last.undos.log.pending_names
+        pending = [] if self._last_run is None else self._last_run.undos.log.pending_names
         if pending and not ended.retry:
             return ended._replace(error=cut_middle(f"{ended.error} {not_undone_text(pending)}"))
         return ended
 
     def _is_last_try(self, error: BaseException) -> bool:
-        """With undos pending, the cluster would grant a spare run. That is only for a workflow
-        whose step was cut off, so any other failure has to decline it."""
-        run = self._last
+        """Returns whether the cluster must be told not to retry the task after this error.
+
+        That is so if a retry would only repeat the error. It is also so if a workflow with pending
+        undos has used up its retries. The cluster would then grant one spare run, which is meant
+        only for a step that has crashed or timed out.
+        """
+        run = self._last_run
         if run is not None and run.is_final(error):
             return True
         if self.run.retries_left != 0 or self.run.stop_reason or not isinstance(error, Exception):
             return False
         if isinstance(error, Retry) and not error.counts:
             return False
-        return self._key is not None if run is None else bool(run.undos.log.pending)
+        if run is None:
+            return self._history_key is not None  # A resumed task may have pending undos.
+        return bool(run.undos.log.pending)
 
-    def _reported(self) -> Ended | None:
-        run = self._last
+    def _outcome_of_report(self) -> Ended | None:
+        """Returns the outcome for the run's report, or None if the run has no report.
+
+        Also collects the errors of retried steps, and caches the steps for the next run.
+        """
+        run = self._last_run
         if run is None:
             return None
-        retried = [*self._retried, *run.steps.failures]
+        retried = [*self._retried_errors, *run.steps.failures]
         self.failures = [(with_retry_left(self.run), error) for error in retried]
         if run.report is None:
             return None
-        if self._key is not None:
-            run.host.histories.keep(self._key, run.history)
+        if self._history_key is not None:
+            run.host.histories.keep(self._history_key, run.history)
         report = MESSAGE_OF[type(run.report)].code, run.report
         if retried:
             return Ended(ok=False, error=describe(retried[-1]), report=report)

@@ -1,10 +1,15 @@
-"""Replays a workflow on a copy of its steps, to tell what the code at hand would do with it.
+"""Replays a workflow on a copy of its stored steps, to predict what the current code would do.
 
-The run is the same as in a worker, but what it stores is discarded, and it halts before the
-function of a step. It has *departed* from its history if it makes something new where an earlier
-run has made something else. A second replay then gives the new step the result of the stored one.
-If the code still asks for the stored step, the new one was inserted; if not, it is the same work
-under another name.
+`taskq check` uses this module before a deploy. The workflow's function runs as in a worker, but
+nothing is stored, and the run halts before it would call the function of a step.
+
+The code has *departed* from its history if it makes a new step where an earlier run made a
+different step. A second replay then uses the stored step as a *stand-in*: the new step gets its
+result. If the code still asks for the stored step, the new step was inserted. Otherwise the step
+was renamed, and its work would be repeated.
+
+The cluster numbers the events of a workflow in order. `Step.made` is the number of a step's
+creation, and `Step.number` is the number of its result, or 0 if it has none yet.
 """
 
 from __future__ import annotations
@@ -32,24 +37,26 @@ from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Waitable
 
-# A second replay passes so many new steps beyond the stored ones. A loop may make them for ever.
+# How many extra new steps get a stand-in in a second replay. A loop could make them endlessly.
 _SPARE_STAND_INS = 20
+# The kinds of step that have side effects.
 _WORK = (STEP, UNTYPED_STEP, CHILD)
+# What findings call each kind of step.
 _WORDS = {CHILD: "child", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
 
-# When the latest stored step that this thread or asyncio task has used was made.
+# The highest `Step.made` among the stored steps that this thread or asyncio task has used.
 _passed: ContextVar[int] = ContextVar("taskq_passed", default=0)
 
 
 class Problem(StrEnum):
-    """What a check has found."""
+    """The kinds of problem that a check can find."""
 
-    DIES = "dies"
-    REPEATS = "repeats"
-    INSERTED = "inserted"
-    CONTRADICTS = "contradicts"  # it would answer a signal differently than it has
-    UNKNOWN = "unknown"  # the app lacks the workflow
-    UNCHECKED = "unchecked"
+    DIES = "dies"  # The workflow would fail permanently.
+    REPEATS = "repeats"  # It would repeat work under another name.
+    INSERTED = "inserted"  # It would run a new step at a place that it has already passed.
+    CONTRADICTS = "contradicts"  # It would reverse an earlier decision, such as an answer.
+    UNKNOWN = "unknown"  # The app lacks the workflow, or one of its compensation tasks.
+    UNCHECKED = "unchecked"  # The check cannot tell.
 
 
 class Finding(NamedTuple):
@@ -60,35 +67,48 @@ class Finding(NamedTuple):
 
 
 class _New(NamedTuple):
-    """A name that is not stored, and the greatest number that the code had passed at its use."""
+    """A step that the code has asked for, and that is not stored."""
 
     name: str
     kind: str
+    # The highest number that the code had passed when it asked for the step.
     after: int
-    # The exception that the code was handling, unless a step or a cancel has raised it.
+    # The exception that the code was handling, unless it came from a step or a cancellation.
     error: BaseException | None
 
 
+class _Departure(NamedTuple):
+    """A new step that the code makes where an earlier run made the `stored` step."""
+
+    new: _New
+    stored: Step
+
+
 class Replay(Host):
-    """Stands in for the cluster in one run. `page` has all steps of the task. The run's context
-    must have this host, and its call must be a `CheckedCall`."""
+    """Replaces the cluster for one run. `page` holds all steps of the task.
+
+    The run's context must have this object as its host, and the call must be a `CheckedCall`.
+    """
 
     def __init__(self, page: StepPage, stand_ins: Sequence[Step] = ()) -> None:
         super().__init__(self._send)
-        # With the last release, a missing key kills the task, as it would in the end.
+        # Pretend that the task cannot be released to other workers any more. A missing encryption
+        # key then fails it at once, as it would in the end.
         self._page = page._replace(unknown_releases=UNKNOWN_RELEASES_MAX)
         self._last = page.last
-        # In a second replay, the stored steps whose results new steps get.
+        # In a second replay, new steps get the results of these stored steps.
         self.stand_ins = stand_ins
         self.run: _CheckedRun | None = None
+        # The exception that has ended the call.
         self.error: BaseException | None = None
-        # The names of what the run has sent: results, and children and timers.
+        # The names of the results that the run has sent.
         self.stored: set[str] = set()
+        # The names of the children and timers that the run has sent.
         self.started: set[str] = set()
 
     @property
     def progress(self) -> int:
-        """Grows as long as the code comes to further steps."""
+        """The number of steps that the code has reached so far."""
         return 0 if self.run is None else len(self.run.steps.used)
 
     def _send(self, command: PutSteps | LoadSteps, done: Done) -> None:
@@ -104,14 +124,14 @@ class Replay(Host):
         done(StepsStored(*counts, page.retries_left, numbers))
 
     def note(self, command: PutSteps | Wait) -> None:
-        """Keeps the names of the steps in a command."""
-        self.stored.update(one.name for one in command.results)
-        self.started.update(one.name for one in command.children)
-        self.started.update(one.name for one in command.timers)
+        """Records the names of the steps in a command."""
+        self.stored.update(result.name for result in command.results)
+        self.started.update(child.name for child in command.children)
+        self.started.update(timer.name for timer in command.timers)
 
 
 class _CheckedNames(StepNames):
-    """Notes the names that the code has asked for. A sleep has one, but a wait's timer has none."""
+    """Records the names that the code has chosen. They tell sleeps from internal timers."""
 
     def __init__(self, run: Run) -> None:
         super().__init__(run)
@@ -125,7 +145,7 @@ class _CheckedNames(StepNames):
 
 
 class _CheckedSteps(RunSteps):
-    """Notes the names that are new, and runs no step."""
+    """Records the new steps, and halts the run instead of running any of them."""
 
     def __init__(self, run: Run, names: _CheckedNames, stand_ins: Sequence[Step]) -> None:
         super().__init__(run)
@@ -133,10 +153,14 @@ class _CheckedSteps(RunSteps):
         self.new: list[_New] = []
         # For a new child, the first stored step that the code has used after it.
         self.overtaken: dict[str, Step] = {}
+        # The new children since the last stored step.
         self._children: list[str] = []
-        self._stand_ins = [*stand_ins, *[*stand_ins[-1:]] * _SPARE_STAND_INS][::-1]
-        # The names that got a stand-in, and those whose types have refused its value.
+        # A stack of stand-ins. The last stand-in is repeated for any extra steps.
+        spares = list(stand_ins[-1:]) * _SPARE_STAND_INS
+        self._stand_ins = [*spares, *reversed(stand_ins)]
+        # The names of the steps that have received a stand-in.
         self.stood_in: list[str] = []
+        # The names of the steps whose types have rejected the stand-in's value.
         self.misread: set[str] = set()
 
     def use(self, name: Any, kind: str, is_checked: bool = False) -> Step | None:
@@ -157,9 +181,14 @@ class _CheckedSteps(RunSteps):
         return stored
 
     def _is_expected(self, error: BaseException) -> bool:
-        return any(self._run.is_final(one) or self._run.cancel.is_in(one) for one in causes(error))
+        return any(
+            self._run.is_final(cause) or self._run.cancel.is_in(cause) for cause in causes(error)
+        )
 
     def _stand_in(self, name: str, kind: str, old: Step) -> Step:
+        """Adds `old` to the history under a new name. Without a fitting result, it returns None to
+        the code.
+        """
         if not (old.number and old.kind.endswith(kind)):
             old = old._replace(kind=kind, number=old.made, outcome=OK, value=None)
         self.stood_in.append(name)
@@ -184,11 +213,11 @@ class _CheckedRun(Run):
         self.host.run = self
         self.names: _CheckedNames = _CheckedNames(self)
         self.steps: _CheckedSteps = _CheckedSteps(self, self.names, self.host.stand_ins)
-        # The wait at which a run without other asyncio tasks was suspended.
+        # The name of the wait at which the run was suspended, unless it has several asyncio tasks.
         self.waits_at = ""
 
     def lacks(self, level: int) -> bool:
-        return False  # its page does not tell the level
+        return False  # The copied steps do not include the cluster's feature level.
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
         if self.is_alone:
@@ -197,20 +226,20 @@ class _CheckedRun(Run):
 
 
 class CheckedCall(WorkflowCall):
-    """A call whose run is checked. No hook hears of its failure."""
+    """The call of a workflow during a check. Its failures are not passed to hooks."""
 
     __slots__ = ()
 
     _RUN: Callable[..., Run] = _CheckedRun
 
     def _call(self, run: Run, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        if run.undos.log.ending:  # Only a worker gets the tasks of the undos.
+        if run.undos.log.ending:  # Only a worker can read the stored compensation tasks.
             run.start_again()
             raise Suspended
         return super()._call(run, args, kwargs)
 
     def raised(self, error: BaseException) -> Ended:
-        """See `Call`."""
+        """Returns the outcome of a failed call, and keeps the exception in the `Replay`."""
         host = state_of(self.run).host
         assert isinstance(host, Replay), "a check has a host of its own"
         host.error = error
@@ -220,9 +249,14 @@ class CheckedCall(WorkflowCall):
 
 
 def check(page: StepPage, play: Callable[[Replay], Ended], *, is_suspended: bool) -> Finding | None:
-    """What is wrong with a workflow whose steps are `page`; None if it would simply go on. `play`
-    calls its function with a host."""
-    ended = play(replay := Replay(page))
+    """Returns the problem that a workflow would have, or None if it would continue normally.
+
+    - `page`: all stored steps of the workflow.
+    - `play`: calls the workflow's function with the given host.
+    - `is_suspended`: whether the workflow is currently waiting.
+    """
+    replay = Replay(page)
+    ended = play(replay)
     run = replay.run
     if run is not None and _is_running_undos(run):
         return _unknown_undo(run)  # its function is not called any more
@@ -242,8 +276,8 @@ def _is_running_undos(run: Run) -> bool:
 def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
     """Compares the undos that the code has declared with the stored ones."""
     undos = run.undos
-    is_early = is_suspended or run.steps.is_replaying
-    if is_early and undos.ending is not None:
+    is_at_passed_place = is_suspended or run.steps.is_replaying
+    if is_at_passed_place and undos.ending is not None:
         how, outcome = undos.ending
         if how is Happened.FAILED:
             error = first_line(describe(outcome))
@@ -272,8 +306,11 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
 
 
 def _unknown_undo(run: Run) -> Finding | None:
-    """Looks for an undo that has yet to run, and whose task the app lacks. That task may be one of
-    another program, so it is a problem only if the code is known to have dropped the undo."""
+    """Looks for a pending undo (a compensation task) that the app does not define.
+
+    The task may belong to another program. It is therefore a definite problem only if the code no
+    longer declares the undo.
+    """
     for undo in run.undos.log.pending.values():
         child = run.history.steps.get(undo.step_name)
         has_run = child is not None and child.outcome == OK
@@ -295,38 +332,47 @@ def _check_steps(
     *,
     is_suspended: bool,
 ) -> Finding | None:
+    """Compares the steps that the first replay has asked for with the stored steps."""
     run = replay.run
     ahead = [] if run is None else _unreached(run)
     if _is_failure(ended):
-        # A failure that has come since the last run, and that nothing has followed, is no matter
-        # of the code's version.
-        is_news = run is not None and not is_suspended and not run.steps.is_replaying
-        if not (is_news and run and replay.error and run.failed_steps(replay.error)):
-            return Finding(Problem.DIES, ended.error.rpartition("\n")[2])
-    if run is None:  # a hook has not called the function
+        # A step or child that has failed since the last run fails any version of the code.
+        is_past_replay = run is not None and not is_suspended and not run.steps.is_replaying
+        is_new_failure = is_past_replay and run and replay.error and run.failed_steps(replay.error)
+        if not is_new_failure:
+            last_line = ended.error.rpartition("\n")[2]
+            return Finding(Problem.DIES, last_line)
+    if run is None:  # A hook has skipped the function.
         return None
-    made = _made(run, replay, ahead)
-    departure = _departure(made, ahead)
-    # A wait without a time-out has no step, but is ahead all the same.
-    early = [one for one in made if run.steps.awaited and one.kind not in (WAIT, FIRST)]
-    for new in departure[:1] if departure else early:
+    starting = _starting_steps(run, replay, ahead)
+    departure = _departure(starting, ahead)
+    # A wait without a timeout has no stored step, but new steps can still be inserted before it.
+    before_wait = []
+    if run.steps.awaited:
+        before_wait = [step for step in starting if step.kind not in (WAIT, FIRST)]
+    suspects = [departure.new] if departure else before_wait
+    for new in suspects:
         if new.error is not None:
             error = first_line(describe(new.error))
             return Finding(Problem.DIES, f"It would make the {_title(new)} because of {error}")
     if departure:
         new, old = departure
-        stand_ins = [one for one in ahead if one.made >= old.made and _may_replace(new, one)]
-        old = stand_ins[0] if stand_ins else old
+        stand_ins = [step for step in ahead if step.made >= old.made and _may_replace(new, step)]
+        if stand_ins:
+            old = stand_ins[0]
         if _is_renamed(page, play, new, old, stand_ins):
             text = f"It would make the {_title(new)} in place of the stored {_title(old)}."
             return Finding(Problem.REPEATS, text)
-        return _inserted(new, f"the {_title(departure[1])}")
-    if early:
-        return _inserted(early[0], f"the wait for {run.steps.awaited}")
+        return _inserted(new, f"the {_title(departure.stored)}")
+    if before_wait:
+        return _inserted(before_wait[0], f"the wait for {run.steps.awaited}")
     overtaken = run.steps.overtaken
-    if late := next((one for one in made if one.name in overtaken), None):
-        return _inserted(late, f"the {_title(overtaken[late.name])}")
-    return Finding(Problem.UNCHECKED, run.steps.doubt) if run.steps.doubt else None
+    for new in starting:
+        if new.name in overtaken:
+            return _inserted(new, f"the {_title(overtaken[new.name])}")
+    if run.steps.doubt:
+        return Finding(Problem.UNCHECKED, run.steps.doubt)
+    return None
 
 
 def _is_failure(ended: Ended) -> bool:
@@ -334,37 +380,45 @@ def _is_failure(ended: Ended) -> bool:
 
 
 def _unreached(run: _CheckedRun) -> list[Step]:
-    """Without the parts that a step has stored of its own result."""
-    owners = {one.name for one in run.steps.new if one.kind == STEP}
-    found = run.steps.unreached()
-    return [one for one in found if one.name.rpartition(SEPARATOR)[0] not in owners]
+    """Returns the stored steps that the run has not used, except partial results of new steps."""
+    owners = {step.name for step in run.steps.new if step.kind == STEP}
+    unreached = run.steps.unreached()
+    return [step for step in unreached if step.name.rpartition(SEPARATOR)[0] not in owners]
 
 
-def _made(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list[_New]:
-    """The new steps that would begin."""
+def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list[_New]:
+    """Returns the new steps that would start. `ahead` lists the unreached stored steps."""
     if isinstance(run.report, Wait):
         replay.note(run.report)
     history = run.history
-    # These have their results at once, as `now` has, or end without one.
+    # These steps get their results at once, like `taskq.now`, or end without a result.
     passed = replay.stored | history.interruptions.keys()
-    passed |= {one.place for one in history.cancel_points}
+    passed |= {point.place for point in history.cancel_points}
     begun = set(replay.started)
-    # A wait is stored only at its end. It is new if the task has waited for something else.
-    if run.steps.awaited or any(one.kind not in _WORK or not one.number for one in ahead):
+    # A wait is stored only when it ends. So it counts as new only if the task was waiting for
+    # something else.
+    if run.steps.awaited or any(step.kind not in _WORK or not step.number for step in ahead):
         begun.add(run.waits_at)
-    return [
-        one
-        for one in run.steps.new
-        if (one.name not in passed if one.kind == STEP else one.name in begun)
-    ]
+
+    def would_start(step: _New) -> bool:
+        if step.kind == STEP:
+            return step.name not in passed
+        return step.name in begun
+
+    return [step for step in run.steps.new if would_start(step)]
 
 
-def _departure(made: list[_New], ahead: list[Step]) -> tuple[_New, Step] | None:
-    """The first stored step that a new one stands before, and the new one that is nearest to it."""
-    numbers = [one.made for one in ahead]
-    pairs = [(bisect_right(numbers, one.after), one) for one in made]
-    index, new = min(pairs, key=lambda pair: (pair[0], -pair[1].after), default=(len(ahead), None))
-    return (new, ahead[index]) if new is not None and index < len(ahead) else None
+def _departure(starting: list[_New], ahead: list[Step]) -> _Departure | None:
+    """Finds the first unreached step that comes after a new step, and the nearest such new step."""
+    if not starting:
+        return None
+    earliest = min(new.after for new in starting)
+    index = bisect_right(ahead, earliest, key=lambda step: step.made)
+    if index == len(ahead):
+        return None
+    stored = ahead[index]
+    earlier = [new for new in starting if new.after < stored.made]
+    return _Departure(max(earlier, key=lambda new: new.after), stored)
 
 
 def _may_replace(new: _New, old: Step) -> bool:
@@ -374,15 +428,21 @@ def _may_replace(new: _New, old: Step) -> bool:
 def _is_renamed(
     page: StepPage, play: Callable[[Replay], Ended], new: _New, old: Step, stand_ins: list[Step]
 ) -> bool:
+    """Replays the workflow with stand-ins, and returns whether `new` is `old` under a new name."""
     if not stand_ins or new.kind in (WAIT, FIRST):  # nothing can stand in for a signal
         return bool(stand_ins)
-    ended = play(replay := Replay(page, stand_ins))
-    if (run := replay.run) is None or old.name in run.steps.used:
+    replay = Replay(page, stand_ins)
+    ended = play(replay)
+    run = replay.run
+    if run is None or old.name in run.steps.used:
         return False
-    is_stuck = _is_failure(ended) and next(reversed(run.steps.used), "") == new.name
-    if old.kind == CHILD and not old.number:  # it has no result yet with which the code could go on
-        return not (is_stuck and run.definition.find_task(old.child_name))
-    return not (is_stuck or new.name in run.steps.misread)
+    last_step = next(reversed(run.steps.used), "")
+    fails_at_new_step = _is_failure(ended) and last_step == new.name
+    if old.kind == CHILD and not old.number:
+        # The child has no result yet, which may explain the failure. So also check whether the app
+        # still has the child's task.
+        return not (fails_at_new_step and run.definition.find_task(old.child_name))
+    return not (fails_at_new_step or new.name in run.steps.misread)
 
 
 def _inserted(new: _New, old: str) -> Finding:

@@ -1,4 +1,11 @@
-"""Children: tasks whose ends are steps of a workflow. `gather` and `first` wait for several."""
+"""Submits the children of a workflow, and waits for them. Implements `gather` and `first`.
+
+A *child* is a task that a workflow has submitted. Its outcome is stored as a named *step* of that
+workflow. Each *run* calls the workflow's function from the top, and finds the children of earlier
+runs by those names. A *shielded* child is not cancelled with its parent.
+
+`run.final(error)` marks an error that a retry would only repeat, and returns it.
+"""
 
 from __future__ import annotations
 
@@ -51,10 +58,16 @@ from taskq.workflows.runs.run import Run, workflow_run
 from taskq.workflows.runs.values import Schema
 from taskq.workflows.runs.waits import Children, Choice
 
-# Bytes of the digest of a child: of its arguments, and with its options.
-_CALL_SIZE, _DIGEST_SIZE = 8, 12
-_STATES = {"cancelled": TaskState.CANCELLED, "expired": TaskState.EXPIRED}
-_STATES |= dict.fromkeys(("failed", "refused"), TaskState.DEAD)
+# The digest of a child has 8 bytes for its call, followed by 4 bytes for its options.
+_CALL_SIZE = 8
+_DIGEST_SIZE = 12
+# The state of a child's task for each outcome of its step. Any other outcome means "completed".
+_STATES = {
+    "cancelled": TaskState.CANCELLED,
+    "expired": TaskState.EXPIRED,
+    "failed": TaskState.DEAD,
+    "refused": TaskState.DEAD,
+}
 
 _log = logging.getLogger("taskq.worker")
 
@@ -69,17 +82,18 @@ def start(
     is_shielded: bool = False,
     key_names: Mapping[str, str] | None = None,
 ) -> list[bytes]:
-    """Makes children under these names, which the run has taken, and returns their ids. They are
-    submitted with the run's next command.
+    """Creates children, and returns their ids. They are submitted with the run's next command.
 
-    Their idempotency keys are derived from their names, or from what `key_names` has for those.
+    `specs` is keyed by step names that the run has already reserved. A child's idempotency key is
+    derived from its step name, unless `key_names` maps that to another name.
     """
-    if run.is_alone:  # else a branch may yet reach the patch
+    if run.is_alone:  # Otherwise another asyncio task may still reach a stored `patched` call.
         run.steps.check_way(next(iter(specs)))
     run.undos.check_swallowed_cancel()
     if run.undos.ending is not None:
         raise Suspended
-    repeatable, schema_of = run.codec.repeatable, run.definition.schema_of
+    repeatable = run.codec.repeatable
+    schema_of = run.definition.schema_of
     try:
         commands = [repeatable(spec, name, schema_of).command() for name, spec in specs.items()]
     except (TypeError, ValueError, InvalidRequest) as error:
@@ -110,43 +124,51 @@ def submit_children(run: Run, children: Sequence[Child]) -> None:
 
 
 def with_key(run: Run, task: NewTask, step: str, name: str) -> NewTask:
-    """Gives the child of a step the idempotency key for `name`. Its id would not do, because a
-    workflow that is restored from a backup draws that again."""
+    """Returns the task of the child `step` with an idempotency key that is derived from `name`.
+
+    The child's id cannot serve as its key, because a workflow that is restored from a backup
+    generates a new id. The header holds the XOR of the key and the id.
+    """
     if step in run.history.dropped and run.definition.is_workflow(task.name):
-        # The dead child is redriven with its own key, unless it is gone. Then this one begins anew,
-        # and must not reuse the keys of work that was undone.
+        # A dead child is normally redriven, and keeps its key. If it has been deleted, this task
+        # starts from scratch instead. It must not reuse the keys of work that was compensated.
         name = f"{name} in generation {run.history.generation}"
     difference = run.key_of(name).int ^ int.from_bytes(task.id or b"")
     return _with_header(task, KEY_HEADER, f"{difference:032x}")
 
 
 def _with_header(task: NewTask, name: str, value: str) -> NewTask:
+    """Returns the task with one more header, unless it already has the maximum number."""
     if len(task.headers) >= HEADER_COUNT_MAX:
         return task
     return task._replace(headers={**task.headers, name: value})
 
 
 def step_of(run: Run, task: str) -> str:
-    """The step of a child that is named after its task. If that has moved to another module since
-    the child was made at this place, it is the old name, unless no worker knew that any more."""
+    """Returns the default step name for a child, which is the name of its task.
+
+    A deploy may have moved the task to another module since the child was submitted. The step then
+    keeps its old name, unless the child failed because no worker knew that name.
+    """
     if task in run.steps.moved_tasks:
         return run.steps.moved_tasks[task]
     if task not in run.history.steps and task not in run.steps.used:
         for stored in run.steps.unreached():
             has_run = not stored.error.startswith(UNKNOWN_TASK)
             is_here = stored.made > run.steps.position
-            if (
-                stored.name == stored.child_name
-                and has_run
-                and _has_moved(run, stored.name, task, is_here)
-            ):
+            has_default_name = stored.name == stored.child_name
+            if has_default_name and has_run and _has_moved(run, stored.name, task, is_here):
                 run.steps.moved_tasks[task] = stored.name
                 return stored.name
     return task
 
 
 def _has_moved(run: Run, old: str, new: str, is_here: bool = True) -> bool:
-    """Whether a child of the task `old` stands for one of `new`. Warns if their names are alike."""
+    """Returns whether the task `new` is the task `old` in another module.
+
+    `is_here` says whether the old child was submitted at this place in the workflow. Logs a warning
+    whenever the two functions have the same name.
+    """
     if _function_of(old) != _function_of(new):
         return False
     has_moved = is_here and run.definition.has_replaced(new, old)
@@ -164,15 +186,16 @@ def _function_of(task: str) -> str:
 
 
 def id_of(stored: Step) -> bytes:
-    """The id of a stored child. One that was refused has none, and gets an id that no task has."""
+    """Returns the id of a stored child. A refused child gets an id that no task has."""
     return stored.child_id or stored.made.to_bytes(16)
 
 
 def error_of(stored: Step) -> TaskError | None:
-    """The exception for a child that has ended without a value."""
+    """Returns the exception for a child that has ended, or None if the child has succeeded."""
     if stored.outcome == OK:
         return None
-    task_id, child = str(UUID(bytes=id_of(stored))), f"the child {stored.name!r}"
+    task_id = str(UUID(bytes=id_of(stored)))
+    child = f"the child {stored.name!r}"
     match stored.outcome:
         case StepOutcome.CANCELLED:
             return TaskCancelled(task_id, stored.error or f"{child} was cancelled")
@@ -192,11 +215,15 @@ def error_of(stored: Step) -> TaskError | None:
 
 
 def result_of(run: Run, stored: Step, schema: Schema) -> Any:
-    """What a child that has ended returns or raises."""
-    if stored.outcome != OK and (error := error_of(stored)) is not None:
+    """Returns the result of a child that has ended, or raises its error."""
+    if stored.outcome != OK:
+        error = error_of(stored)
+        assert error is not None, "the child has not succeeded"
         run.redrive.wait_ended([stored.name])
         raise run.final(error, (stored.name,))
-    return None if stored.value is None else result_value(run, stored, schema)
+    if stored.value is None:
+        return None
+    return result_value(run, stored, schema)
 
 
 # --- gather ---------------------------------------------------------------------------------------
@@ -213,16 +240,24 @@ def gather(
 
 
 def gather(name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise") -> list[Any]:
-    """Runs a child for each `Task.spec`, waits for all, and returns their results in that order.
+    """Runs several tasks as children of the workflow, and waits until all have ended.
 
-    Then it raises the first error of the list: TaskFailed, TaskCancelled or TaskExpired. With
-    `errors="return"`, errors stand in the list instead. Every run must pass the same specs, in
-    any order. Raises CancelRequested.
+        pages = taskq.gather("pages", [fetch.spec(url) for url in urls])
+
+    - `name`: the name of this step.
+    - `specs`: one `Task.spec` for each child. Every run must pass the same specs, in any order.
+    - `errors`: "raise" raises the first error in the list. "return" puts each error into the list,
+      in place of a result.
+
+    Returns the results in the order of `specs`. The error of a child is TaskFailed, TaskCancelled
+    or TaskExpired. Raises CancelRequested if the workflow is cancelled.
     """
     run = blocking_run("gather")
     gathering = _Gathering(run, name, specs, errors)
     gathering.start()
-    return gathering.results(wait(run, gathering.waitable)) if gathering.specs else []
+    if not gathering.specs:
+        return []
+    return gathering.results(wait(run, gathering.waitable))
 
 
 @overload
@@ -238,23 +273,26 @@ async def gather_async(
 async def gather_async(
     name: str, specs: Iterable[TaskSpec[Any]], *, errors: str = "raise"
 ) -> list[Any]:
-    """`gather` for coroutines."""
+    """The async version of `gather`, with the same parameters, result and errors."""
     conductor = conductor_of("gather_async")
 
     gathering = _Gathering(conductor.run, name, specs, errors)
 
-    async def make() -> None:
+    async def start_children() -> None:
         gathering.start()
 
-    await conductor.pauses.submit(gathering.name, make)
-    return gathering.results(await conductor.wait(gathering.waitable)) if gathering.specs else []
+    await conductor.pauses.submit(gathering.name, start_children)
+    if not gathering.specs:
+        return []
+    return gathering.results(await conductor.wait(gathering.waitable))
 
 
 class _Gathering:
     """One call of `gather`."""
 
     def __init__(self, run: Run, name: str, specs: Iterable[Any], errors: str) -> None:
-        self._run, self._raises = run, errors == "raise"
+        self._run = run
+        self._raises = errors == "raise"
         self.specs = list(specs)
         if errors not in ("raise", "return"):
             raise run.final(ValueError(f'errors: must be "raise" or "return", not {errors!r}'))
@@ -267,17 +305,22 @@ class _Gathering:
         self.name = run.names.take(name, b"".join(calls))
 
     def start(self) -> None:
-        """Starts those children that are not stored."""
+        """Starts the children that no earlier run has started, and sets `waitable`."""
         run = self._run
         name = self.name
-        stored = run.steps.use(name, GATHER, True)
-        children = ((one.name, any(attrgetter(*DELAYS)(one))) for one in self.specs)
+        stored = run.steps.use(name, GATHER, is_checked=True)
+        delays_of = attrgetter(*DELAYS)
+        children = ((spec.name, any(delays_of(spec))) for spec in self.specs)
         is_shielded = run.cancel.spares_children(name, children)
         count = len(self.specs)
         digests = self._digests if count > 1 else []
-        if stored is not None and (before := json.loads(stored.value or b"")["children"]) != count:
-            raise run.steps.changed(name, f"has gathered {before} children, but now has {count}")
-        places = (stored and _places(run, name, digests)) or range(count)
+        places: Sequence[int] = range(count)
+        if stored is not None:
+            stored_count = json.loads(stored.value or b"")["children"]
+            if stored_count != count:
+                problem = f"has gathered {stored_count} children, but now has {count}"
+                raise run.steps.changed(name, problem)
+            places = _places(run, name, digests) or places
         names = [f"{name}{SEPARATOR}{place}" for place in places]
         if missing := self._missing(name, names):
             run.cancel.check(name, is_shielded=is_shielded)
@@ -288,8 +331,11 @@ class _Gathering:
         self.waitable = Children(name, name, names)
 
     def _key_names(self, names: Sequence[str]) -> dict[str, str]:
-        """Names each child after its call. Its place would not do for an idempotency key, because
-        specs may come in another order after a restore from a backup."""
+        """Returns, by step name, the text from which each child's idempotency key is derived.
+
+        The text identifies the call and not its position, because the specs may come in another
+        order after a restore from a backup.
+        """
         counts: Counter[str] = Counter()
         key_names = {}
         for name, spec in zip(names, self.specs, strict=True):
@@ -299,10 +345,13 @@ class _Gathering:
         return key_names
 
     def _missing(self, name: str, names: Sequence[str]) -> dict[str, TaskSpec[Any]]:
-        run, missing = self._run, {}
-        for one, spec in zip(names, self.specs, strict=True):
-            if (child := run.steps.use(one, CHILD, True)) is None:
-                missing[one] = spec
+        """Returns the specs that have no stored child. Fails the run if a child's task has changed."""
+        run = self._run
+        missing = {}
+        for step_name, spec in zip(names, self.specs, strict=True):
+            child = run.steps.use(step_name, CHILD, is_checked=True)
+            if child is None:
+                missing[step_name] = spec
             elif child.child_name != spec.name and not _has_moved(run, child.child_name, spec.name):
                 tasks = f"other tasks: {spec.name} in place of {child.child_name}"
                 raise run.steps.changed(
@@ -311,9 +360,12 @@ class _Gathering:
         return missing
 
     def _store(self, name: str, digests: list[bytes]) -> None:
-        run, pending = self._run, self._run.exchange.pending
+        """Stores the step of the `gather` itself, and the digests of its children."""
+        run = self._run
+        pending = self._run.exchange.pending
         checksum = crc32("\n".join([spec.name for spec in self.specs]).encode())
-        summary = {"children": len(self.specs), "names": f"{checksum:08x}"}  # 0.3.0 compares it
+        # Workers of version 0.3.0 compare the checksum.
+        summary = {"children": len(self.specs), "names": f"{checksum:08x}"}
         pending.add_result(StepResult(name, GATHER, json.dumps(summary).encode()))
         if len(set(digests)) > 1 and len(run.steps.used) < STEP_COUNT_MAX:
             pending.add_result(
@@ -336,8 +388,10 @@ class _Gathering:
 
 
 def identify_call(run: Run, spec: TaskSpec[Any]) -> str:
-    """Returns a text that is the same for the same call in every run. Like the digest of a step, it
-    ignores fields with generated defaults, and fields that a deploy has added."""
+    """Returns a text that is the same for the same call in every run.
+
+    Fields with generated defaults are ignored, and so are fields that a deploy has added.
+    """
     call = call_of(spec)
     arguments = _repeatable_payload(run, spec) if call is None else describe_call(None, *call)
     return f"{_function_of(spec.name)} {run.codec.digest(arguments):x}"
@@ -348,75 +402,89 @@ def _repeatable_payload(run: Run, spec: TaskSpec[Any]) -> bytes:
 
 
 def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
-    """Returns the digest of a child's function and payload, followed by that of the options that
-    may tell equal calls apart. That of an encrypted task tells nothing of its arguments."""
+    """Returns a digest of a child's function and payload, followed by a digest of its options.
+
+    The digest of an encrypted task reveals nothing about its arguments.
+    """
     call = _function_of(spec.name).encode() + b"\0" + _repeatable_payload(run, spec)
     options = repr((spec.queue, spec.headers, spec.lane, spec.unique)).encode()
     return blake2b(call, digest_size=_CALL_SIZE).digest() + crc32(options).to_bytes(4)
 
 
 def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
-    """For each spec of a stored `gather`, the place of its child; None if that is its own place.
+    """Returns the position of the stored child for each spec, or None if the order is unchanged.
 
-    The order of specs may differ between runs, for example if they come from a set. Specs take the
-    children with the same arguments and options, then those with the same arguments, and then
-    those that are left. Equal ones do so in order.
+    The order of specs may differ between runs, for example if they come from a set. Specs are first
+    matched by arguments and options, and then by arguments alone. The remaining specs get the
+    remaining children. Equal specs keep their order.
     """
     note = run.history.steps.get(note_of(name, "arguments"))
     packed = b"" if note is None else run.steps.value(note, Schema(None))
     if packed == b"".join(digests) or (note is None and len(set(digests)) < 2):
         return None
-    found: list[int | None] = [None] * len(digests)
-    left = list(reversed(range(len(digests))))
+    matches: list[int | None] = [None] * len(digests)
+    # These lists of positions are in descending order, so that `pop` returns the lowest.
+    unmatched = list(reversed(range(len(digests))))
     for size in (_DIGEST_SIZE, _CALL_SIZE):
-        free: dict[bytes, list[int]] = {}
-        for place in left:
+        places_by_digest: dict[bytes, list[int]] = {}
+        for place in unmatched:
             start = place * _DIGEST_SIZE
-            free.setdefault(packed[start : start + size], []).append(place)
+            places_by_digest.setdefault(packed[start : start + size], []).append(place)
         for index, digest in enumerate(digests):
-            if found[index] is None and (places := free.get(digest[:size])):
-                found[index] = places.pop()
-        left = sorted((place for places in free.values() for place in places), reverse=True)
-    if any(f"{name}{SEPARATOR}{place}" in run.history.steps for place in left):
+            places = places_by_digest.get(digest[:size])
+            if matches[index] is None and places:
+                matches[index] = places.pop()
+        unmatched = sorted(
+            (place for places in places_by_digest.values() for place in places), reverse=True
+        )
+    if any(f"{name}{SEPARATOR}{place}" in run.history.steps for place in unmatched):
         why = "were made by an earlier version" if note is None else "had other arguments"
         text = (
             f"The children of {name!r} in the workflow {run.context.name} {why}, so their results "
             "are matched to the specs by position. That is wrong if the order of specs varies."
         )
         warn_once(_log, text, (run.context.name, why))
-    return [left.pop() if place is None else place for place in found]
+    return [unmatched.pop() if place is None else place for place in matches]
 
 
 # --- first ----------------------------------------------------------------------------------------
 
 
 def first(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
-    """Waits until one of these children has ended, in whatever way, and returns its handle. The
-    others go on. A coroutine may call it while it has no asyncio tasks of its own.
+    """Waits until one of several children has ended, successfully or not. The others continue.
 
-    Raises TimeoutError and CancelRequested.
+    A coroutine may call this function as long as it has no asyncio tasks of its own.
+
+    - `name`: the name of this step.
+    - `handles`: the handles of children that this workflow has submitted.
+    - `timeout`: how long to wait, in seconds or as a timedelta, or a date with a time zone.
+
+    Returns the handle of the child that ended first. Raises TimeoutError after the timeout, and
+    CancelRequested if the workflow is cancelled.
     """
     conductor = conductor_for(workflow_run("first"))
     run = conductor.run if conductor and conductor.is_alone else blocking_run("first")
     by_name = named(run, handles, at_least=1)
     waitable = Choice(run, name, FIRST, list(by_name), timeout)
-    _, winner = (
-        conductor.wait_alone(waitable) if conductor and not run.is_direct else wait(run, waitable)
-    )
+    if conductor and not run.is_direct:
+        _, winner = conductor.wait_alone(waitable)
+    else:
+        _, winner = wait(run, waitable)
     return by_name[winner]
 
 
 async def first_async(name: str, *handles: H, timeout: Duration | datetime | None = None) -> H:
-    """`first` for coroutines."""
+    """The async version of `first`, with the same parameters, result and errors."""
     conductor = conductor_of("first_async")
     await conductor.check()
     run = conductor.run
     by_name = named(run, handles, at_least=1)
-    return by_name[(await conductor.wait(Choice(run, name, FIRST, list(by_name), timeout)))[1]]
+    _, winner = await conductor.wait(Choice(run, name, FIRST, list(by_name), timeout))
+    return by_name[winner]
 
 
 def named(run: Run, handles: Sequence[H], at_least: int = 0) -> dict[str, H]:
-    """Handles of the run's children by the names of their steps."""
+    """Returns the handles by step name. Raises TypeError unless all are children of this run."""
     if len(handles) < at_least:
         raise run.final(TypeError("handles: pass at least one"))
     by_name = {}
@@ -430,14 +498,21 @@ def named(run: Run, handles: Sequence[H], at_least: int = 0) -> dict[str, H]:
 
 
 class ChildOfRun(Source):
-    """The source of a child's handle. In the code of its parent, the run has the result. Elsewhere
-    the child is a task like any other."""
+    """Provides the result for the handle of a child.
+
+    In the parent's code, the result comes from the parent's stored steps. Anywhere else, the handle
+    behaves like that of an ordinary task.
+    """
 
     __slots__ = ("_wait_count", "name", "run", "schema")
 
     def __init__(self, run: Run, name: str, schema: Schema, task_id: bytes) -> None:
-        self._task_id, self._joined = task_id, False
-        self.run, self.name, self.schema = run, name, schema
+        self._task_id = task_id
+        self._joined = False
+        self.run = run
+        self.name = name
+        self.schema = schema
+        # Counts the calls of `result`, so that each wait has a name of its own.
         self._wait_count = 0
 
     @property
@@ -448,11 +523,11 @@ class ChildOfRun(Source):
 
     @property
     def is_in_parent(self) -> bool:
-        """Whether the caller is the code of the workflow that has submitted it."""
+        """Whether the caller is the code of the workflow that submitted this child."""
         return current_workflow.get(None) is self.run
 
     async def prepare(self, core: Core, method: str) -> None:
-        """Sends the child, which would otherwise go with the run's next command."""
+        """Submits the child now, because the handle's `method` is about to query the cluster."""
         if not self.is_in_parent or method == "logs":
             return
         if blocks(core):
@@ -465,34 +540,42 @@ class ChildOfRun(Source):
             await conductor.exchange()
 
     def asking(self) -> AbstractContextManager[None]:
-        """Keeps the parent from being suspended, which would cut off the request."""
+        """Returns a context manager that keeps the parent from being suspended during a request."""
         conductor = self.run.conductor
         return conductor.working() if conductor and self.is_in_parent else nullcontext()
 
     def ended(self) -> CancelStatus | None:
-        """Its task may be gone by now."""
+        """Returns the child's final state if the parent knows it. The task itself may be gone."""
         stored = self.run.history.steps.get(self.name)
         if stored is not None and stored.number:
             return CancelStatus(_STATES.get(stored.outcome, TaskState.COMPLETED), False)
-        return CancelStatus(TaskState.COMPLETED, False) if self.run.is_direct else None
+        if self.run.is_direct:
+            return CancelStatus(TaskState.COMPLETED, False)
+        return None
 
     def waitables(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
-        """The waits of one call of `result`: for the time-out if it has one, then for the end."""
+        """Returns the two waits for one call of `result`.
+
+        The first is a race between the child and the timeout, or None without a timeout. The second
+        returns the child's step.
+        """
         self._wait_count += 1
-        place, names = f"{self.name}{SEPARATOR}wait {self._wait_count}", (self.name,)
+        place = f"{self.name}{SEPARATOR}wait {self._wait_count}"
+        names = (self.name,)
         if timeout is None:
             return None, Children(self.name, place, names)
         race = Choice(self.run, place, FIRST, names, timeout, is_checked=True)
         return race, Children(self.name, f"{place} ended", names)
 
     def value(self, timeout: Duration | None) -> Any:
-        """`Handle.result` in the parent."""
+        """Implements `Handle.result` for the parent's code."""
         run = blocking_run("result", "the handle")
         stored = run.history.steps.get(self.name)
         steps = run.steps
-        is_plain = not (run.cancel.number or run.is_halted or self.name in steps.awaited.children)
-        if stored and stored.number and timeout is None and is_plain:
-            self._wait_count += 1  # as in most of a replay, there is nothing to decide
+        needs_wait = run.cancel.number or run.is_halted or self.name in steps.awaited.children
+        if stored and stored.number and timeout is None and not needs_wait:
+            # The fast path for a replay: the result is stored, and nothing can interrupt the wait.
+            self._wait_count += 1
             steps.position = max(steps.position, stored.number)
             if stored.outcome == OK and stored.value is not None and not self.schema.shape.converts:
                 return steps.value(stored, self.schema)
@@ -503,7 +586,7 @@ class ChildOfRun(Source):
         return result_of(run, wait(run, end)[0], self.schema)
 
     async def value_async(self, timeout: Duration | None) -> Any:
-        """The same for coroutines."""
+        """Does the same as `value` for a parent that is a coroutine."""
         conductor = conductor_of("result_async")
         run = conductor.run
         await conductor.check()

@@ -1,4 +1,8 @@
-"""What a workflow calls to declare its compensation: `undo`, `commit` and `rollback`."""
+"""The functions with which a workflow declares its compensation: `undo`, `commit` and `rollback`.
+
+An *undo* is a task that reverses earlier work. Undos are stored in the workflow's *undo log*, and
+`settling.py` runs them after the workflow's function has ended.
+"""
 
 from __future__ import annotations
 
@@ -26,10 +30,13 @@ from taskq.workflows.runs.size_limits import check_space, payload_size_max, step
 from taskq.workflows.runs.undo_log import Happened
 from taskq.workflows.runs.undos import Commit
 
-# What a task may have beside its payload. The rest is for the other fields of the log's entry.
+# The bytes that an undo may have in addition to its payload. 16 KiB are reserved for the other
+# fields of its entry in the undo log.
 _OPTIONS_SIZE_MAX = WRAPPING_SIZE_MAX - 16 * KIB
+# These headers mark a task as an undo, and protect it from the workflow's cancellation.
 _HEADERS = {SHIELDED_HEADER: "1", UNDO_HEADER: "1"}
-# An undo must run even if another task has its unique key, so it has no terms that begin so.
+# Options with these prefixes are removed, because an undo must run even if another task has the
+# same unique key.
 _KEY_TERMS = "unique", "on_conflict", "debounce"
 
 
@@ -37,10 +44,11 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
     """Declares a task that runs if the workflow fails or is cancelled.
 
     Declare it before the work that it reverses: `taskq.undo(refund.spec(number))`. Undos run after
-    the workflow's steps and children have stopped, newest first. Coroutines call it, too.
+    the workflow's steps and children have stopped, newest first. This also works in coroutines.
 
-    - `spec`: the task with its arguments. It must tolerate a repeat, and work that never happened.
-    - `always`: the task also runs after the workflow has returned, and before a `restart`.
+    - `spec`: the task with its arguments. It must be safe to run twice, and safe to run although
+      the work never happened.
+    - `always`: if true, the task also runs after the workflow has returned, and before a `restart`.
 
     Raises TypeError unless `spec` was made by `Task.spec`, and ValueError if it is too large.
     """
@@ -56,8 +64,8 @@ def undo(spec: TaskSpec[Any], *, always: bool = False) -> None:
 def commit() -> AbstractContextManager[None]:
     """`with taskq.commit():` marks one irreversible step or child, such as a shipment.
 
-    No cancellation interrupts the block. Unless its step fails, it drops all earlier undos, except
-    those with `always`. Coroutines use it, too.
+    A cancellation does not interrupt the block. If the block succeeds, all earlier undos are
+    dropped, except those declared with `always`. This also works in coroutines.
 
     Raises RuntimeError inside another commit, and outside the workflow's main asyncio task.
     """
@@ -76,8 +84,9 @@ def commit() -> AbstractContextManager[None]:
 
 
 def rollback(value: Any = None) -> NoReturn:
-    """Ends the workflow: its open children are cancelled, its undos run, and it completes.
-    Coroutines call it, too.
+    """Cancels the workflow's unfinished children, runs its undos, and then completes it.
+
+    This function does not return. It also works in coroutines.
 
     - `value`: the result of the workflow.
 
@@ -85,8 +94,9 @@ def rollback(value: Any = None) -> NoReturn:
     """
     run = _run_with_undos("rollback")
     conductor = conductor_for(run)
-    others = set(conductor.branches.values()) - {run.cancel.caller()} if conductor else ()
-    if any(branch.shield is Shield.ALL for branch in others):
+    branches = conductor.branches.values() if conductor else ()
+    other_branches = set(branches) - {run.cancel.caller()}
+    if any(branch.shield is Shield.ALL for branch in other_branches):
         text = (
             "rollback() would interrupt the shielded work of another asyncio task. Await that "
             "task first, or raise taskq.NoRetry, which waits for it"
@@ -96,6 +106,7 @@ def rollback(value: Any = None) -> NoReturn:
 
 
 def _run_with_undos(caller: str) -> Run:
+    """Returns the workflow's current run. Fails the run if the cluster does not support undos yet."""
     run = workflow_run(caller)
     if run.is_halted:
         raise Suspended
@@ -113,7 +124,7 @@ def _check_spec(run: Run, spec: object) -> None:
 
 
 def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
-    """Returns the task as the undo log stores it. `settling.py` reads that."""
+    """Serializes a task for the undo log. Raises ValueError if it is too large."""
     task = NewTask(*run.codec.repeatable(spec, key, run.definition.schema_of).command())
     headers = {**task.headers, **_HEADERS}
     if len(headers) > HEADER_COUNT_MAX:

@@ -1,7 +1,8 @@
-"""A direct call of a workflow: steps and children run in place, and nothing is stored or retried.
+"""Runs a workflow that is called like an ordinary function, without a cluster.
 
-The run is the same as in a worker. What stands in for the cluster runs each child when it is made,
-and lets the next timer fire when nothing else can happen.
+Steps and children run in the caller's process, and nothing is stored or retried. The workflow's
+code is driven as in a worker, but `DirectRun` answers the requests itself. It runs each child as
+soon as that is submitted. When nothing else can happen, it fires the next timer without waiting.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ from taskq.workflows.settling import child_for, due_undos, error_of_undo, failed
 
 
 class DirectRun(Run):
-    """A run that is never suspended."""
+    """A run that simulates its own cluster, and is never suspended."""
 
     is_direct = True
 
@@ -57,14 +58,19 @@ class DirectRun(Run):
         context = TaskContext(new_task_id(), 0, "", name, 1, {})
         super().__init__(context, definition, codec, Host(self._send), None)
         context.retries_left = 0
+        # The steps that the cluster would have ended, such as children and timers.
         self._results: list[Step] = []
-        self._timers: dict[str, int] = {}  # when each is due
+        # The due time of each timer, by name.
+        self._timers: dict[str, int] = {}
+        # The simulated time. It jumps forward when a timer fires.
         self._wall_ms = wall_ms(datetime.now(UTC), "now")
-        self._last = 0
+        # The number of the latest result. Results are numbered in order.
+        self._last_number = 0
+        # Keeps the asyncio task that runs children from being garbage collected.
         self._serving: asyncio.Task[None] | None = None
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
-        """See `Run`."""
+        """Sends the pending steps, or else fires the next timer. Fails if there are neither."""
         for waitable in waitables:
             waitable.arm(self)
         if self.exchange.pending:
@@ -79,22 +85,22 @@ class DirectRun(Run):
             self.fail(RuntimeError(f"{waits}, which a direct call cannot get; submit it instead"))
 
     def run_undos(self) -> None:
-        """Runs the undos that are due, now that the function has ended."""
-        with _outside():
+        """Runs the compensation tasks that are due after the workflow's function has ended."""
+        with _outside_workflow():
             for child in self._undo_children():
-                self._ended(child, _finished(self._call(child)))
+                self._record_outcome(child, _run_to_end(self._run_child(child)))
 
     async def run_undos_async(self) -> None:
-        """The same for a coroutine."""
-        with _outside():
+        """Does the same as `run_undos` for a workflow that is a coroutine."""
+        with _outside_workflow():
             for child in self._undo_children():
-                ended = self._call(child)
-                self._ended(
-                    child, await asyncio.create_task(ended) if iscoroutine(ended) else ended
-                )
+                ended = self._run_child(child)
+                if iscoroutine(ended):
+                    ended = await asyncio.create_task(ended)
+                self._record_outcome(child, ended)
 
     def _undo_children(self) -> Iterator[Child]:
-        """Yields the children to run. Raises NoRetry at the end if one of them has failed."""
+        """Yields the compensation tasks to run. Raises NoRetry at the end if one has failed."""
         outcomes: dict[str, Step] = {}
         for undo in due_undos(self, outcomes):
             yield child_for(self, undo)
@@ -103,33 +109,57 @@ class DirectRun(Run):
             raise error_of_undo(failures[0])
 
     def _send(self, command: PutSteps | LoadSteps, done: Done) -> None:
+        """Answers a request in place of the cluster, and passes the reply to `done`."""
+        conductor = conductor_for(self)
         if isinstance(command, LoadSteps):
-            steps = [step for step in self._results if step.number > command.after]
-            counts = len(self._results), 0, self._last, 0, 0, 0
-            page = StepPage(steps, None, *counts, TaskState.LEASED, None, 0, 0, False, 0)
-            page = page._replace(repeats_names=True)
-            done(page._replace(result_size_max=CONTENT_SIZE_MAX, payload_size_max=CONTENT_SIZE_MAX))
-        elif not ((conductor := conductor_for(self)) and conductor.is_asking):  # the caller blocks
-            with _outside():
-                for child in command.children:
-                    self._ended(child, _finished(self._call(child)))
-            done(self._stored(command))
-        else:
-            with _outside():
+            done(self._page_after(command.after))
+        elif conductor and conductor.is_asking:  # The caller awaits the reply.
+            with _outside_workflow():
                 self._serving = asyncio.create_task(self._serve(command, done))
+        else:  # The caller blocks until it has the reply.
+            with _outside_workflow():
+                for child in command.children:
+                    self._record_outcome(child, _run_to_end(self._run_child(child)))
+            done(self._apply(command))
+
+    def _page_after(self, number: int) -> StepPage:
+        """Returns the reply to a read of all results after `number`."""
+        steps = [step for step in self._results if step.number > number]
+        return StepPage(
+            steps,
+            None,
+            len(self._results),
+            0,
+            self._last_number,
+            0,
+            0,
+            0,
+            TaskState.LEASED,
+            None,
+            0,
+            0,
+            False,
+            0,
+            repeats_names=True,
+            result_size_max=CONTENT_SIZE_MAX,
+            payload_size_max=CONTENT_SIZE_MAX,
+        )
 
     async def _serve(self, command: PutSteps, done: Done) -> None:
+        """Runs the children of a command on the event loop, and then replies."""
         try:
             for child in command.children:
-                ended = self._call(child)
-                self._ended(child, await ended if iscoroutine(ended) else ended)
+                ended = self._run_child(child)
+                if iscoroutine(ended):
+                    ended = await ended
+                self._record_outcome(child, ended)
         except BaseException as error:  # noqa: BLE001 - raised in the caller
             done(error)
         else:
-            done(self._stored(command))
+            done(self._apply(command))
 
-    def _call(self, child: Child) -> Any:
-        """How a child has ended, or a coroutine that returns that."""
+    def _run_child(self, child: Child) -> Any:
+        """Runs a child, and returns its `Ended`. For an async child, returns a coroutine instead."""
         spec = child.task
         task = self.definition.find_task(spec.name)
         if task is None:
@@ -139,36 +169,46 @@ class DirectRun(Run):
         token = direct_child.set(context)
         try:
             args, kwargs = call.arguments()
-            value = task([*args, *kwargs.values()]) if task.rules.batch else task(*args, **kwargs)
-            return _awaited(call, value) if iscoroutine(value) else _returned(call, value)
+            if task.rules.batch:
+                items = [*args, *kwargs.values()]
+                value = task(items)
+            else:
+                value = task(*args, **kwargs)
+            if iscoroutine(value):
+                return _awaited(call, value)
+            return _returned(call, value)
         except Exception as error:  # noqa: BLE001 - it is the child's outcome
             return failed(error)
         finally:
             direct_child.reset(token)
 
-    def _ended(self, child: Child, ended: Ended) -> None:
+    def _record_outcome(self, child: Child, ended: Ended) -> None:
         outcome = OK if ended.ok else "failed"
         step = Step(child.name, CHILD, 0, 0, outcome, 0, value=ended.result, error=ended.error)
         self._add(step._replace(child_id=child.task.id, child_name=child.task.name))
 
     def _add(self, step: Step) -> None:
-        self._last += 1
-        self._results.append(step._replace(made=self._last, number=self._last))
+        """Gives a step the next number, and adds it to the results."""
+        self._last_number += 1
+        self._results.append(step._replace(made=self._last_number, number=self._last_number))
 
-    def _stored(self, command: PutSteps) -> StepsStored:
+    def _apply(self, command: PutSteps) -> StepsStored:
+        """Applies the results and timers of a command, and returns the reply."""
         for result in command.results:
             self._timers.pop(result.timer, None)
             if result.kind == CLOSE:
-                for name in (result.value or b"").decode().split(SEPARATOR)[1:]:
+                _, *signal_names = (result.value or b"").decode().split(SEPARATOR)
+                for name in signal_names:
                     self._add(Step(close_name(name), CLOSE, 0, 0, OK, 0))
         for timer in command.timers:
             self._timers[timer.name] = timer.at_wall_ms or self._wall_ms + timer.delay_ms
-        numbers = [self._last + 1 + index for index in range(len(command.results))]
-        self._last += len(numbers)
-        return StepsStored(len(self._results), 0, self._last, 0, 0, 0, numbers)
+        numbers = [self._last_number + 1 + index for index in range(len(command.results))]
+        self._last_number += len(numbers)
+        return StepsStored(len(self._results), 0, self._last_number, 0, 0, 0, numbers)
 
 
 def _returned(call: FunctionCall, value: Any) -> Ended:
+    """Returns the outcome of a child. A batch task has returned a list with a single item."""
     if call.rules.batch and value is not None:
         (value,) = value
         if isinstance(value, BaseException):
@@ -184,8 +224,11 @@ async def _awaited(call: FunctionCall, coroutine: Any) -> Ended:
         return failed(error)
 
 
-def _finished(ended: Any) -> Any:
-    """Runs a coroutine in a thread: the caller's may have an event loop."""
+def _run_to_end(ended: Any) -> Any:
+    """Returns the outcome of a child, running it first if it is a coroutine.
+
+    A coroutine gets a new thread, because the caller's thread may already have an event loop.
+    """
     if not iscoroutine(ended):
         return ended
     with ThreadPoolExecutor(1, "taskq-child") as thread:
@@ -193,20 +236,24 @@ def _finished(ended: Any) -> Any:
 
 
 @contextmanager
-def _outside() -> Iterator[None]:
-    """The code of a child is neither that of the workflow nor that of a step."""
-    tokens = current_workflow.set(None), current_step.set(None)
+def _outside_workflow() -> Iterator[None]:
+    """Hides the current workflow and step, so that a child does not count as their code."""
+    workflow_token = current_workflow.set(None)
+    step_token = current_step.set(None)
     try:
         yield
     finally:
-        current_workflow.reset(tokens[0])
-        current_step.reset(tokens[1])
+        current_workflow.reset(workflow_token)
+        current_step.reset(step_token)
 
 
 def call_directly(
     new_run: Callable[[], DirectRun], function: Callable[..., Any], args: Any, kwargs: Any
 ) -> Any:
-    """What the function returns; a coroutine if it is a coroutine function."""
+    """Runs a workflow to its end, including restarts and compensation, and returns its result.
+
+    For a coroutine function, returns a coroutine that does so.
+    """
     if is_coroutine(function):
         return _call_async(new_run, function, args, kwargs)
     while True:
@@ -243,6 +290,7 @@ def _outcome_of(ending: Ending) -> Any:
 
 
 def _new_arguments(run: Run, function: Callable[..., Any], restart: Restart) -> tuple[Any, Any]:
+    """Decodes the positional and keyword arguments that were passed to `taskq.restart`."""
     headers = {CONTENT_TYPE_HEADER: run.codec.plain.content_type}
     rules = run.definition.rules._replace(encryption=None)
     return FunctionCall(function, restart.payload, headers, rules, run.context).arguments()

@@ -1,8 +1,9 @@
-"""Shows the `around_run` hooks the errors of steps that are retried without failing their run.
+"""Passes the errors of retried steps to the `around_run` hooks.
 
-Such a step has options of its own, or runs alongside other branches. One run may have several of
-these errors, and may still complete. A call of the hooks has only one outcome, so the hooks are
-called again for each error that is left:
+A *run* is one call of a workflow's function. A step is retried without failing its run if it has
+options of its own, or runs alongside other asyncio tasks. So one run may have several errors, and
+may still complete. A call of the hooks has only one outcome, so the hooks are called again for each
+remaining error:
 
     the run                       `call_next` in successive calls of the hooks
     error, then suspended         raises the error
@@ -46,7 +47,7 @@ class HookCalls:
         return outcome.unwrap()
 
     async def run_async(self, call_hooks: Callable[[Function], Any]) -> Any:
-        """The same for a coroutine function."""
+        """Does the same as `run` for a coroutine function."""
         outcome = await capture_async(call_hooks, self._run_function_async)
         for error in self._unseen:
             _raise_if_stopped(await capture_async(call_hooks, partial(_raise_async, error)))
@@ -80,6 +81,6 @@ async def _raise_async(error: Exception, _subject: Any) -> NoReturn:
 
 
 def _raise_if_stopped(outcome: CallOutcome) -> None:
-    """Raises the exception of a call if it is not an error, as when the run must stop."""
+    """Raises a call's exception if it stops the run, that is, if it is not an `Exception`."""
     if outcome.error is not None and not isinstance(outcome.error, Exception):
         raise outcome.error

@@ -1,9 +1,13 @@
-"""The plan of a graph, which is its payload. `docs/graphs-reference.md` describes the format.
+"""Parses and validates the plan of a graph.
+
+A *graph* is a workflow that is declared as a list of tasks, its *parts*, which may use each other's
+results. The *plan* is that declaration, and is the payload of the graph's task:
 
     {"kwargs": {"parts": [{"name": "fetch", "args": ["a.png"], "step": "image"},
                           {"name": "thumb", "args": [{"$result": "image"}, 64]}]}}
 
-A part can refer only to those before it, so there are no cycles.
+A part can refer only to earlier parts, so there are no cycles. `docs/graphs-reference.md` describes
+the format.
 """
 
 from __future__ import annotations
@@ -25,17 +29,18 @@ from taskq.text.duration import parse_duration
 from taskq.typed.codec import CONTENT_TYPE_HEADER, Codec, codec_of
 from taskq.typed.placeholder import Placeholder
 
-# A graph has three steps of its own: its outline, a cancel, and where it has noticed that.
+# Three steps are reserved: for the outline, a cancellation, and the place where that was raised.
 PART_COUNT_MAX = STEP_COUNT_MAX - 3
 # A graph stores its outline as a step, because a payload is dropped when its task completes. The
 # value is JSON: [step name, task name, indices of the parts that it needs] for each part.
-OUTLINE_STEP, OUTLINE_KIND = "(plan)", "graph"
-# The only key of an object that stands for a result. A further `$` in front makes it a plain key.
+OUTLINE_STEP = "(plan)"
+OUTLINE_KIND = "graph"
+# An object with only this key refers to a result. To use the key literally, prefix another `$`.
 RESULT_KEY = "$result"
 
 _RESULT_KEYS = re.compile(r"\$+result")
 _ALIASES = {"timeout": "run_timeout", "id": "task_id", "at": "run_at"}
-_DURATIONS = {name for name, one in OPTIONS.items() if one.wire.endswith("_ms")} - {"run_at"}
+_DURATIONS = {name for name, option in OPTIONS.items() if option.wire.endswith("_ms")} - {"run_at"}
 _BODY_FIELDS = ("args", "kwargs", "payload", "payload_base64")
 _FIELDS = frozenset(("name", "queue", "step", "after", "keys", "encrypted", *_BODY_FIELDS))
 
@@ -43,19 +48,22 @@ _FIELDS = frozenset(("name", "queue", "step", "after", "keys", "encrypted", *_BO
 class Planned(NamedTuple):
     """One part of a plan."""
 
+    # The part's unique name in the graph.
     step: str
+    # The name of its task.
     name: str
     queue: str
     # Keywords of `TaskSpec`.
     options: Mapping[str, Any]
-    # None: its payload and result are bytes.
+    # None if the payload and the result are raw bytes.
     codec: Codec | None
-    # The payload as bytes, or else as data. The source of a `Placeholder` in it is an index.
+    # The payload, as bytes or as data. Each `Placeholder` in it holds the index of a part.
     body: Any
     has_placeholders: bool
     # The indices of the parts that must complete first.
     needs: tuple[int, ...]
-    # Unless it is None, the task's definition makes unique key, lane and tags, with these options.
+    # If set, the unique key, lane and tags are computed from these options and the task's
+    # definition.
     keys: Mapping[str, Any] | None
     # Whether its payload is encrypted with the key of the graph.
     is_encrypted: bool
@@ -68,33 +76,43 @@ class GraphPlan(NamedTuple):
     result: Any
 
     def outline(self) -> bytes:
-        """The value of `OUTLINE_STEP`."""
+        """Returns the value to store for `OUTLINE_STEP`."""
         rows = [(part.step, part.name, part.needs) for part in self.parts]
         return json.dumps(rows, ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def filled(data: Any, value_of: Callable[[Any], Any], *, escapes: bool = False) -> Any:
-    """A copy of plain data, with `value_of(source)` in place of each placeholder. With `escapes`,
-    an object that would be read as a result gets a further `$`."""
+    """Returns a copy of plain data, with `value_of(source)` in place of each placeholder.
+
+    With `escapes`, a key that would be mistaken for `RESULT_KEY` is prefixed with another `$`.
+    """
     if isinstance(data, Placeholder):
         return value_of(data.source)
     if isinstance(data, list | tuple):
-        return [filled(one, value_of, escapes=escapes) for one in data]
+        return [filled(item, value_of, escapes=escapes) for item in data]
     if not isinstance(data, dict):
         return data
-    if escapes and (key := _result_key(data)):
-        data = {f"${key}": data[key]}
-    return {key: filled(one, value_of, escapes=escapes) for key, one in data.items()}
+    if escapes:
+        key = _result_key(data)
+        if key:
+            data = {f"${key}": data[key]}
+    return {key: filled(item, value_of, escapes=escapes) for key, item in data.items()}
 
 
 def _result_key(table: dict[Any, Any]) -> str:
-    key = next(iter(table)) if len(table) == 1 else None
-    return key if isinstance(key, str) and _RESULT_KEYS.fullmatch(key) else ""
+    """Returns a dict's only key if that is `RESULT_KEY`, escaped or not. Otherwise returns ""."""
+    if len(table) == 1:
+        (key,) = table
+        if isinstance(key, str) and _RESULT_KEYS.fullmatch(key):
+            return key
+    return ""
 
 
 def check_size(size: int, part_count: int = 0, size_max: int = CONTENT_SIZE_MAX) -> None:
-    """Raises ValueError if a plan is too large. It is a payload, so `size_max` is the cluster's
-    `payload_size_max`, where that is known."""
+    """Raises ValueError if a plan has too many bytes or parts.
+
+    Callers that know the cluster's `payload_size_max` pass it as `size_max`.
+    """
     advice = "split it into graphs inside a graph, or pass less data"
     if size > size_max:
         raise ValueError(f"the plan has {size:,} bytes, and may have {size_max:,}; {advice}")
@@ -103,76 +121,92 @@ def check_size(size: int, part_count: int = 0, size_max: int = CONTENT_SIZE_MAX)
 
 
 def reading(payload: bytes, codec: Codec | None, queue: str) -> Generator[None, None, GraphPlan]:
-    """Reads a plan, and yields after each part. `queue` is that of the graph. Raises ValueError
-    that names what is wrong."""
+    """Parses a plan. The generator yields after each part, and finally returns the plan.
+
+    `queue` is the default queue of the parts. Raises ValueError, naming the invalid field.
+    """
     check_size(len(payload))
     try:
-        given = _keywords(payload, codec)
-        parser = _PlanParser(given["parts"], queue)
-        for index, part in enumerate(given["parts"]):
+        keywords = _keywords(payload, codec)
+        parser = _PlanParser(keywords["parts"], queue)
+        for index, part in enumerate(keywords["parts"]):
             try:
                 parser.add(part)
             except (TypeError, ValueError) as error:
                 raise ValueError(f"parts[{index}].{error}") from None
             yield
-        last = {RESULT_KEY: len(parser.parts) - 1} if parser.parts else None
-        return GraphPlan(parser.parts, parser.data(given.get("result", last), {}, "result"))
+        # By default, a graph returns the result of its last part.
+        default = {RESULT_KEY: len(parser.parts) - 1} if parser.parts else None
+        result = parser.data(keywords.get("result", default), inputs={}, field="result")
+        return GraphPlan(parser.parts, result)
     except RecursionError:
         raise ValueError("the plan is nested too deeply") from None
 
 
 def _keywords(payload: bytes, codec: Codec | None) -> dict[str, Any]:
+    """Decodes a payload, checks its outer structure, and returns its keyword arguments."""
     if codec is None:
         raise ValueError("the plan must be JSON or msgpack")
     try:
         body = codec.decode(payload) if payload else {}
     except ValueError as error:
         raise ValueError(f"the plan is not {codec.name.upper()}: {error}") from None
-    given = body.get("kwargs") if isinstance(body, dict) and not body.get("args") else None
-    if not (isinstance(given, dict) and isinstance(given.get("parts"), list)):
+    keywords = None
+    if isinstance(body, dict) and not body.get("args"):
+        keywords = body.get("kwargs")
+    if not (isinstance(keywords, dict) and isinstance(keywords.get("parts"), list)):
         raise ValueError('kwargs: must be an object with the array "parts"')
-    for name in given.keys() - {"parts", "result"}:
+    for name in keywords.keys() - {"parts", "result"}:
         raise ValueError(f"kwargs.{name!s:.60}: unknown field; the fields are: parts, result")
-    check_size(0, len(given["parts"]))
-    for index, part in enumerate(given["parts"]):
+    check_size(size=0, part_count=len(keywords["parts"]))
+    for index, part in enumerate(keywords["parts"]):
         if not isinstance(part, dict):
             raise ValueError(f"parts[{index}]: must be an object")
-    return given
+    return keywords
 
 
 class _PlanParser:
-    """Takes the parts in order. Its methods raise TypeError or ValueError, naming the field."""
+    """Parses the parts in order. Its methods raise TypeError or ValueError, naming the field."""
 
-    def __init__(self, given: list[dict[str, Any]], queue: str) -> None:
+    def __init__(self, parts: list[dict[str, Any]], queue: str) -> None:
         self.parts: list[Planned] = []
         self._queue = queue
+        # The index of each parsed part, by step name.
         self._indices: dict[str, int] = {}
-        self._chosen = {one["step"] for one in given if isinstance(one.get("step"), str)}
+        # The explicit step names in the whole plan. Generated names must avoid them.
+        self._chosen = {part["step"] for part in parts if isinstance(part.get("step"), str)}
+        # How many step names have been generated from each task name.
         self._counts: Counter[str] = Counter()
-        # Most parts have the same options as another, and those are checked once.
+        # A cache of validated options, because most parts have the same options.
         self._checked: dict[str, dict[str, Any]] = {}
 
-    def add(self, given: dict[str, Any]) -> None:
-        given = {key: one for key, one in given.items() if one is not None}
-        name, queue, keys = given.get("name"), given.get("queue", self._queue), given.get("keys")
+    def add(self, fields: dict[str, Any]) -> None:
+        """Validates the next part, and appends it to `parts`."""
+        fields = {key: value for key, value in fields.items() if value is not None}
+        name = fields.get("name")
+        queue = fields.get("queue", self._queue)
+        keys = fields.get("keys")
         if not (isinstance(name, str) and name):
             raise ValueError("name: must be the name of a task")
-        others = {key: one for key, one in given.items() if key not in _FIELDS}
-        options = self._options(name, queue, others)
+        option_fields = {key: value for key, value in fields.items() if key not in _FIELDS}
+        options = self._options(name, queue, option_fields)
         codec = codec_of(options.get("headers", {}).get(CONTENT_TYPE_HEADER))
-        after = given.get("after", [])
+        after = fields.get("after", [])
         if not isinstance(after, list):
             raise TypeError("after: must be an array")
         if not (keys is None or isinstance(keys, dict)):
             raise TypeError("keys: must be an object")
-        if not isinstance(is_encrypted := given.get("encrypted", False), bool):
+        is_encrypted = fields.get("encrypted", False)
+        if not isinstance(is_encrypted, bool):
             raise TypeError("encrypted: must be true or false")
+        # An ordered set of the indices of the parts whose results this part uses.
         inputs: dict[int, None] = {}
-        body = self._body(given, codec, inputs)
+        body = self._body(fields, codec, inputs)
         for index in inputs:
             self._keep_result(index)
-        needs = tuple(inputs | {self._index(one, "after"): None for one in after})
-        step = self._step(given.get("step"), name)
+        predecessors = dict.fromkeys(self._index(reference, "after") for reference in after)
+        needs = tuple(inputs | predecessors)
+        step = self._step(fields.get("step"), name)
         self._indices[step] = len(self.parts)
         self.parts.append(
             Planned(
@@ -181,15 +215,16 @@ class _PlanParser:
         )
 
     def _keep_result(self, index: int) -> None:
-        """Otherwise the parts that take it would get None."""
+        """Forces a part to keep its result, because later parts would otherwise receive None."""
         part = self.parts[index]
         if not part.options.get("keep_result", True):
             self.parts[index] = part._replace(options={**part.options, "keep_result": True})
 
-    def _options(self, name: str, queue: Any, given: dict[str, Any]) -> dict[str, Any]:
-        key = repr((name, queue, given))
+    def _options(self, name: str, queue: Any, fields: dict[str, Any]) -> dict[str, Any]:
+        """Validates the options of a part, and returns them as keywords of `TaskSpec`."""
+        key = repr((name, queue, fields))
         if key not in self._checked:
-            options = dict(map(_option, given, given.values()))
+            options = dict(map(_option, fields, fields.values()))
             if not isinstance(options.get("headers", {}), dict):
                 raise TypeError("headers: must be an object")
             try:
@@ -199,48 +234,61 @@ class _PlanParser:
             self._checked[key] = options
         return self._checked[key]
 
-    def _body(self, given: dict[str, Any], codec: Codec | None, inputs: dict[int, None]) -> Any:
-        said = {name: given[name] for name in _BODY_FIELDS if name in given}
-        if len(said) > 1 and (whole := said.keys() - {"args", "kwargs"}):
-            raise ValueError(f"{max(whole)}: cannot be combined with {min(said)}")
-        if "payload_base64" in said or not said:
+    def _body(self, fields: dict[str, Any], codec: Codec | None, inputs: dict[int, None]) -> Any:
+        """Returns the payload of a part, and adds the referenced parts to `inputs`."""
+        body_fields = {name: fields[name] for name in _BODY_FIELDS if name in fields}
+        payload_fields = body_fields.keys() - {"args", "kwargs"}
+        if len(body_fields) > 1 and payload_fields:
+            raise ValueError(f"{max(payload_fields)}: cannot be combined with {min(body_fields)}")
+        if "payload_base64" in body_fields or not body_fields:
             try:
-                return base64.b64decode(said.get("payload_base64", ""), validate=True)
+                return base64.b64decode(body_fields.get("payload_base64", ""), validate=True)
             except (TypeError, ValueError):
                 raise ValueError("payload_base64: must be Base64 text") from None
         for name, kind, title in (("args", list, "an array"), ("kwargs", dict, "an object")):
-            if not isinstance(said.get(name, kind()), kind):
+            if not isinstance(body_fields.get(name, kind()), kind):
                 raise TypeError(f"{name}: must be {title}")
-        if given["name"] != GRAPH_NAME:  # its results are those of its own parts
-            said = {name: self.data(one, inputs, name) for name, one in said.items()}
-        body = said.get("payload", said)
+        if fields["name"] != GRAPH_NAME:  # References in a nested graph mean that graph's parts.
+            body_fields = {
+                name: self.data(value, inputs, name) for name, value in body_fields.items()
+            }
+        body = body_fields.get("payload", body_fields)
         if codec is None and not isinstance(body, Placeholder):
-            raise ValueError(f"{min(said)}: needs the content type of JSON or msgpack")
+            raise ValueError(f"{min(body_fields)}: needs the content type of JSON or msgpack")
         return body
 
-    def data(self, given: Any, inputs: dict[int, None], field: str) -> Any:
-        """A copy with placeholders. Their parts are added to `inputs`."""
-        if isinstance(given, list):
-            return [self.data(one, inputs, field) for one in given]
-        if not isinstance(given, dict):
-            return given
-        if (key := _result_key(given)) == RESULT_KEY:
-            inputs[index := self._index(given[key], field)] = None
-            return Placeholder(index)
-        if key:
-            given = {key[1:]: given[key]}
-        return {key: self.data(one, inputs, field) for key, one in given.items()}
+    def data(self, value: Any, inputs: dict[int, None], field: str) -> Any:
+        """Returns a copy of `value` with a placeholder for each reference to a result.
 
-    def _index(self, given: Any, field: str) -> int:
-        index = self._indices.get(given) if isinstance(given, str) else given
+        The indices of the referenced parts are added to `inputs`. Errors name `field`.
+        """
+        if isinstance(value, list):
+            return [self.data(item, inputs, field) for item in value]
+        if not isinstance(value, dict):
+            return value
+        key = _result_key(value)
+        if key == RESULT_KEY:
+            index = self._index(value[key], field)
+            inputs[index] = None
+            return Placeholder(index)
+        if key:  # The key is escaped, so remove one `$`.
+            value = {key[1:]: value[key]}
+        return {key: self.data(item, inputs, field) for key, item in value.items()}
+
+    def _index(self, reference: Any, field: str) -> int:
+        """Returns the index of an earlier part, given its step name or its index."""
+        index = self._indices.get(reference) if isinstance(reference, str) else reference
         if type(index) is not int or not 0 <= index < len(self.parts):
-            raise ValueError(f"{field}: {given!r:.220} is not the step or index of an earlier part")
+            raise ValueError(
+                f"{field}: {reference!r:.220} is not the step or index of an earlier part"
+            )
         return index
 
-    def _step(self, given: Any, name: str) -> str:
-        if given is not None:
-            check_step(given, self._indices)
-            return str(given)
+    def _step(self, explicit: Any, name: str) -> str:
+        """Returns the explicit step name, or else generates a unique one from the task's name."""
+        if explicit is not None:
+            check_step(explicit, self._indices)
+            return str(explicit)
         while True:
             self._counts[name] += 1
             step = name if self._counts[name] == 1 else f"{name} {self._counts[name]}"
@@ -257,6 +305,7 @@ def check_step(name: Any, taken: Mapping[str, Any]) -> None:
 
 
 def _option(field: Any, value: Any) -> tuple[str, Any]:
+    """Converts one option from the plan's format to a keyword of `TaskSpec` and its value."""
     name = _ALIASES.get(field, field)
     if name not in OPTIONS:
         known = ", ".join(sorted(_FIELDS))

@@ -1,4 +1,12 @@
-"""What a workflow waits for when others talk to it: its next signal, and the answer to an ask."""
+"""Implements two waits of a workflow: for its next signal in `each`, and for the answer to an ask.
+
+A *signal* is a named value that is sent to a workflow. An *ask* is a signal whose sender waits for
+an answer. The cluster numbers signals in order of arrival, along with all other results.
+
+Each *run* calls the workflow's function from the top. A loop therefore first *replays* the signals
+that it read in earlier runs. A loop ends when its signals are *closed*, which it requests after
+being idle for `idle_ms`.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +34,10 @@ Received = tuple[Step, SignalKind, Any]
 
 
 class SignalLoop(Generic[Item]):
-    """The signals of a workflow in order, for `for` or `async for`. `make` turns the name and the
-    value of a signal into an item."""
+    """Iterates over a workflow's signals in order, with `for` or `async for`.
+
+    `make` turns the name and the value of a signal into an item.
+    """
 
     def __init__(
         self,
@@ -38,8 +48,10 @@ class SignalLoop(Generic[Item]):
     ) -> None:
         if idle_ms != 0:
             run.mailbox.check_open(kinds)
-        self._kinds, self._idle_ms, self._make = kinds, idle_ms, make
-        self._last = 0  # the number of its latest signal
+        self._kinds = kinds
+        self._idle_ms = idle_ms
+        self._make = make
+        self._last = 0  # The number of the last signal that this loop has yielded.
 
     def __iter__(self) -> Self:
         return self
@@ -49,29 +61,42 @@ class SignalLoop(Generic[Item]):
 
     def __next__(self) -> Item:
         run = blocking_run("each", "its items with `async for`")
-        if (received := self._replayed(run) or wait(run, self._next(run))) is None:
+        received = self._replayed(run) or wait(run, self._next(run))
+        if received is None:
             raise StopIteration
         return self._item(run, received)
 
     async def __anext__(self) -> Item:
         conductor = conductor_of("each")
         await conductor.check()
-        received = self._replayed(conductor.run) if conductor.has_no_order else None
-        if (received := received or await conductor.wait(self._next(conductor.run))) is None:
+        received = None
+        if conductor.has_no_order:  # No other asyncio task or timer could come first.
+            received = self._replayed(conductor.run)
+        if received is None:
+            received = await conductor.wait(self._next(conductor.run))
+        if received is None:
             raise StopAsyncIteration
         return self._item(conductor.run, received)
 
     def _replayed(self, run: Run) -> Received | None:
-        """The next signal of an earlier run, if there is nothing to decide. Each wake passes all of
-        them, so they take a shorter way than a wait."""
-        mailbox, steps = run.mailbox, run.steps
-        if run.cancel.number or (found := _next_replayed(run, self._kinds)) is None:
+        """Returns the next signal that an earlier run has read, or None if a full wait is needed.
+
+        This is a fast path, because every run passes through all earlier signals.
+        """
+        mailbox = run.mailbox
+        steps = run.steps
+        if run.cancel.number:
             return None
-        (signal, kind), name, page = found, read_of(found[0]), run.exchange.page
+        found = _next_replayed(run, self._kinds)
+        if found is None:
+            return None
+        signal, kind = found
+        name = read_of(signal)
+        page = run.exchange.page
         if steps.awaited and page and run.history.steps[name].ended_wall_ms > page.waited_wall_ms:
-            return None  # it may be the wait that has suspended the task
+            return None  # The task may have been suspended at this very wait.
         _begin(run, self._kinds, self._last)
-        steps.use(name, WAIT, True)
+        steps.use(name, WAIT, is_checked=True)
         steps.reach(signal.number)
         mailbox.taken.add(signal.name)
         return signal, kind, signal_value(run, name, signal, kind.schema)
@@ -80,6 +105,7 @@ class SignalLoop(Generic[Item]):
         return _NextSignal(run, self._kinds, self._idle_ms, self._last)
 
     def _item(self, run: Run, received: Received) -> Item:
+        """Records that the code receives a signal, and returns the item to yield."""
         signal, kind, value = received
         run.mailbox.received(signal, kind)
         run.mailbox.begin_round(signal)
@@ -88,16 +114,21 @@ class SignalLoop(Generic[Item]):
 
 
 def _begin(run: Run, kinds: Sequence[SignalKind], after: int) -> str:
-    """A loop asks for the signal that follows this number. Returns the name of its timer."""
+    """Begins a loop's wait for the signal after number `after`. Returns its idle timer's name."""
     place = run.mailbox.numbered(note_of(kinds[0].name, f"after {after}"), " ")
-    run.steps.use(place, TIMER, True)
+    run.steps.use(place, TIMER, is_checked=True)
     for kind in kinds:
         run.mailbox.listen(kind)
     return place
 
 
 def _next_replayed(run: Run, kinds: Sequence[SignalKind]) -> tuple[Step, SignalKind] | None:
-    found = [(one, kind) for kind in kinds if (one := run.mailbox.replayed(kind.name))]
+    """Returns the next of the signals that earlier runs have read, in the order of reading."""
+    found = []
+    for kind in kinds:
+        signal = run.mailbox.replayed(kind.name)
+        if signal:
+            found.append((signal, kind))
     if len(found) > 1:
         found.sort(key=lambda pair: run.history.steps[read_of(pair[0])].number)
     return found[0] if found else None
@@ -106,8 +137,8 @@ def _next_replayed(run: Run, kinds: Sequence[SignalKind]) -> tuple[Step, SignalK
 class _NextSignal(Waitable):
     """Waits for the oldest signal of some kinds, and returns it. Returns None if all are closed.
 
-    Its timer does not end it. After the timer it asks the cluster to close the signals, which that
-    does only if none has come meanwhile.
+    The idle timer does not end the wait. When the timer fires, the run asks the cluster to close
+    the signals. The cluster does so only if no signal has arrived in the meantime.
     """
 
     __slots__ = ("_armed", "_found", "_idle_ms", "_kinds", "timer")
@@ -117,20 +148,31 @@ class _NextSignal(Waitable):
     def __init__(
         self, run: Run, kinds: Sequence[SignalKind], idle_ms: int | None, after: int
     ) -> None:
-        self.name, self._kinds, self._idle_ms = kinds[0].name, kinds, idle_ms
+        self.name = kinds[0].name
+        self._kinds = kinds
+        self._idle_ms = idle_ms
         self.place = _begin(run, kinds, after)
         self.timer = self.place if idle_ms else ""
+        # The timer or close request that `arm` has added last.
         self._armed: Timer | StepResult | None = None
+        # The cached result of `_oldest`.
         self._found: tuple[Step, SignalKind] | None = None
-        if run.exchange.page is None:  # a first run has read neither its signals nor the level
+        if run.exchange.page is None:  # A first run has yet to read its signals and feature level.
             run.exchange.is_behind = True
 
     def decision(self, run: Run) -> Step | None:
         found = self._oldest(run)
-        return run.history.steps.get(read_of(found[0])) if found else self._close(run)
+        if found is None:
+            return self._close(run)
+        signal, _ = found
+        return run.history.steps.get(read_of(signal))
 
     def _oldest(self, run: Run) -> tuple[Step, SignalKind] | None:
-        """No later read brings an older signal, but another branch may take this one."""
+        """Returns the signal that would end this wait now, with its kind.
+
+        An older signal cannot arrive later, so the result is cached until another asyncio task
+        takes that signal.
+        """
         if self._found is not None and self._found[0].name not in run.mailbox.taken:
             return self._found
         self._found = _next_replayed(run, self._kinds)
@@ -141,13 +183,16 @@ class _NextSignal(Waitable):
         return self._found
 
     def _close(self, run: Run) -> Step | None:
-        """The step that has ended the loop. If a deploy has added a kind since, that is open."""
-        steps = {one.name: run.history.steps.get(close_name(one.name)) for one in self._kinds}
+        """Returns the step that has ended the loop by closing its signals, if there is one."""
+        steps = {kind.name: run.history.steps.get(close_name(kind.name)) for kind in self._kinds}
         closes = {name: step for name, step in steps.items() if step}
-        is_own = closes.keys() - run.mailbox.closed and not run.steps.has_had_branches
-        if not (is_own or len(closes) == len(steps)):
+        # If a deploy has added a kind to a loop that had already ended, that kind is still open.
+        # The loop must end in a replay nevertheless.
+        newly_closed = closes.keys() - run.mailbox.closed
+        was_closed_here = newly_closed and not run.steps.has_had_branches
+        if not (was_closed_here or len(closes) == len(steps)):
             return None
-        return max(closes.values(), key=lambda one: one.number)
+        return max(closes.values(), key=lambda step: step.number)
 
     def number(self, run: Run) -> int:
         found = self._oldest(run)
@@ -155,14 +200,17 @@ class _NextSignal(Waitable):
         return 0 if step is None else step.number
 
     def take(self, run: Run) -> Received | None:
-        if (found := self._oldest(run)) is None:
+        found = self._oldest(run)
+        if found is None:
             run.mailbox.closed.update(kind.name for kind in self._kinds)
             return None
-        (signal, kind), name = found, read_of(found[0])
+        signal, kind = found
+        name = read_of(signal)
         if name not in run.history.steps:
-            run.mailbox.check_replayed([one.name for one in self._kinds])
-        if run.steps.use(name, WAIT, True) is None:
-            if run.codec.lack_of_key(signal, kind.schema):  # others that fail were passed over
+            run.mailbox.check_replayed([other.name for other in self._kinds])
+        if run.steps.use(name, WAIT, is_checked=True) is None:
+            # Signals that are unreadable for any other reason have already been skipped.
+            if run.codec.lack_of_key(signal, kind.schema):
                 run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
         run.mailbox.taken.add(signal.name)
@@ -175,20 +223,24 @@ class _NextSignal(Waitable):
         if run.lacks(levels.MAILBOX):
             advice = "run `taskq cluster upgrade`, and redrive the task"
             run.fail(NoRetry(f"each(idle=...) needs feature level {levels.MAILBOX}: {advice}."))
-        elif (wanted := self._wanted(run, self._idle_ms)) not in (None, self._armed):
-            self._armed = wanted
-            if isinstance(wanted, Timer):
-                run.exchange.pending.add_timer(wanted)
-            elif wanted is not None:
-                run.exchange.pending.add_result(wanted)
+            return
+        wanted = self._wanted(run, self._idle_ms)
+        if wanted is None or wanted == self._armed:
+            return
+        self._armed = wanted
+        if isinstance(wanted, Timer):
+            run.exchange.pending.add_timer(wanted)
+        else:
+            run.exchange.pending.add_result(wanted)
 
     def _wanted(self, run: Run, idle_ms: int) -> Timer | StepResult | None:
-        """The timer, and when that is over, the request to close."""
+        """Returns what to store next: first the idle timer, and once it fires, the close request."""
         steps = run.history.steps
         if idle_ms and self.timer not in steps:
             return Timer(self.timer, idle_ms)
         names = [kind.name for kind in self._kinds if close_name(kind.name) not in steps]
-        if not names or (idle_ms and not steps[self.timer].number):
+        is_timer_running = idle_ms and not steps[self.timer].number
+        if not names or is_timer_running:
             return None
         value = SEPARATOR.join([str(run.history.last), *names]).encode()
         return StepResult(close_name(names[0]), CLOSE, value)
@@ -198,14 +250,19 @@ class _NextSignal(Waitable):
 
 
 class AnswerWait(Waitable):
-    """Waits for the timer that the cluster has started with an ask, and returns its step."""
+    """Waits for the answer to an ask, and returns the step that holds it.
+
+    That step is a timer, which the cluster starts with the ask and ends with the answer.
+    """
 
     __slots__ = ("_signal", "timer")
 
     def __init__(self, run: Run, timer: str, signal: str, *, has_timeout: bool) -> None:
-        run.steps.use(timer, TIMER, True)
-        self.name = self.place = timer
-        self._signal, self.timer = signal, timer if has_timeout else ""
+        run.steps.use(timer, TIMER, is_checked=True)
+        self.name = timer
+        self.place = timer
+        self._signal = signal
+        self.timer = timer if has_timeout else ""
 
     def is_covered(self, run: Run) -> bool:
         return run.cancel.shield() >= Shield.STEPS

@@ -1,7 +1,11 @@
 """Runs the undos of a workflow whose function has ended.
 
-These runs only read the history, so no undo depends on a working replay. Each of them does the next
-thing: it waits for the children, submits one undo, or ends the task with the stored outcome.
+An *undo* is a task that the workflow has declared as compensation. A *commit* is an irreversible
+step, which drops the earlier undos. Both are recorded in the workflow's undo log.
+
+From then on, the worker calls `settle` instead of the function whenever the task resumes. So undos
+run even if the workflow's code can no longer be replayed. Each call does one thing: it waits for
+the children to stop, submits one undo, or ends the task with the stored outcome.
 """
 
 from __future__ import annotations
@@ -28,12 +32,15 @@ from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.undo_log import SUCCESSES, Event, Happened, Undo
 
 _log = logging.getLogger("taskq.worker")
-# Nobody reads the result of an undo, so it need not fit.
+# Nobody reads the result of an undo, so a result that is too large counts as a success.
 _SUCCEEDED = StepOutcome.OK, StepOutcome.TOO_LARGE
 
 
 def settle(run: Run) -> Any:
-    """Stands in for the workflow's function. Returns or raises as that has, once all is undone."""
+    """Advances the compensation. Raises Suspended until all undos have run.
+
+    After that, returns the stored result of the workflow's function, or raises its failure.
+    """
     log = run.undos.log
     steps = run.history.steps
     if not log.is_finished:
@@ -55,16 +62,21 @@ def settle(run: Run) -> Any:
 
 
 def due_undos(run: Run, steps: Mapping[str, Step]) -> Iterator[Undo]:
-    """Yields the undos that have no outcome in `steps`, newest first. Each must have one before the
-    next is taken. After one has failed, only those with `always` follow."""
+    """Yields the undos that have no outcome in `steps`, newest first.
+
+    The caller must add each undo's outcome to `steps` before it takes the next undo. After an undo
+    has failed, only undos declared with `always` follow.
+    """
     history = run.history
     has_failed = False
-    for undo in islice(reversed(run.undos.log.pending.values()), history.undone_count, None):
+    newest_first = reversed(run.undos.log.pending.values())
+    for undo in islice(newest_first, history.undone_count, None):
         if has_failed and not undo.always:
             continue
         if undo.step_name not in steps or not steps[undo.step_name].number:
             yield undo
-        has_failed |= steps[undo.step_name].outcome not in _SUCCEEDED
+        if steps[undo.step_name].outcome not in _SUCCEEDED:
+            has_failed = True
         if not has_failed:
             history.undone_count += 1
 
@@ -86,14 +98,16 @@ def child_for(run: Run, undo: Undo) -> Child:
     """Returns the child that runs an undo."""
     task = NewTask(*msgpack.unpackb(undo.task))
     if task.id is None:
-        task = with_key(
-            run, task._replace(id=run.host.new_id()), undo.step_name, f"(undo) {undo.key}"
-        )
+        task = task._replace(id=run.host.new_id())
+        task = with_key(run, task, undo.step_name, f"(undo) {undo.key}")
     return Child(undo.step_name, task)
 
 
 def _await_children(run: Run) -> None:
-    """The machine has cancelled those that are not shielded."""
+    """Suspends the run if any child other than an undo is unfinished.
+
+    The cluster has already cancelled the children that are not shielded.
+    """
     undos = {undo.step_name for undo in run.undos.log.pending.values()}
     steps = run.history.steps.values()
     running = {step.name for step in steps if step.kind == CHILD and not step.number} - undos
@@ -102,7 +116,7 @@ def _await_children(run: Run) -> None:
 
 
 def _warn_of_cancelled_children(run: Run) -> None:
-    """Names the tasks that the workflow has submitted, and that its own rollback has cancelled."""
+    """Logs a warning that lists the children which the rollback has cancelled."""
     children = [step for step in run.history.steps.values() if step.kind == CHILD]
     names = {child.child_name for child in children if child.outcome == StepOutcome.CANCELLED}
     if names:
@@ -114,6 +128,7 @@ def _warn_of_cancelled_children(run: Run) -> None:
 
 
 def _wait(run: Run, children: list[str], note: str) -> NoReturn:
+    """Suspends the run until these children have ended. `note` is shown in the task's status."""
     awaited = [Awaited(AwaitedKind.CHILD, name) for name in children]
     if run.fail_if_deadlocked(awaited):
         raise Suspended
@@ -146,8 +161,11 @@ def _steps_since_commit(run: Run) -> list[Step]:
 
 
 def _first_after_oldest_undo(run: Run, candidates: Sequence[Step]) -> Step:
-    """Returns the first step that an undo without `always` was declared before, or else the last
-    step. Only the operator can tell whether an undo has reversed earlier work, too."""
+    """Returns the latest step from which the workflow may be redriven.
+
+    That is the first step after the oldest undo without `always`, or else the last step. Only the
+    operator can tell whether that undo has also reversed earlier work.
+    """
     ordinary = run.undos.log.ordinary
     if not ordinary:
         return candidates[-1]
@@ -156,6 +174,7 @@ def _first_after_oldest_undo(run: Run, candidates: Sequence[Step]) -> Step:
 
 
 def _end(run: Run) -> Any:
+    """Ends the task in the way that its function ended before the undos ran."""
     how, outcome = stored_ending(run, Happened(run.undos.log.ending))
     if how is Happened.RESTARTED:
         raise run.halt(outcome)
@@ -164,10 +183,12 @@ def _end(run: Run) -> Any:
         raise CancelRequested(f"task {run.context.id} was cancelled")
     if how is Happened.FAILED:
         undone = ", ".join(_undone_tasks(run))
-        raise run.fail(RolledBack(f"{outcome} (undone: {undone})" if undone else outcome))
+        message = f"{outcome} (undone: {undone})" if undone else outcome
+        raise run.fail(RolledBack(message))
     return outcome
 
 
 def _undone_tasks(run: Run) -> Sequence[str]:
+    """Returns the distinct task names of the undos that have run, newest first."""
     undos = reversed(run.undos.log.by_key.values())
     return list(dict.fromkeys(undo.name for undo in undos if undo.step_name in run.history.steps))

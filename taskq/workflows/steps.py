@@ -1,8 +1,10 @@
-"""What a workflow calls to do something once: `step`, `now`, `uuid`, `sleep`; `patched` and
-`shield`, which say how its steps meet a deploy and a cancel; and `restart`.
+"""The basic functions that a workflow calls, such as `step`, `sleep`, `patched` and `restart`.
 
-`_step` is the shortest way to see what a step does. `coroutines/stepping.py` does the same for a
-branch of a coroutine.
+A workflow's function is called from the top each time its task resumes. Each such call is a *run*.
+A *step* is a named piece of work whose result is stored. Later runs *replay* the step: they get the
+stored result instead of repeating the work. A cancellation does not interrupt a *shielded* step.
+
+Start reading at `_step`. `coroutines/stepping.py` has its counterpart for coroutines.
 """
 
 from __future__ import annotations
@@ -84,19 +86,24 @@ class AsyncStepFunction(Protocol):
     def options(self, **options: Any) -> AsyncStepFunction: ...
 
 
-def _with_options(public: Any, call: Function, own: StepOptions = OF_WORKFLOW) -> Any:
-    """Gives `step` or `step_async` the method `options`. `call` is what they call."""
+def _with_options(
+    public: Any, implementation: Function, base_options: StepOptions = OF_WORKFLOW
+) -> Any:
+    """Adds the method `options` to `step` or `step_async`, and returns that function.
+
+    `options` returns a similar function, which passes the changed options to `implementation`.
+    """
 
     @documents(StepKeywords)
-    def options(**given: Any) -> Any:
-        changed = own.changed(**given)
+    def options(**keywords: Any) -> Any:
+        changed = base_options.changed(**keywords)
 
         def step(
             name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any
         ) -> Any:
-            return call(name, function, args, kwargs, returns, changed)
+            return implementation(name, function, args, kwargs, returns, changed)
 
-        return _with_options(step, call, changed)
+        return _with_options(step, implementation, changed)
 
     public.options = options
     return public
@@ -116,17 +123,21 @@ def _as_async_step(public: Function) -> AsyncStepFunction:
 def _step(
     name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
 ) -> Any:
+    """Returns the stored result of a step. If there is none, runs the step first."""
     run = blocking_run("step")
     name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
     if options.is_send:
         name = pass_failed_send(run, name)
-    stored = run.steps.use(name, STEP, True)
+    stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
-    # The shield of a replayed step matters only to a cancel.
-    is_shielded = (stored is None or run.cancel.number > 0) and run.cancel.spares(name)
+    is_shielded = False
+    # Whether a replayed step is shielded matters only if the workflow has been cancelled.
+    if stored is None or run.cancel.number > 0:
+        is_shielded = run.cancel.spares(name)
     if stored is None:
-        kind = SendAttempts if options.is_send else Attempts
-        attempts = kind(run, name, options, schema, is_shielded, returns is not UNSET)
+        attempts_class = SendAttempts if options.is_send else Attempts
+        is_strict = returns is not UNSET
+        attempts = attempts_class(run, name, options, schema, is_shielded, is_strict)
         while stored is None:
             _begin(run, attempts)
             with connections_of_step(), attempts:
@@ -143,24 +154,27 @@ def _step(
 
 @_as_step
 def step(name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any) -> Any:
-    """Calls `function(*args, **kwargs)` and stores its result under `name`. In later runs of the
-    workflow it returns the stored result instead.
+    """Calls a function and stores its result. Later runs of the workflow get the stored result.
 
-    The result is a copy, made by the function's return annotation or by the type `returns`. If the
-    function raises an exception, the step is retried. Without a retry left, `step` raises
-    StepFailed.
+        receipt = taskq.step("charge", charge_card, order.id)
+
+    - `name`: the name of the step. A name that [repeats](workflows-reference.md#repeated-names) is
+      numbered.
+    - `function`: the function to call. If it raises an exception, the step is retried.
+    - `args`, `kwargs`: the arguments for the function.
+    - `returns`: the type of the result. The default is the function's return annotation.
+
+    Returns a copy of the function's result. Raises StepFailed if no retry is left, TypeError if the
+    result cannot be stored, and CancelRequested if the workflow is cancelled.
 
     `step.options(max_retries=, backoff=, backoff_max=, timeout=, retry_on=, give_up_on=)` returns
     the same function for steps with [options of their own](workflows-reference.md#failures).
-
-    A name that [repeats](workflows-reference.md#repeated-names) is numbered.
-    Raises TypeError if the result cannot be stored, and CancelRequested.
     """
     return _step(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
 def send_step(name: str, send: Callable[..., bool], *args: Any) -> bool:
-    """`step` for a function that sends a signal."""
+    """Runs a step that sends a signal. Returns whether the signal was new to its receiver."""
     is_new: bool = _step(name, send, args, {}, UNSET, OF_SEND)
     return is_new
 
@@ -168,12 +182,14 @@ def send_step(name: str, send: Callable[..., bool], *args: Any) -> bool:
 async def step_on_own_loop(
     name: str, function: Callable[[], Awaitable[Any]], options: StepOptions = OF_WORKFLOW
 ) -> Any:
-    """`step` for a coroutine function, in a plain workflow that runs an event loop in its thread.
-    That loop stands still while the cluster is asked. It differs from `_step` in the call, which is
-    awaited, and in that it also notes the shield of a step that it replays."""
+    """Runs a coroutine function as a step of a plain workflow that has its own event loop.
+
+    Requests to the cluster block that loop. Unlike `_step`, this function awaits the call, and
+    always records whether a replayed step is shielded.
+    """
     run = blocking_run("step")
     name = run.names.take(name, run.names.calls.describe(function, (), {}))
-    stored = run.steps.use(name, STEP, True)
+    stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, UNSET)
     is_shielded = run.cancel.spares(name)
     if stored is None:
@@ -188,7 +204,7 @@ async def step_on_own_loop(
 
 
 def _begin(run: Run, attempts: Attempts) -> None:
-    """Returns when the next attempt may begin. Raises CancelRequested and Suspended."""
+    """Waits until the next attempt of a step may begin. Raises CancelRequested or Suspended."""
     if attempts.backoff is not None:
         wait(run, attempts.backoff)
     run.prepare_step()
@@ -201,12 +217,12 @@ def _begin(run: Run, attempts: Attempts) -> None:
 
 
 def _end(run: Run, attempts: Attempts) -> Step | None:
-    """Stores the outcome of an attempt. Returns None if another one follows."""
+    """Stores the outcome of an attempt. Returns the step, or None if it will be retried."""
     exchange(run)  # after a failure, the reply tells whether a retry is left
     attempts.store()
     exchange(run)
     stored = None if attempts.backoff else attempts.stored()
-    exchange(run)  # a host that `replays` has halted the run
+    exchange(run)  # With `Host.replays`, the run has just halted, and this raises Suspended.
     return stored
 
 
@@ -217,26 +233,32 @@ def _end(run: Run, attempts: Attempts) -> Step | None:
 async def step_async(
     name: str, function: Function, /, *args: Any, returns: Any = UNSET, **kwargs: Any
 ) -> Any:
-    """`step` for coroutines. A plain `function` runs in a thread."""
+    """The async version of `step`, with the same parameters, result and errors.
+
+    A coroutine function is awaited. A plain `function` runs in a thread.
+    """
     return await step_in_branch(name, function, args, kwargs, returns, OF_WORKFLOW)
 
 
 async def send_step_async(name: str, send: Callable[..., Awaitable[bool]], *args: Any) -> bool:
-    """`send_step` for coroutines."""
+    """Does the same as `send_step` in a coroutine."""
     is_new: bool = await step_in_branch(name, send, args, {}, UNSET, OF_SEND)
     return is_new
 
 
 async def cancel_requested() -> None:
-    """Inside the coroutine of a step: returns once a cancel is due that the step is not shielded
-    from. It asks the cluster every second."""
+    """Waits inside an async step until the workflow is cancelled, polling every second.
+
+    In a shielded step, it never returns.
+    """
     running = running_step()
     assert running is not None, "it is called inside a step"
     run = running.run
     while running.attempts.is_shielded or not run.cancel.due_number:
         await real_sleep_async(POLL_SECS_MAX)
         run.exchange.wait_in_place()
-        run.exchange.wants_flush = run.exchange.wants_read = True
+        run.exchange.wants_flush = True
+        run.exchange.wants_read = True
         if conductor := conductor_for(run):
             await conductor.answers()
         else:
@@ -247,13 +269,23 @@ async def cancel_requested() -> None:
 
 
 def now(name: str) -> datetime:
-    """The date and time in UTC, as a step: every run gets the same. Coroutines call it, too."""
+    """Returns the current date and time in UTC, and stores it so that every run gets the same.
+
+    This also works in coroutines.
+
+    - `name`: the name of the step that stores the time.
+    """
     run = workflow_run("now")
     return constant(run, run.names.take(name), datetime, run.host.now, is_checked=True)
 
 
 def uuid(name: str) -> UUID:
-    """A random UUID, as a step: every run gets the same. Coroutines call it, too."""
+    """Returns a random UUID, and stores it so that every run gets the same.
+
+    This also works in coroutines.
+
+    - `name`: the name of the step that stores the UUID.
+    """
     run = workflow_run("uuid")
     return constant(run, run.names.take(name), UUID, run.host.new_uuid, is_checked=True)
 
@@ -261,42 +293,62 @@ def uuid(name: str) -> UUID:
 def constant(
     run: Run, name: str, kind: type[R], make: Callable[[], R], is_checked: bool = False
 ) -> R:
-    """A step without effects. It is stored with the run's next command, before anything can
-    depend on it."""
-    stored, schema = run.steps.use(name, STEP, is_checked), schema_of_type(run.codec.plain, kind)
+    """Returns the value of a step without side effects. Only the first run calls `make`.
+
+    The value is stored with the run's next command, before any other work can depend on it.
+    `is_checked` says that the name has already been validated.
+    """
+    stored = run.steps.use(name, STEP, is_checked)
+    schema = schema_of_type(run.codec.plain, kind)
     if stored is not None:
         found: R = step_value(run, stored, schema, is_in_order=False)
         return found
-    run.cancel.check(name, is_shielded=True)  # version 0.3.0 may have stored this place
+    # A worker of version 0.3.0 may have raised the cancellation here. A replay must do the same.
+    run.cancel.check(name, is_shielded=True)
     value = make()
     run.exchange.store(run.codec.result(name, STEP, schema.write(value)))
     return value
 
 
 def sleep(name: str, duration: Duration | datetime) -> None:
-    """Suspends the workflow for seconds or a timedelta, or until a date with a time zone. It holds
-    no worker meanwhile. Raises CancelRequested."""
+    """Suspends the workflow for some time. It does not occupy a worker while it sleeps.
+
+        taskq.sleep("trial", timedelta(days=14))
+
+    - `name`: the name of this step.
+    - `duration`: seconds, a timedelta, or a date with a time zone at which to continue.
+
+    Raises CancelRequested if the workflow is cancelled.
+    """
     run = blocking_run("sleep")
     wait(run, Sleep(run, name, duration))
 
 
 async def sleep_async(name: str, duration: Duration | datetime) -> None:
-    """`sleep` for coroutines."""
+    """The async version of `sleep`, with the same parameters and errors."""
     conductor = conductor_of("sleep_async")
     await conductor.check()
     await conductor.wait(Sleep(conductor.run, name, duration))
 
 
 def patched(name: str) -> bool:
-    """Whether the workflow takes a way that a deploy has added to its code. It is False in a
-    workflow that had passed this place before, and True in all others. Each workflow keeps its
-    first answer for a name. Coroutines call it, too."""
+    """Returns whether this workflow should take a code path that a deploy has added.
+
+        if taskq.patched("fraud check"):
+            taskq.step("screen", screen, order)
+
+    - `name`: identifies the change. Each workflow keeps its first answer for a name.
+
+    The answer is False if the workflow had already passed this place with the old code, and True
+    otherwise. This also works in coroutines.
+    """
     run = workflow_run("patched")
     answers = run.steps.patches
     run.steps.check_name(name)
     if name not in answers:
         note = name + PATCHED
-        if (stored := run.steps.use(note, NOTE, True)) is not None:
+        stored = run.steps.use(note, NOTE, is_checked=True)
+        if stored is not None:
             answers[name] = stored.value == b"true"
         else:
             answers[name] = not run.steps.is_replaying
@@ -305,20 +357,25 @@ def patched(name: str) -> bool:
 
 
 def shield() -> AbstractContextManager[None]:
-    """`with taskq.shield():` defers a [cancel](workflows.md#cancelling) until the block has ended.
-    Children that begin in it are not cancelled. Coroutines use it, too."""
+    """`with taskq.shield():` defers a [cancellation](workflows.md#cancelling) until the block ends.
+
+    Children that are submitted in the block are not cancelled. This also works in coroutines.
+    """
     return workflow_run("shield").cancel.shielded()
 
 
 def restart(*args: Any, **kwargs: Any) -> NoReturn:
-    """Ends the run, and starts the workflow anew with these arguments and without steps. It keeps
-    its id, its output, and the signals that it has not read. Children that have not ended go on.
-    If the app encrypts, the workflow uses its first key from then on, except for a child that was
-    submitted in clear.
+    """Discards the workflow's steps, and starts it again with new arguments. Does not return.
 
-    Undos with `always` run first. Raises RuntimeError while any other undo is pending.
-    Raises TypeError if the function does not take the arguments. If they are larger than a payload
-    may be, the task becomes a dead letter with all its steps.
+    The workflow keeps its id, its output, and its unread signals. Unfinished children continue.
+    Undos declared with `always` run first. If the app encrypts, the workflow uses the app's first
+    key from then on, unless it is a child that was submitted unencrypted.
+
+    - `args`, `kwargs`: the new arguments for the workflow's function.
+
+    Raises RuntimeError while an undo without `always` is pending, and TypeError if the function
+    does not accept the arguments. If they exceed the size limit of a payload, the task becomes a
+    dead letter and keeps all its steps.
     """
     run = workflow_run("restart")
     if run.is_halted:
@@ -336,6 +393,7 @@ def restart(*args: Any, **kwargs: Any) -> NoReturn:
         payload = run.definition.payload(run.codec.plain, args, kwargs)
     except TypeError as error:
         raise run.final(error) from None
-    context, read = run.context, run.mailbox.read_numbers()
+    context = run.context
+    read_signals = run.mailbox.read_numbers()
     payload = run.codec.for_restart(payload, context, run.exchange.page)
-    raise run.halt(Restart(state_of(context).task_id, context.token, payload, read))
+    raise run.halt(Restart(state_of(context).task_id, context.token, payload, read_signals))

@@ -1,7 +1,10 @@
 """Infers from a workflow's bytecode which of its `except` blocks are compensation.
 
-This code is frozen, and so are `coroutines/undoing.py` and `coroutines/pauses.py`, which apply its
-answers to asyncio tasks. Released programs depend on every rule, and no set of such rules can be
-right for all programs. The answer to a further corner case is to declare the undo.
+Compensation reverses earlier work, so a cancellation must not interrupt it.
 `docs/except-blocks-reference.md` has the rules.
+
+Do not change or extend these rules. Released programs depend on each of them, and no set of rules
+can be right for all programs. A program that they do not fit should use `taskq.undo` instead. The
+same holds for `coroutines/undoing.py` and `coroutines/pauses.py`, which apply the rules to asyncio
+tasks.
 """

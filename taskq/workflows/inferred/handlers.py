@@ -1,8 +1,10 @@
-"""Where an exception would go from a place in a workflow's code: the `try` statements around it.
+"""Finds the `try` and `with` statements that enclose an instruction in a workflow's code.
 
-Python has no interface for that, so this module reads bytecode, and no other does. The exception
-table sends the body of a `try` or `with` to its handler, which begins with PUSH_EXC_INFO. It sends
-the handler to a clean-up, and that to the next statement around it.
+Python has no interface for that, so this module reads bytecode. No other module does.
+
+A function's exception table maps each instruction to the place where its exceptions go. The body of
+a `try` or `with` is mapped to its *handler*, which begins with PUSH_EXC_INFO. The handler is mapped
+to a *clean-up* block. The clean-up block is mapped to the next enclosing statement.
 """
 
 from __future__ import annotations
@@ -15,102 +17,136 @@ from itertools import islice
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-# The dotted names after one `except`, in parts.
+# The names in one `except` clause, split at their dots: `except (a.B, C)` is [["a", "B"], ["C"]].
 Names = list[list[str]]
+# The classes that one `except` clause catches.
 Clause = tuple[type[BaseException], ...]
 
-_VARIABLES = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
-_IDLE = ("NOP", "NOT_TAKEN")
+_VARIABLE_LOADS = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST")
+_NO_OPERATIONS = ("NOP", "NOT_TAKEN")
+_INSTRUCTION_SIZE = 2
 
 
 class Statement(NamedTuple):
-    """A `try` or `with` around a place."""
+    """A `try` or `with` statement that encloses an instruction."""
 
-    # Whether the place is in one of its handlers, and not in its body.
+    # Whether the instruction is in one of the statement's handlers, and not in its body.
     is_handling: bool
-    # What each `except` catches; `finally` and `with` have none. BaseException stands for a bare
-    # one, and for an expression that is more than names.
+    # The `except` clauses. Empty for `finally` and `with`. A bare `except` counts as BaseException,
+    # and so does an expression that is more complex than names.
     clauses: list[Clause]
-    # What it names only to `raise` it at once. That is not among the clauses.
+    # The classes that are caught only to be raised again at once. They are not in `clauses`.
     passed: Clause
 
     def catches(self, kind: type[BaseException]) -> bool:
-        """Whether one of its clauses does."""
+        """Returns whether one of the clauses handles an exception of this class."""
         return kind not in self.passed and any(issubclass(kind, clause) for clause in self.clauses)
 
 
 def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
-    """Those around an instruction of a frame, the innermost first. taskq's own do not count."""
+    """Yields the statements that enclose an instruction, innermost first. Skips taskq's own code."""
     if frame.f_globals.get("__name__", "").startswith("taskq."):
         return
     table = _table_of(frame.f_code)
-    while (offset := table.targets.get(offset, -1)) >= 0:
+    while offset in table.targets:
+        offset = table.targets[offset]
         is_handling = offset not in table.handlers
         if not is_handling:
-            offset = table.targets[offset]
-        if (clauses := table.clauses.get(offset)) is not None:
+            offset = table.targets[offset]  # Continue from the handler to its clean-up block.
+        clauses = table.clauses.get(offset)
+        if clauses is not None:
             caught = [_classes(frame, names) or (BaseException,) for names in clauses]
             yield Statement(is_handling, caught, _classes(frame, table.passed.get(offset, [])))
 
 
 def discards_result(frame: FrameType) -> bool:
-    """Whether the `await` at which a coroutine stands is a statement of its own."""
+    """Returns whether a suspended coroutine will ignore the result of its current `await`."""
     return frame.f_lasti in _table_of(frame.f_code).discarding
 
 
 class _Table:
-    """What the bytecode of one function says, by the offsets of instructions."""
+    """The exception handling of one function. All integers are offsets of instructions."""
 
     def __init__(self, code: CodeType) -> None:
         bytecode = dis.Bytecode(code)
         instructions = list(bytecode)
-        # Where an exception goes.
+        # For each instruction, where its exceptions go.
         self.targets: dict[int, int] = {
             offset: entry.target
             for entry in bytecode.exception_entries  # type: ignore[attr-defined]
-            for offset in range(entry.start, entry.end, 2)
+            for offset in range(entry.start, entry.end, _INSTRUCTION_SIZE)
         }
-        self.handlers = {one.offset for one in instructions if one.opname == "PUSH_EXC_INFO"}
-        opnames = {one.offset: one.opname for one in instructions}
-        # The clauses of each handler, by its clean-up. A bare `except` drops the exception at once.
-        self.clauses: dict[int, list[Names]] = {
-            self.targets[one]: [[]] if opnames[one + 2] == "POP_TOP" else []
-            for one in self.handlers
+        self._opnames = {instruction.offset: instruction.opname for instruction in instructions}
+        # The first instruction of each handler.
+        self.handlers = {
+            offset for offset, name in self._opnames.items() if name == "PUSH_EXC_INFO"
         }
+        # The `except` clauses of each handler, keyed by its clean-up block.
+        self.clauses: dict[int, list[Names]] = {}
+        for handler in self.handlers:
+            # A bare `except` pops the exception at once. It is a clause without names.
+            is_bare = self._opnames[handler + _INSTRUCTION_SIZE] == "POP_TOP"
+            self.clauses[self.targets[handler]] = [[]] if is_bare else []
+        # The names that each handler only raises again, with the same keys.
         self.passed: dict[int, Names] = {}
-        # The instructions of each `await` whose result is dropped.
+        # The instructions of each `await` whose result is ignored.
         self.discarding: set[int] = set()
-        names: Names = []
-        for index, one in enumerate(instructions):
-            if one.is_jump_target or one.offset in self.handlers:
+        self._scan(instructions)
+
+    def _scan(self, instructions: list[dis.Instruction]) -> None:
+        """Finds the `except` clauses and the `await` expressions."""
+        names: Names = []  # The names that were loaded since the start of the current block.
+        for index, instruction in enumerate(instructions):
+            argument = instruction.argval
+            if instruction.is_jump_target or instruction.offset in self.handlers:
                 names = []
-            if one.opname.startswith(_VARIABLES):  # some load two
-                loaded = one.argval if isinstance(one.argval, tuple) else [one.argval]
+            if instruction.opname.startswith(_VARIABLE_LOADS):
+                # Some instructions load two variables.
+                loaded = argument if isinstance(argument, tuple) else [argument]
                 names += [[name] for name in loaded]
-            elif one.opname == "LOAD_ATTR" and names:
-                names[-1].append(one.argval)
-            elif one.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH"):
-                clauses = self.clauses[self.targets[one.offset]]
-                rest = (later for later in instructions[index + 1 :] if later.opname not in _IDLE)
-                miss = next(later for later in rest if "JUMP" in later.opname)
-                _, first = islice(rest, 2)  # after the exception is dropped or named
-                if (first.opname, first.arg) == ("RAISE_VARARGS", 0):
-                    self.passed.setdefault(self.targets[one.offset], []).extend(names)
-                else:
-                    clauses.append(names)
+            elif instruction.opname == "LOAD_ATTR" and names:
+                names[-1].append(argument)
+            elif instruction.opname in ("CHECK_EXC_MATCH", "CHECK_EG_MATCH"):
+                self._add_clause(names, instruction, instructions[index + 1 :])
                 names = []
-                if one.opname == "CHECK_EXC_MATCH" and opnames[miss.argval] == "POP_TOP":
-                    clauses.append([])  # a bare `except` follows
-            elif one.opname == "SEND":
-                after = one.argval + 2 * (opnames[one.argval] == "END_SEND")
-                if opnames[after] == "POP_TOP":
-                    self.discarding.update(range(one.offset, after, 2))
+            elif instruction.opname == "SEND":
+                self._add_await(instruction)
+
+    def _add_clause(
+        self, names: Names, check: dis.Instruction, following: list[dis.Instruction]
+    ) -> None:
+        """Records the `except` clause in which `check` compares the exception with `names`."""
+        clean_up = self.targets[check.offset]
+        clauses = self.clauses[clean_up]
+        rest = (later for later in following if later.opname not in _NO_OPERATIONS)
+        jump_if_no_match = next(later for later in rest if "JUMP" in later.opname)
+        # One instruction pops the exception or assigns it to a name. Then the body begins.
+        _, body_start = islice(rest, 2)
+        is_bare_raise = body_start.opname == "RAISE_VARARGS" and body_start.arg == 0
+        if is_bare_raise:
+            self.passed.setdefault(clean_up, []).extend(names)
+        else:
+            clauses.append(names)
+        if (
+            check.opname == "CHECK_EXC_MATCH"
+            and self._opnames[jump_if_no_match.argval] == "POP_TOP"
+        ):
+            clauses.append([])  # A bare `except` follows.
+
+    def _add_await(self, send: dis.Instruction) -> None:
+        """Records an `await` if the instruction after it pops its result."""
+        after = send.argval
+        if self._opnames[after] == "END_SEND":
+            after += _INSTRUCTION_SIZE
+        if self._opnames[after] == "POP_TOP":
+            self.discarding.update(range(send.offset, after, _INSTRUCTION_SIZE))
 
 
 _table_of = lru_cache(maxsize=1_024)(_Table)
 
 
 def _classes(frame: FrameType, names: Names) -> Clause:
+    """Resolves the names of an `except` clause to classes, using the variables of a frame."""
     variables = ChainMap(frame.f_locals, frame.f_globals, frame.f_builtins)
     found: list[object] = []
     for name, *attributes in names:
@@ -118,7 +154,10 @@ def _classes(frame: FrameType, names: Names) -> Clause:
         for attribute in attributes:
             value = getattr(value, attribute, None)
         found += value if isinstance(value, tuple) else [value]
-    return tuple(
-        one if isinstance(one, type) and issubclass(one, BaseException) else BaseException
-        for one in found
-    )
+    return tuple(map(_as_exception_class, found))
+
+
+def _as_exception_class(value: object) -> type[BaseException]:
+    if isinstance(value, type) and issubclass(value, BaseException):
+        return value
+    return BaseException

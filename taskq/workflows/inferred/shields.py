@@ -1,6 +1,10 @@
-"""The grades of shielding, and which of them an `except` block gets.
+"""Defines the grades of shielding, and decides which grade an `except` block gets.
 
-The parameter `cancel` is always the class `CancelRequested`, which belongs to a higher layer.
+Work is *shielded* if the workflow's cancellation does not interrupt it. An `except` block may be
+compensation, which must finish. It may also be a fallback, which should be cancelled.
+
+A *branch* is an asyncio task of a workflow, and its *maker* is the branch that created it. The
+parameter `cancel` is always the class `CancelRequested`, which this layer may not import.
 """
 
 from __future__ import annotations
@@ -19,84 +23,105 @@ _ROOTS: Final = ("WorkflowCall._call", "Branch._resume")
 
 
 class Shield(IntEnum):
-    """What a cancel passes over."""
+    """Which work is protected from a cancellation. Each grade includes the lower grades."""
 
     NOTHING = 0
-    EXPOSED = 1  # nothing either, but the errors of other branches treat the work as an undo
-    STEPS = 2  # this and the next two are for `except` blocks; see `shield_of_handler`
-    PROMPT = 3  # also children that are neither delayed nor workflows
-    UNDO = 4  # all children, and waits for any child
-    ALL = 5  # also sleeps and waits for signals, inside `taskq.shield()`
+    # Nothing is protected, but the work counts as compensation when another branch fails.
+    EXPOSED = 1
+    # Steps.
+    STEPS = 2
+    # Children that are neither delayed nor workflows.
+    PROMPT = 3
+    # All children, and waits for children. This is the highest grade for an `except` block.
+    UNDO = 4
+    # Sleeps and waits for signals. This is the grade inside `taskq.shield()`.
+    ALL = 5
 
 
 class Caller:
-    """The code that has come to a place. This class stands for a plain function; in a coroutine,
-    each `Branch` is one."""
+    """The part of a workflow's code that is calling taskq.
 
-    # What `taskq.shield()` has set, or what it has inherited from its maker.
+    A plain workflow has one instance of this class. An async workflow has an instance of the
+    subclass `Branch` for each asyncio task.
+    """
+
+    # The grade that `taskq.shield()` has set, or that the caller has inherited from its maker.
     shield = Shield.NOTHING
-    # The code that has made its asyncio task. None for the workflow's function itself.
+    # None for the workflow's function itself.
     maker: Caller | None = None
-    # How many of the run's stored errors it can know of; see `Redrive.known_error_count`.
+    # How many errors of steps this caller may have seen; see `Redrive.known_error_count`.
     error_count = 0
 
     @property
     def heir(self) -> Caller | None:
-        """If it has ended, the nearest of its makers that has not."""
+        """The nearest ancestor that is still running, if this caller has ended. Otherwise None."""
         return None
 
     def has_unread_error(self) -> bool:
-        """Whether its asyncio task has ended with an exception that no code has asked for."""
+        """Returns whether the asyncio task has ended with an exception that nobody has retrieved."""
         return False
 
     def is_handling(self) -> bool:
-        """Whether it stands in the handler of an exception that `sys.exception()` misses."""
+        """Returns whether the caller is handling an exception that `sys.exception()` may miss."""
         return False
 
     def outer_frames(self) -> list[FrameType]:
-        """Where its makers stand."""
+        """Returns the stack frames of the caller's ancestors."""
         return []
 
     def is_beside_cancel(self) -> bool:
-        """Whether a sibling has just ended with the cancel, which has not reached their maker."""
+        """Returns whether CancelRequested has ended a sibling, but has not reached their maker."""
         return False
 
     def got_cancel(self) -> None:
-        """The cancel is being raised in it."""
+        """Records that CancelRequested is being raised in this caller."""
 
 
 def shield_of_handler(caller: Caller, cancel: type[Exception]) -> Shield:
-    """The shield of a caller that handles an exception.
+    """Returns the grade of shielding for a caller that is handling an exception.
 
-    If its `try` catches the cancel, too, one that is raised in the handler would miss that clause.
-    Otherwise the handler may as well be a fallback. If another `try` names CancelRequested, the
-    cancel goes there, as it would have a moment before the exception. If an outer one catches it
-    without naming it, that may undo the work, so no child must outlast the cancel.
+    The first rule that applies decides:
+
+    - UNDO if the handler's own statement would also handle a cancellation, as `finally` does.
+      Raising the cancellation inside the handler would skip that compensation.
+    - EXPOSED if another `try` names CancelRequested. The cancellation goes there, as it would have
+      done a moment before the exception.
+    - STEPS if an outer `try` catches CancelRequested without naming it. That handler may
+      compensate, so no child may outlive the cancellation.
+    - PROMPT otherwise.
     """
-    own: list[Statement] = []
+    blocks: list[Statement] = []
     for frame, _ in traceback.walk_stack(inspect.currentframe()):
         if frame.f_code.co_qualname in _ROOTS:
             break
-        own += statements_around(frame, frame.f_lasti)
-    if any(block.catches(cancel) or not block.clauses for block in own if block.is_handling):
+        blocks += statements_around(frame, frame.f_lasti)
+    handlers = [block for block in blocks if block.is_handling]
+    if any(block.catches(cancel) or not block.clauses for block in handlers):
         return Shield.UNDO
     for frame in caller.outer_frames():
-        own += statements_around(frame, frame.f_lasti)
-    if any(cancel in clause for block in own for clause in block.clauses):
+        blocks += statements_around(frame, frame.f_lasti)
+    if any(cancel in clause for block in blocks for clause in block.clauses):
         return Shield.EXPOSED
-    outer = dropwhile(lambda block: not block.is_handling, own)
-    return Shield.STEPS if any(block.catches(cancel) for block in outer) else Shield.PROMPT
+    outer = dropwhile(lambda block: not block.is_handling, blocks)
+    if any(block.catches(cancel) for block in outer):
+        return Shield.STEPS
+    return Shield.PROMPT
 
 
 def has_passed_handler(
     error: BaseException, members: list[BaseException], cancel: type[Exception]
 ) -> bool:
-    """Whether an exception has passed an `except` that names CancelRequested. The undo in that has
-    not run, so the task must not look cancelled."""
+    """Returns whether an exception has bypassed an `except` clause that names CancelRequested.
+
+    The compensation in that clause has not run, so the task must not end as cancelled. If `error`
+    is a group, `members` lists the exceptions in it.
+    """
     entry = error.__traceback__
     while entry is not None:
         for statement in statements_around(entry.tb_frame, entry.tb_lasti):
-            for clause in () if statement.is_handling else statement.clauses:
+            if statement.is_handling:
+                continue
+            for clause in statement.clauses:
                 is_caught = any(isinstance(raised, clause) for raised in (error, *members))
                 if cancel in clause and not is_caught:
                     return True
