@@ -1,20 +1,25 @@
-"""What only workflows with `async def` need. Begin with `conductor.py`, which explains the whole.
+"""Runs workflows that are defined with `async def`, so that they behave the same in every replay.
 
-conductor      drives the run, and decides when it is suspended
-inputs         chooses the input of each turn
-waiters        the waits that have not ended
-turns          the run's own ready queue inside the event loop
-ticks          the inputs that are no results: timers, and calls in threads
-clock          the run's time, and its timers
-branches       the asyncio tasks of a run
-task_factory   makes those tasks
-stepping       a step in a branch
-step_threads   makes declared undos wait for the threads of a cancelled step
-detours        work that runs outside of turns: the function of a step, or a submit hook
-interruptions  replays a cancelled step for which no tick is stored
-uncaught       ends a workflow whose retries would only repeat a timeout
-undoing        keeps branches from disturbing an undo
-pauses         orders the waits that a replay cannot repeat
-lookout        reads new results for a run that cannot be suspended
-awaiting       reads from asyncio's internals what a task waits for
+A *run* is one call of the workflow's function, and its asyncio tasks are its *branches*. The code
+runs in *turns*, each of which processes one input, such as a result or a timer. An *undo* is work
+that compensates for earlier work. Begin with `conductor.py`, which explains the design.
+
+    conductor        drives the run, and decides when to suspend it
+    inputs           chooses the input of each turn
+    waiters          keeps the unfinished waits in order
+    turns            gives the run its own ready queue inside the event loop
+    ticks            records and replays timers, and the ends of calls in threads
+    clock            keeps the run's time and its timers
+    branches         observes the asyncio tasks of a run
+    task_factory     creates those tasks
+    stepping         runs or replays a step in a branch
+    watched_threads  tracks the threads that a step starts
+    step_threads     makes declared undos wait for those threads
+    detours          runs step functions and submit hooks outside of turns
+    interruptions    replays a cancelled step whose timeout was not recorded
+    uncaught         prevents retries that would only repeat a timeout
+    undoing          keeps branches from disturbing an undo
+    pauses           records the waits that a replay cannot repeat
+    lookout          polls for results while a run cannot be suspended
+    awaiting         finds out what an asyncio task is waiting for
 """

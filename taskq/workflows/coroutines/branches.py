@@ -1,8 +1,11 @@
-"""A branch: one asyncio task of a workflow's run. And the two waits that only branches have.
+"""Observes the asyncio tasks of a workflow, which are called its *branches*.
 
-The function of the workflow runs in the *main* branch. Each task that a branch creates is a further
-one, and that branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees each time
-that the task runs, what it awaits next, and how it ends.
+The workflow's function runs in the *main* branch. Each task that a branch creates is another
+branch, and the creating branch is its *maker*. A `Branch` wraps the task's coroutine, so it sees
+when the task runs, what it awaits, and how it ends.
+
+The *conductor* (`conductor.py`) resumes waiting branches in the order of their results' numbers. An
+*undo* is work that compensates for earlier work. A *shield* protects it from cancellation.
 """
 
 from __future__ import annotations
@@ -41,77 +44,103 @@ class Stepping(Enum):
 
     NOT_BEGUN = auto()
     BEGUN = auto()
-    BACKING_OFF = auto()  # it waits for a retry
+    BACKING_OFF = auto()  # The step is waiting for a retry.
 
 
 class Branch(Caller, Coroutine[Any, Any, Any]):
-    """A coroutine that knows what it awaits, and how it ends."""
+    """Wraps the coroutine of one asyncio task, and records the state of that task."""
 
     maker: Branch | None
 
     def __init__(self, coroutine: Any, conductor: Conductor, maker: Branch | None) -> None:
-        self.coroutine, self._conductor, self.maker = coroutine, conductor, maker
+        self._conductor = conductor
+        self.maker = maker
+
+        # The asyncio task and its coroutine. `task` is None for the main branch.
+        self.task: asyncio.Task[Any] | None = None
+        self.coroutine = coroutine
+        # The future that the coroutine is waiting for. None while the coroutine runs.
+        self.awaited: Any = None
+        self.has_begun = False
+        self.has_failed = False
+        # The suspended coroutines of this branch that are handling an exception. None if unknown.
+        self._handlers: list[Any] | None = None
+
+        # Inherited from the maker; see `Caller`.
         self.shield = Shield.NOTHING if maker is None else conductor.run.cancel.shield()
         self.error_count = conductor.run.redrive.known_error_count()
+        # Whether the branch was created inside `taskq.shield()`.
         self.is_born_shielded = self.shield is Shield.ALL
-        # The future that it has yielded to its task; None while it runs.
-        self.awaited: Any = None
-        # None for the main branch.
-        self.task: asyncio.Task[Any] | None = None
-        self.has_begun = self.has_failed = False
-        # The step that it has called, if any, and when.
-        self.step, self.stepping, self.called_at = "", Stepping.NOT_BEGUN, 0
-        # The shield of its submit that may pause.
-        self.delayed = Shield.NOTHING
-        # The name of its last step, or of its maker's. Its timers are named after that.
-        self.last_step: str = "" if maker is None else maker.last_step
-        # The pending timers that it has set outside of steps.
-        self.own_timers: dict[Timer, None] = {}
-        # The first one that it has ever set.
-        self.first_timer: Timer | None = None
-        # Is called when its task is cancelled during a detour.
-        self.on_cancel: Callable[[], None] | None = None
-        # The last CancelledError that was raised in it.
-        self.cancellation: asyncio.CancelledError | None = None
-        # Those of its tasks, and of theirs, that are running a step which is no undo.
-        self.at_work: set[Branch] = set()
-        # When it was made, and when one of its own tasks last failed; see `undoing.py`.
-        self.made_at, self.failed_at = next(conductor.undoing.clock), 0
-        # The signals that its maker had yet to answer when it was made.
+        # The signals that the maker had not yet answered when it created this branch.
         self.owed: list[Step] = []
-        # How many of its tasks hold back an exception.
-        self.leaving_count = 0
-        # What it gets in place of the CancelledError that ends its wait.
+
+        # The name of the step that the branch is in. Empty outside of steps.
+        self.step = ""
+        self.stepping = Stepping.NOT_BEGUN
+        # The latest step of this branch, or else of its maker. Timers are named after that step.
+        self.last_step: str = "" if maker is None else maker.last_step
+
+        # An ordered set of the pending timers that the branch has set outside of steps.
+        self.own_timers: dict[Timer, None] = {}
+        # The first timer that the branch has ever set.
+        self.first_timer: Timer | None = None
+
+        # Called if the task is cancelled while it runs a step's function or a submit hook.
+        self.on_cancel: Callable[[], None] | None = None
+        # The last CancelledError that was raised in the branch.
+        self.cancellation: asyncio.CancelledError | None = None
+        # The exception to raise in place of the next CancelledError; see `interrupt`.
         self._instead: BaseException | None = None
-        # Its coroutines that handle an exception; None if that is not known.
-        self._handlers: list[Any] | None = None
+
+        # The remaining attributes serve `undoing.py`. Times are values of its event counter.
+        self.made_at = next(conductor.undoing.clock)
+        # When the branch last called a step.
+        self.called_at = 0
+        # When a task that this branch has created last failed.
+        self.failed_at = 0
+        # While the branch is in a submit that may have to wait, the shield of that submit.
+        self.delayed = Shield.NOTHING
+        # The descendants that are running a step other than an undo.
+        self.at_work: set[Branch] = set()
+        # How many of the tasks that this branch has created are holding back an exception.
+        self.leaving_count = 0
 
     def send(self, value: Any) -> Any:
         self._handlers = []
-        if (cancel := self._conductor.run.cancel).number and (
-            results := kept_results(self.coroutine, self.awaited)
-        ):
-            cancel.give(results)
+        cancel = self._conductor.run.cancel
+        if cancel.number:
+            # The code may receive CancelRequested as a value, as with `return_exceptions=True`.
+            results = kept_results(self.coroutine, self.awaited)
+            if results:
+                cancel.give(results)
         return self._resume(self.coroutine.send, value)
 
     def throw(self, error: Any, *_: Any) -> Any:
         if self._instead is not None and not self._conductor.is_stopping:
-            error, self._instead = self._instead, None
+            error = self._instead
+            self._instead = None
         if isinstance(error, asyncio.CancelledError):
             self.cancellation = error
-        self.is_handling()  # until it waits again, `sys.exception()` misses the outer handlers
+        # Fill `_handlers` now. During a `throw`, `sys.exception()` misses the outer handlers.
+        self.is_handling()
         return self._resume(self.coroutine.throw, error)
 
     def interrupt(self, error: BaseException) -> None:
-        """Ends its wait with an exception."""
+        """Ends the branch's current wait by raising `error` in it."""
         self._instead = error
         self.awaited.cancel()
 
-    def _resume(self, how: Any, argument: Any) -> Any:
-        self.awaited, self.has_begun = None, True
+    def _resume(self, send_or_throw: Any, argument: Any) -> Any:
+        """Runs the coroutine until it waits again, and returns the future that it awaits.
+
+        If the coroutine fails while a sibling is in an undo, the exception is held back. The branch
+        then continues with a replacement coroutine, which raises the exception later.
+        """
+        self.awaited = None
+        self.has_begun = True
         token = current_branch.set(self)
         try:
-            self.awaited = how(argument)
+            self.awaited = send_or_throw(argument)
         except StopIteration:
             raise
         except Exception as error:
@@ -130,44 +159,52 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     @property
     def heir(self) -> Branch | None:
-        """See `Caller`."""
-        living = next((one for one in self.line() if not (one.task and one.task.done())), None)
-        return None if living is self else living
+        """The nearest ancestor that is still running, if this branch has ended. Otherwise None."""
+        for branch in self.line():
+            has_ended = branch.task is not None and branch.task.done()
+            if not has_ended:
+                return None if branch is self else branch
+        return None
 
     def has_unread_error(self) -> bool:
-        """See `Caller`. asyncio keeps this flag to log exceptions that were never retrieved."""
+        """Returns whether the task has ended with an exception that nobody has retrieved."""
+        # asyncio keeps this flag in order to log such exceptions.
         return bool(getattr(self.task, "_log_traceback", False))
 
     def is_handling(self) -> bool:
-        """Whether it has waited in a handler of an exception, and has not left that since."""
+        """Returns whether the branch has waited inside an exception handler, and is still in it."""
         return bool(self.handled())
 
     def handled(self) -> list[BaseException]:
-        """The exceptions of those handlers."""
+        """Returns the exceptions of the handlers that the branch has waited in and not yet left."""
         if self._handlers is None:
             self._handlers = [
-                one for one in chain_of(self.coroutine) if handled_by(one) is not None
+                coroutine
+                for coroutine in chain_of(self.coroutine)
+                if handled_by(coroutine) is not None
             ]
-        return [one for one in map(handled_by, self._handlers) if one is not None]
+        return [error for error in map(handled_by, self._handlers) if error is not None]
 
     def outer_frames(self) -> list[FrameType]:
-        """See `Caller`."""
+        """Returns the stack frames of the branch's ancestors."""
         makers = self.maker.line() if self.maker else ()
         return [frame for maker in makers for frame in frames_of(maker.coroutine)]
 
     def is_beside_cancel(self) -> bool:
-        """See `Caller`."""
+        """Returns whether CancelRequested has ended a sibling, and is on its way to the maker."""
         return self._conductor.undoing.is_beside_cancel(self)
 
     def got_cancel(self) -> None:
-        """See `Caller`. It counts as a failure of the branch's tasks."""
+        """Records that CancelRequested is raised here. That counts like the failure of a task."""
         self.failed_at = next(self._conductor.undoing.clock)
 
     @contextmanager
     def working(self) -> Iterator[None]:
-        """Meanwhile the function of its step runs."""
+        """Lists this branch in its ancestors' `at_work` while the function of its step runs."""
         is_undo = self.step in self._conductor.run.cancel.undos
-        makers = [] if is_undo or self.maker is None else list(self.maker.line())
+        makers = []
+        if self.maker is not None and not is_undo:
+            makers = list(self.maker.line())
         for maker in makers:
             maker.at_work.add(self)
         try:
@@ -177,43 +214,48 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
                 maker.at_work.remove(self)
 
     def timers(self) -> list[Timer]:
-        """The pending timers that it or one of its makers has set."""
-        return [timer for one in self.line() for timer in one.own_timers]
+        """Returns the pending timers of this branch and its ancestors."""
+        return [timer for branch in self.line() for timer in branch.own_timers]
 
     def watch_cancellations(self, task: asyncio.Task[Any]) -> Callable[[], None]:
-        """Makes `task.cancel()` call `on_cancel`. Returns a function that undoes this."""
-        watched_task, cancel = cast("Any", task), task.cancel
+        """Makes `task.cancel()` call `on_cancel`. Returns a function that restores the task."""
+        watched_task = cast("Any", task)
+        cancel = task.cancel
 
         def watched(msg: Any = None) -> bool:
             if self.on_cancel is not None:
                 self.on_cancel()
             return cancel(msg)
 
-        def undo() -> None:
+        def restore() -> None:
             del watched_task.cancel
-            if watched_task.cancel != cancel:  # A step has called this workflow directly.
+            # The task was already patched if a step has called this workflow directly.
+            if watched_task.cancel != cancel:
                 watched_task.cancel = cancel
 
         watched_task.cancel = watched
-        return undo
+        return restore
 
     @property
     def is_cancelled(self) -> bool:
-        """Whether its task has been cancelled, or that of a maker which waited for it."""
+        """Whether this task is being cancelled, directly or through a maker that awaits it."""
         if self.task is None or self.maker is None:
             return False
-        is_part = is_awaited(self.task) or is_in_group(self.task)
-        return bool(self.task.cancelling()) or (is_part and self.maker.is_cancelled)
+        is_awaited_by_maker = is_awaited(self.task) or is_in_group(self.task)
+        return bool(self.task.cancelling()) or (is_awaited_by_maker and self.maker.is_cancelled)
 
     @property
     def has_failed_sibling(self) -> bool:
-        """Whether it is a member of a `gather` or the like, and a task of its maker has failed
-        since it was made. That may be itself, whose own tasks go on."""
-        is_earlier = self.maker is not None and self.made_at < self.maker.failed_at
-        return is_earlier and (self.has_failed or is_awaited(self.task))
+        """Whether the branch is part of a `gather` or a similar wait, and a sibling has failed.
+
+        Only failures since the branch's creation count. Its own failure counts too, because the
+        tasks that it has created may still be running.
+        """
+        predates_failure = self.maker is not None and self.made_at < self.maker.failed_at
+        return predates_failure and (self.has_failed or is_awaited(self.task))
 
     def line(self) -> Iterator[Branch]:
-        """The branch, its maker, and so on."""
+        """Yields this branch, its maker, and so on up to the main branch."""
         branch: Branch | None = self
         while branch is not None:
             yield branch
@@ -229,32 +271,37 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         return self
 
     def __getattr__(self, name: str) -> Any:
-        """For tracebacks and debuggers: `cr_frame`, `__qualname__` and the like."""
+        """Exposes the coroutine's attributes, such as `cr_frame`, to tracebacks and debuggers."""
         return getattr(self.coroutine, name)
 
 
 class InOrder(Waitable):
-    """A branch waits until all results before this number have been handed out. With `LAST`, it
-    waits to begin a step."""
+    """A wait that ends once all results before `number` have been delivered to their branches.
+
+    A new step waits with the number `LAST`, which comes after all results.
+    """
 
     __slots__ = ("_number",)
 
     def __init__(self, name: str, number: int, *, is_shielded: bool = True) -> None:
-        self.name = self.place = name
-        self._number, self.is_shielded = number, is_shielded
+        self.name = name
+        self.place = name
+        self._number = number
+        self.is_shielded = is_shielded
 
     def begin(self, run: Run) -> None:
-        """It has the shield of its step, and is no wait of the workflow's code."""
+        """Does nothing, because this wait is internal and its shield is already set."""
 
     def number(self, run: Run) -> int:
         return self._number
 
 
 class Until(InOrder):
-    """A branch waits for other branches, until the condition `is_over` holds.
+    """A wait for other branches, which ends when the condition `is_over` holds.
 
-    It then goes on before the next result, so at the same place in each run. Unless it `is_firm`,
-    it also goes on once no other branch can move. With a `number` instead, it goes on there.
+    The branch then continues before the next result is delivered, and so at the same place in each
+    run. Unless `is_firm` is set, the wait also ends when no other branch can continue. With a
+    `number` instead of a condition, it ends at that place in the order of results.
     """
 
     __slots__ = ("is_firm", "is_over")
@@ -263,11 +310,12 @@ class Until(InOrder):
         self, is_over: Callable[[], bool] | None = None, number: int = 0, *, is_firm: bool = False
     ) -> None:
         super().__init__("", number)
-        self.is_over, self.is_firm = is_over, is_firm
+        self.is_over = is_over
+        self.is_firm = is_firm
 
     def end(self, run: Run, number: int) -> None:
-        """Its number is no result."""
+        """Does nothing, because the wait has no result."""
 
     def release(self) -> None:
-        """It goes on after all results."""
+        """Lets the wait end after all results, although its condition does not hold."""
         self._number = LAST

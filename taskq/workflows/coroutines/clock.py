@@ -1,7 +1,11 @@
-"""The time of a run, and the timers that its code has set.
+"""Keeps the time for one run of an async workflow, and the asyncio timers that its code has set.
 
-`loop.time()` stands still in a turn, so the length of a turn decides nothing. A replay takes no
-time: while it lasts, the timers don't run down, and the clock jumps to each one that it repeats.
+The code runs in *turns*, each of which processes one result or one *tick*. A tick is the firing of
+timers, or the end of a call in a thread. `loop.time()` stands still during a turn, so the code
+cannot depend on how long a turn takes.
+
+While the run replays stored results, its timers are paused. The clock instead jumps forward to each
+timer that fired in an earlier run.
 """
 
 from __future__ import annotations
@@ -18,24 +22,27 @@ from taskq.workflows.coroutines.turns import LoopHooks
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.branches import Branch
 
-# The alarm is set at most so far ahead. A timer may be infinite.
+# The longest delay of the alarm. A timer's own delay may be infinite.
 _ALARM_SECS_MAX = 86_400.0
-# The heap keeps cancelled timers until it has so many more entries than there are timers.
+# The alarm is not moved for a smaller difference than this.
+_ALARM_TOLERANCE_SECS = 0.001
+# Cancelled timers stay in the heap until they outnumber the pending timers by this count.
 _SPARE_COUNT = 100
 
 
 @dataclass(eq=False)
 class Source:
-    """Something that gives a run a tick: a timer, or work whose end is not a result."""
+    """Something that causes a tick: a timer, or work that ends without a stored result."""
 
+    # The asyncio task that has created it.
     branch: Branch
-    # Its age among the sources and waits of the run.
+    # Its position among the run's sources and waits, in order of creation.
     order: int
-    # What is called at its tick.
+    # The callback for its tick.
     handle: asyncio.Handle
-    # "sleep", "timer", "thread", or "end" for a detour. Most names are made from this.
+    # "sleep", "timer", "thread", or "end" for the end of a step's function or a hook.
     kind: str
-    # The same in every run. It is empty until the end of the turn.
+    # Identifies the source in every run. It is set by the end of the turn, usually from `kind`.
     name: str = ""
 
 
@@ -43,61 +50,66 @@ class Source:
 class Timer(Source):
     """A call of `loop.call_at` or `loop.call_later`."""
 
-    # The time that the code has named, and how long that was from then.
+    # The deadline that the code has asked for, in terms of `loop.time()`.
     when: float = 0.0
+    # The delay in seconds.
     length: float = 0.0
-    # When it fires, in `Clock.elapsed`.
+    # The deadline in terms of `Clock.elapsed`.
     due: float = 0.0
-    # Whether a note of version 0.4.0 says that it has fired; see `interruptions.py`.
+    # Whether a worker of version 0.4.0 has recorded that the timer fired; see `interruptions.py`.
     is_noted: bool = False
 
     @property
     def is_sleep(self) -> bool:
-        """Whether it is that of `asyncio.sleep`, and so no timeout."""
+        """Whether the timer belongs to `asyncio.sleep`. Any other timer counts as a timeout."""
         return self.kind == "sleep"
 
 
 class Clock:
-    """Knows which timers are due, and calls `ring` when the next one is."""
+    """Keeps the timers of a run in order, and calls `on_due` when the next timer is due."""
 
-    def __init__(self, hooks: LoopHooks, ring: Callable[[], None]) -> None:
+    def __init__(self, hooks: LoopHooks, on_due: Callable[[], None]) -> None:
         self._hooks = hooks
-        self._ring = ring
-        # What `loop.time()` tells the code, and how far that is ahead of the real loop.
+        self._on_due = on_due
+        # The time that `loop.time()` returns to the workflow's code.
         self.now = hooks.time()
+        # How far jumps have moved `now` ahead of the real loop's time.
         self._lead = 0.0
-        # `elapsed` is the real loop's time and this offset, unless it is stopped.
+        # The difference between `elapsed` and the real loop's time, while timers are running.
         self._offset = 0.0
+        # The value of `elapsed` while timers are paused.
         self._stopped_at: float | None = None
-        # The timers that have neither fired nor been cancelled.
+        # An ordered set of the timers that have neither fired nor been cancelled.
         self.timers: dict[Timer, None] = {}
+        # Entries of (due, order, timer). Outdated entries are skipped when they reach the top.
         self._heap: list[tuple[float, int, Timer]] = []
+        # The alarm is a timer of the real loop, set for the earliest of the run's timers.
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_due = 0.0
 
     @property
     def elapsed(self) -> float:
-        """The time by which timers run down."""
+        """The time that decides when timers are due. It stands still while they are paused."""
         if self._stopped_at is not None:
             return self._stopped_at
         return self._hooks.time() + self._offset
 
     def catch_up(self) -> None:
-        """Before the code runs: advances `now`."""
+        """Advances `now` by the real time that has passed. Called before the code runs."""
         self.now = max(self.now, self._hooks.time() + self._lead)
 
     def stop(self) -> None:
-        """Stops the timers, because the run is replaying."""
+        """Pauses the timers, because the run is replaying."""
         self._stopped_at = self.elapsed
 
     def start(self) -> None:
-        """Lets the timers run down again."""
+        """Resumes the timers."""
         if self._stopped_at is not None:
             self._offset = self._stopped_at - self._hooks.time()
             self._stopped_at = None
 
     def advance_to(self, timer: Timer) -> None:
-        """Makes its time have come, because it fires."""
+        """Moves the time forward to the deadline of a timer that is about to fire."""
         skipped = timer.due - self.elapsed
         if skipped > 0:
             self._offset += skipped
@@ -107,11 +119,11 @@ class Clock:
         self._lead = max(self._lead, self.now - self._hooks.time())
 
     def schedule(self, timer: Timer, due: float) -> None:
-        """Adds a timer, or moves it."""
+        """Adds a timer, or changes its deadline."""
         timer.due = due
         self.timers[timer] = None
         if len(self._heap) > 2 * len(self.timers) + _SPARE_COUNT:
-            self._heap = sorted((one.due, one.order, one) for one in self.timers)
+            self._heap = sorted((pending.due, pending.order, pending) for pending in self.timers)
         heapq.heappush(self._heap, (due, timer.order, timer))
 
     def remove(self, timer: Timer) -> None:
@@ -122,8 +134,7 @@ class Clock:
             self._cancel_alarm()
 
     def first_due(self) -> Timer | None:
-        """Returns the timer with the earliest deadline if that has passed. If not, sets the
-        alarm."""
+        """Returns the earliest timer if it is due. Otherwise sets the alarm, and returns None."""
         first = self._first()
         if first is None:
             return None
@@ -134,11 +145,13 @@ class Clock:
         return None
 
     def take_with(self, timer: Timer) -> list[Timer]:
-        """Removes `first_due` and the timers with the same deadline. Returns them, oldest first."""
+        """Removes and returns the earliest timer and all with the same deadline, oldest first."""
         batch = []
-        while (first := self._first()) and first.due == timer.due:
+        first = self._first()
+        while first is not None and first.due == timer.due:
             self.remove(first)
             batch.append(first)
+            first = self._first()
         return batch
 
     def _first(self) -> Timer | None:
@@ -151,7 +164,7 @@ class Clock:
 
     def _set_alarm(self, secs: float) -> None:
         due = self._hooks.time() + secs
-        if self._alarm is None or due < self._alarm_due - 0.001:
+        if self._alarm is None or due < self._alarm_due - _ALARM_TOLERANCE_SECS:
             self._cancel_alarm()
             self._alarm = self.call_later(secs, self._on_alarm)
             self._alarm_due = due
@@ -163,8 +176,8 @@ class Clock:
 
     def _on_alarm(self) -> None:
         self._alarm = None
-        self._ring()
+        self._on_due()
 
     def call_later(self, secs: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
-        """Sets a timer of the real loop, which is none of the run's."""
+        """Sets a timer on the real loop. Unlike the run's timers, it is not recorded or paused."""
         return Context().run(self._hooks.call_later, secs, callback)

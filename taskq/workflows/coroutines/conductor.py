@@ -1,38 +1,42 @@
-"""Drives the run of a coroutine, whose asyncio tasks (its branches) may wait side by side.
+"""Drives a workflow that is a coroutine, so that its asyncio tasks run deterministically.
+
+A *run* is one call of the workflow's function, and its asyncio tasks are its *branches*. A run
+*halts* when it must end early, for example to suspend the workflow. An *undo* is work that
+compensates for earlier work.
 
 The problem
 -----------
-A workflow runs again from the top at each wake, and must take the same way each time. In its first
-run, results arrive one by one over hours. In a replay, all are there at once, and asyncio would
-resume the branches in the order in which they happen to ask. Code that depends on which branch came
-first, such as `asyncio.wait(..., return_when=FIRST_COMPLETED)`, would then decide otherwise.
+A workflow runs from the top each time it resumes, and must take the same path each time. At first,
+its results arrive one by one over hours. In a replay, all are available at once, and asyncio would
+resume the branches in the order in which they ask. Code that depends on which branch finished
+first, such as `asyncio.wait(..., return_when=FIRST_COMPLETED)`, could then decide differently.
 
-Besides, a plain function is suspended as soon as it waits. A branch that waits cannot decide that:
-another one may still have work to do.
+There is a second problem. A plain function is suspended as soon as it waits. A waiting branch
+cannot suspend the run, because another branch may still have work to do.
 
 So no branch acts on a result by itself. It registers a `Waitable` with `wait`, and sleeps on a
-future, its *waiter*. The conductor completes these futures, in the order of the numbers that the
-cluster's log has given to the results.
+future, its *waiter*. The cluster numbers a workflow's results as they arrive. The conductor
+*delivers* the results in that order, by completing the waiters.
 
-Timers and threads have the same problem. They are inputs as well (`ticks.py`), and the code takes
-each input in a *turn* of its own (`turns.py`).
+Timers and threads need a fixed order, too. Their ends are recorded as *ticks* (`ticks.py`). Results
+and ticks are the run's *inputs*. The code processes each input in a separate *turn* (`turns.py`).
 
 The invariants
 --------------
-1. Inputs are handed out one at a time, between two turns. By then the code has asked for all that
-   follows from the input before.
-2. The result with the lowest number is first. The cancel has a number, too. A stored tick comes
-   after the result that it names, and a new one after all that is stored.
-3. Nothing is handed out while the cluster has a result that the run has not read. That one may
-   have a lower number.
-4. A new step begins only when no stored input is left to hand out: it waits with the number
-   `LAST`. So a replay has caught up before anything has a new effect.
-5. The run is suspended only when no step is running, and each branch waits for a result, another
-   branch or a lock. In any other wait it keeps its worker, and `Lookout` reads new results.
-6. One request to the cluster is under way at a time. Meanwhile only new ticks are handed out.
-7. Once the run has halted, the steps that are running end first. Then all branches are cancelled.
+1. Inputs are delivered one at a time, between two turns. By then the code has finished reacting to
+   the previous input.
+2. The result with the lowest number comes first. The workflow's cancellation has a number, too.
+   A stored tick follows the same result as in the earlier run. A new tick follows all stored input.
+3. Nothing is delivered while the cluster has a result that the run has not read, because that
+   result may have a lower number.
+4. A new step waits with the number `LAST`, and so begins only after all stored inputs. A replay
+   therefore catches up before anything has a new side effect.
+5. The run is suspended only if no step is running, and each branch waits for a result, another
+   branch or a lock. Otherwise the run stays in its worker, and `Lookout` polls for new results.
+6. At most one request to the cluster is in progress. Meanwhile, only new ticks are delivered.
+7. Once the run has halted, the running steps finish first. Then all branches are cancelled.
 
-If the run `has_no_order` to keep, its only branch gets a stored result at once.
+As a shortcut, a run with a single branch and no timers gets each stored result at once.
 
 An example
 ----------
@@ -42,19 +46,19 @@ An example
 
     await asyncio.gather(remind(), taskq.step_async("charge", charge))
 
-    first run    "pause" has no result. "charge" waits with LAST, and begins, since nothing else
-                 can be handed out. Its result is stored as number 2, and handed out. Now one branch
-                 waits for its timer, and the main one for that branch: the run is suspended.
-    an hour on   The timer fires as number 3, and wakes the task.
-    second run   "pause" asks first, and its result is there. But "charge" has the lower number, so
-                 it is handed out first, as in the first run. In the next turn,
-                 "pause" follows. Then "mail" waits with LAST, and begins.
+    first run    "pause" has no result. "charge" waits with LAST, and begins, since there is nothing
+                 to deliver. Its result is stored as number 2, and delivered. Now one branch waits
+                 for its timer, and the main branch waits for that branch. The run is suspended.
+    an hour on   The timer fires as number 3, and resumes the task.
+    second run   "pause" asks first, and its result is available. But "charge" has the lower number,
+                 so it is delivered first, as in the first run. "pause" follows in the next turn.
+                 Then "mail" waits with LAST, and begins.
 
 How it is driven
 ----------------
-The conductor has no task of its own. Whatever may change its decision calls `poke`: a callback is
-ready, a timer is due, a reply has come. `_look` then runs in the next round of the loop. It ends
-the turn, and does the one thing that is most urgent.
+The conductor has no asyncio task of its own. `poke` is called after any event that may need a
+decision, such as a ready callback, a due timer or a reply. `_advance` then runs in the next
+iteration of the event loop. It finishes the current turn, and takes the most urgent action.
 """
 
 from __future__ import annotations
@@ -97,7 +101,10 @@ _log = logging.getLogger("taskq.worker")
 
 
 def conductor_of(caller: str) -> Conductor:
-    """That of the run whose code calls `caller`. Raises RuntimeError if it is no coroutine."""
+    """Returns the conductor of the current run.
+
+    Outside of an async workflow, raises a RuntimeError that names the function `caller`.
+    """
     run = workflow_run(caller)
     if run.conductor is None:
         plain = caller.removesuffix("_async")
@@ -106,35 +113,38 @@ def conductor_of(caller: str) -> Conductor:
 
 
 def conductor_for(run: Run) -> Conductor | None:
-    """That of a run; None for a plain function. The run itself knows only a part of its type."""
+    """Returns `run.conductor` with its full type. It is None for a plain function."""
     return cast("Conductor | None", run.conductor)
 
 
 class Conductor:
-    """Decides which branch of a run goes on next, and sends the run's requests. `drive` is awaited
-    once."""
+    """Decides which branch of a run continues next, and sends the run's requests.
+
+    It also connects the other parts of this package. `drive` may be awaited only once.
+    """
 
     def __init__(self, run: Run) -> None:
         self.run = run
-        run.conductor, run.thread_id = self, 0
+        run.conductor = self
+        run.thread_id = 0
         run.cancel.caller = partial(current_branch.get, run.cancel.caller())
-        # The branches that have not ended, by their tasks, in the order of their making.
+        # The unfinished branches by task, in order of creation.
         self.branches: dict[asyncio.Future[Any], Branch] = {}
         # How many tasks are being created. An eager task runs before it is in `branches`.
         self._starting_count = 0
         # How many steps or hooks are running. The run is neither suspended nor unwound meanwhile.
         self._working_count = 0
 
-        # Numbers waits and timers by age.
+        # Numbers the waits and timers in order of creation.
         self._order = itertools.count(1)
         self.waiters = Waiters(run, self._order)
 
-        # Whether a request is under way.
+        # Whether a request to the cluster is in progress.
         self.is_asking = False
-        # The waiters of `answers`. They go on when the run requests nothing more.
+        # The callers of `answers`. They continue when the run has no more requests to send.
         self._exchanging: list[Waiter] = []
 
-        # Whether a call of `_look` is scheduled.
+        # Whether a call of `_advance` is scheduled.
         self._is_looking = False
         # Set once the run is over and all branches were cancelled.
         self._unwound = asyncio.Event()
@@ -146,13 +156,17 @@ class Conductor:
         self.lookout = Lookout(self)
 
     async def drive(self, function: Callable[[], Awaitable[Any]]) -> Any:
-        """Awaits the function of a workflow. Returns or raises what `Run.outcome` does."""
-        run, self.loop = self.run, asyncio.get_running_loop()
+        """Runs the workflow's function, stops its other branches, and stores its last steps.
+
+        Returns the function's result, or raises the exceptions of `Run.outcome`.
+        """
+        run = self.run
+        self.loop = asyncio.get_running_loop()
         main = asyncio.current_task()
         assert main is not None, "a coroutine runs in a task"
         self._main = main
         install_task_factory(self.loop)
-        # That of the conductor's own callbacks.
+        # The context of the conductor's own callbacks, which bypass the run's ready queue.
         self._context = copy_context()
         self._context.run(current_turns.set, None)
         self.turns = Turns(self.loop, self.poke)
@@ -160,17 +174,17 @@ class Conductor:
         self.inputs = Inputs(self)
         value, error = await self._run_main_branch(function)
         if self._unwound.is_set():
-            main.uncancel()
+            main.uncancel()  # `_unwind` has cancelled the caller's task.
         try:
             run.conclude(error)
             self._warn_of_steps(error)
             if isinstance(error, asyncio.CancelledError):
                 self._unwind()
             if self.turns.is_inside:
-                await real_sleep_async(0)  # The caller must not go on inside the last turn.
+                await real_sleep_async(0)  # The caller must not continue inside the last turn.
             if self.branches or self.is_working:
                 self.poke()
-                await self._unwound.wait()  # steps that have begun may end first
+                await self._unwound.wait()  # Running steps finish first.
             if self.branches:
                 await asyncio.wait(self.branches, timeout=UNWIND_SECS)
             run.exchange.wants_flush = True
@@ -184,9 +198,11 @@ class Conductor:
         return run.outcome(value, error)
 
     async def _run_main_branch(self, function: Callable[[], Awaitable[Any]]) -> CallOutcome:
-        self.branches[self._main] = branch = Branch(self._call(function), self, None)
+        branch = Branch(self._call(function), self, maker=None)
+        self.branches[self._main] = branch
         stop_watching = branch.watch_cancellations(self._main)
-        workflow_token, turns_token = current_workflow.set(self.run), current_turns.set(self.turns)
+        workflow_token = current_workflow.set(self.run)
+        turns_token = current_turns.set(self.turns)
         try:
             return CallOutcome(await branch)
         except BaseException as error:  # noqa: BLE001 - raised again, unless the run has halted
@@ -198,20 +214,23 @@ class Conductor:
             del self.branches[self._main]
 
     async def _call(self, function: Callable[[], Awaitable[Any]]) -> Any:
+        """Reads the stored steps, and then awaits the workflow's function inside a turn."""
         await self.exchange()
         if not self.turns.is_inside:
             await real_sleep_async(0)  # That begins the first turn.
         self.inputs.replay_end = self.run.history.last
         value = await function()
-        value = await value if type(value) is CoroutineType else value
+        if type(value) is CoroutineType:
+            value = await value
         await self.pauses.finish()
         return value
 
     # --- for the code of the workflow -------------------------------------------------------------
 
     def branch(self, coroutine: Any, make: Callable[[Branch], Task]) -> Task:
-        """Makes a task of the run."""
-        self.run.steps.has_had_branches = self.run.cancel.awaits_point = True
+        """Wraps a coroutine in a new branch, and returns the task that `make` creates for it."""
+        self.run.steps.has_had_branches = True
+        self.run.cancel.awaits_point = True
         branch = Branch(coroutine, self, current_branch.get(None) or self.main_branch)
         branch.owed = self.run.mailbox.share(branch)
         self._starting_count += 1
@@ -219,7 +238,8 @@ class Conductor:
             task = make(branch)
         finally:
             self._starting_count -= 1
-        self.branches[task], branch.task = branch, task
+        self.branches[task] = branch
+        branch.task = task
         branch.watch_cancellations(task)
         task.add_done_callback(self._branch_ended)
         return task
@@ -231,7 +251,7 @@ class Conductor:
         else:
             self.run.mailbox.give_up(branch.owed, branch)
         if not task.cancelled() and self.run.is_halted:
-            task.exception()  # not worth a log line: the next run gets it again
+            task.exception()  # Keeps asyncio from logging an error that the next run repeats.
         else:
             self.undoing.ended(task)
         self.poke()
@@ -253,17 +273,17 @@ class Conductor:
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is one branch."""
+        """Whether the run has at most one branch."""
         return len(self.branches) + self._starting_count < 2
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether a branch is shielded, or handles an exception."""
+        """Whether any branch is shielded from cancellation, or is handling an exception."""
         return any(branch.shield or branch.is_handling() for branch in self.branches.values())
 
     @property
     def has_no_order(self) -> bool:
-        """Whether nothing else can happen in the run before the caller goes on."""
+        """Whether no other branch, timer or callback could run before the caller continues."""
         return self.is_alone and not (self.ticks.pending or self.turns.has_callbacks)
 
     @property
@@ -278,25 +298,29 @@ class Conductor:
 
     @property
     def position(self) -> int:
-        """The highest number that has been handed out."""
+        """The highest number that has been delivered."""
         cancel = self.run.cancel
-        others = self.pauses.position, self.ticks.position, cancel.is_raised * cancel.number
-        return max(self.run.steps.position, *others)
+        cancel_number = cancel.number if cancel.is_raised else 0
+        return max(
+            self.run.steps.position, self.pauses.position, self.ticks.position, cancel_number
+        )
 
     def task_of(self, branch: Branch) -> asyncio.Task[Any]:
-        """The asyncio task that runs a branch."""
+        """Returns the asyncio task that runs a branch."""
         return branch.task or self._main
 
     def waitable_of(self, branch: Branch) -> Waitable | None:
-        """What a branch waits for in taskq."""
+        """Returns what a branch is waiting for, or None if it is not inside `wait`."""
         return self.waiters.waitable_of(branch.awaited)
 
     async def wait(self, waitable: Waitable) -> Any:
-        """What a wait returns or raises."""
+        """Waits until the result of `waitable` is delivered. Returns it, or raises its error."""
         run = self.run
         waitable.begin(run)
-        if self.has_no_order and not run.is_halted and (number := waitable.number(run)):
-            return waitable.end(run, number)
+        if self.has_no_order and not run.is_halted:
+            number = waitable.number(run)
+            if number:
+                return waitable.end(run, number)
         if not isinstance(waitable, InOrder):
             self.ticks.name_timeouts(waitable.place)
         await self.check()
@@ -315,8 +339,11 @@ class Conductor:
         return value
 
     def wait_alone(self, waitable: Waitable) -> Any:
-        """The same without `await`, for the only branch. It reads nothing: if a result has come
-        since the last read, the task wakes at once."""
+        """Does the same as `wait` without awaiting. The caller must be the only branch.
+
+        Raises Suspended if the run has not read a result yet. If the cluster already has the
+        result, the task resumes at once.
+        """
         run = self.run
         if not run.is_halted:
             waitable.begin(run)
@@ -327,24 +354,21 @@ class Conductor:
         raise Suspended
 
     async def exchange(self) -> None:
-        """As `answers`, but does not return if the run has halted."""
+        """Waits until all requests are answered. Raises CancelledError if the run has halted."""
         await self.answers()
         await self.check()
 
     async def answers(self) -> None:
-        """Waits until the run requests nothing more."""
-        run = self.run
-        if (
-            self.is_asking
-            or run.exchange.wants_read
-            or run.exchange.is_announcing
-            or (run.exchange.wants_flush and run.exchange.pending)
-        ):
-            self._exchanging.append(waiter := self.loop.create_future())
+        """Waits until all requests are answered, even if the run has halted."""
+        exchange = self.run.exchange
+        must_store = exchange.wants_flush and exchange.pending
+        if self.is_asking or exchange.wants_read or exchange.is_announcing or must_store:
+            waiter = self.loop.create_future()
+            self._exchanging.append(waiter)
             self.poke()
             await waiter
         else:
-            run.exchange.wants_flush = False
+            exchange.wants_flush = False
 
     async def check(self) -> None:
         """If the run has halted, waits until the branch is cancelled."""
@@ -356,7 +380,7 @@ class Conductor:
 
     @contextlib.contextmanager
     def working(self) -> Iterator[None]:
-        """Meanwhile a branch works outside of the workflow's code, and the run goes on."""
+        """Keeps the run from being suspended or unwound during work such as a step or a hook."""
         self._working_count += 1
         try:
             yield
@@ -369,13 +393,13 @@ class Conductor:
     # --- deciding ---------------------------------------------------------------------------------
 
     def poke(self) -> None:
-        """Something has changed. The conductor looks at it in the next round of the loop."""
+        """Schedules `_advance` for the next iteration of the loop, because something changed."""
         if not self._is_looking:
             self._is_looking = True
             self.loop.call_soon(self._look, context=self._context)
 
     def _look(self) -> None:
-        """Goes on with the turn. If that is over, decides what is next."""
+        """Continues the current turn. If the turn is over, takes the next action."""
         turns = self.turns
         turns.is_inside = True
         try:
@@ -391,7 +415,7 @@ class Conductor:
                 self.poke()
 
     def _run_turn(self) -> bool:
-        """Returns whether the turn is over."""
+        """Calls the run's ready callbacks, and returns whether the turn is over."""
         if self.turns.has_callbacks:
             self.ticks.clock.catch_up()
             if not self.turns.run(self.ticks.loop_methods):
@@ -401,13 +425,17 @@ class Conductor:
         return True
 
     def _go_on(self) -> bool:
-        """Does the first that applies: sends a request, resumes those who waited for the answers,
-        unwinds a halted run, hands out an input. Returns whether there is more to do."""
+        """Takes the most urgent action between two turns. Returns whether there is more to do.
+
+        In order of urgency, it sends a request, resumes the callers of `answers`, unwinds a halted
+        run, or delivers an input.
+        """
         run = self.run
         if self.is_asking or self._ask():
             return self.inputs.tick_before_reply()
         if self._exchanging:
-            waiters, self._exchanging = self._exchanging, []
+            waiters = self._exchanging
+            self._exchanging = []
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
@@ -426,9 +454,13 @@ class Conductor:
         return not self.is_working and self._wait_in_place()
 
     def _block(self) -> bool:
-        """No wait can end now. Releases an `Until` if that may help; else suspends the run, or lets
-        it wait in its worker. Returns whether there is more to do."""
-        run, waitables = self.run, list(self.waiters.waitables.values())
+        """Handles a run in which no wait can end now. Returns whether there is more to do.
+
+        Releases a branch that waits for other branches, if that may help. Otherwise suspends the
+        run, or lets it wait in its worker.
+        """
+        run = self.run
+        waitables = list(self.waiters.waitables.values())
         untils = [
             waitable
             for waitable in waitables
@@ -437,14 +469,10 @@ class Conductor:
         waitables = [waitable for waitable in waitables if not isinstance(waitable, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds and not self.ticks.next_stored()
-        if is_idle and untils:  # a branch gives way to an undo for as long as that takes
-            branches = self.branches.values() if waitables else ()  # else all wait for each other
-            is_undoing = any(map(self.undoing.holds_back_others, branches))
-            if until := next((one for one in untils if not (one.is_over and is_undoing)), None):
-                until.release()
-                run.exchange.version += 1
-                return True
-        # A lock or a timer could resume a branch, whose requests would wait behind the read.
+        if is_idle and untils and self._release_one(untils, awaits_results=bool(waitables)):
+            return True
+        # A lingering run waits in a long read. That must not delay the requests of a branch which a
+        # lock or a timer has resumed.
         needs_result = is_idle and WaitKind.LOCK not in kinds and not self.ticks.pending
         if needs_result and try_to_linger(run, waitables):
             self.lookout.stop()
@@ -459,8 +487,21 @@ class Conductor:
             waitable.arm(run)
         return self._wait_in_place()
 
+    def _release_one(self, untils: list[Until], *, awaits_results: bool) -> bool:
+        """Ends the first of these waits that need not continue. Returns whether there was one."""
+        # A branch waits for an undo for as long as that takes. But if no branch awaits a result,
+        # they are all waiting for each other.
+        branches = self.branches.values()
+        is_undoing = awaits_results and any(map(self.undoing.holds_back_others, branches))
+        for until in untils:
+            if until.is_over is None or not is_undoing:
+                until.release()
+                self.run.exchange.version += 1
+                return True
+        return False
+
     def _wait_in_place(self) -> bool:
-        """The run keeps its worker. Returns whether there are steps to store meanwhile."""
+        """Lets the run wait in its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
         self.lookout.look_later()
         self.run.send_values(unless_repeated=True)
@@ -473,7 +514,10 @@ class Conductor:
         return exchange.wants_flush
 
     def waits_outside(self, *, counts_threads: bool = False) -> bool:
-        """Whether a branch waits for something that is no input, such as a socket."""
+        """Returns whether a branch is waiting for something external, such as a socket.
+
+        With `counts_threads`, a call in a thread counts as external, too.
+        """
         futures = [
             future
             for source, future in self.ticks.pending.items()
@@ -484,18 +528,23 @@ class Conductor:
         return any(kinds[branch] is WaitKind.OTHER for branch in waiting)
 
     def kinds_of_waits(self, more_known: Iterable[Any] = ()) -> dict[Branch, WaitKind]:
-        """What each branch waits for."""
+        """Classifies the wait of each branch. The futures in `more_known` count as the run's."""
         known = {*self.waiters.waitables, *self.branches, *more_known}
         branches = self.branches.values()
-        return {one: kind_of_wait(one.coroutine, one.awaited, known) for one in branches}
+        return {
+            branch: kind_of_wait(branch.coroutine, branch.awaited, known) for branch in branches
+        }
 
     def _warn_of_steps(self, error: BaseException | None) -> None:
-        """The function has ended. A branch may have taken a signal, and not acted on it yet."""
+        """Warns of steps that other branches had not begun when the workflow's function ended.
+
+        Such a branch may have read a signal, and will now never act on it.
+        """
         run = self.run
         if run.is_last and (error is None or run.report is not None):
             for task, branch in self.branches.items():
-                is_left = branch.step and branch.stepping is not Stepping.BEGUN
-                if is_left and not cast("asyncio.Task[Any]", task).cancelling():
+                has_unstarted_step = branch.step and branch.stepping is not Stepping.BEGUN
+                if has_unstarted_step and not cast("asyncio.Task[Any]", task).cancelling():
                     text = "Task %s %s has ended without its step %r. Await the task that calls it."
                     _log.warning(text, run.context.name, run.context.id, branch.step)
 
@@ -516,12 +565,15 @@ class Conductor:
             for task, branch in self.branches.items():
                 if branch.has_begun:
                     task.cancel()
-                else:  # it may wrap another coroutine, as in anyio, which would never be awaited
+                else:
+                    # Let the task start first. It may wrap another coroutine, as in anyio, which
+                    # would otherwise never be awaited.
                     self.loop.call_soon(task.cancel)
 
     # --- requests ---------------------------------------------------------------------------------
 
     def _ask(self) -> bool:
+        """Sends the run's next request, and returns whether there was one."""
         command = self.run.exchange.request()
         if command is None:
             return False

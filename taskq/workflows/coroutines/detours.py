@@ -1,15 +1,20 @@
-"""Work that a branch does outside of turns, and that a replay leaves out.
+"""Runs step functions and submit hooks so that their duration cannot affect a replay.
 
-The function of a step and a submit hook run in the branch's own asyncio task, but on the real loop.
-How long they take must not change the order in which the workflow's code runs. So the branch comes
-back at a place that a later run can find, too:
+The asyncio tasks of a workflow, its *branches*, run in *turns*. Each turn processes one recorded
+input: a numbered result, or a *tick* for an event that has no result (`ticks.py`).
 
-- A step that ends comes back with its result, which has a number.
-- In a replay, a cancelled step raises at once. So the turn that cancels a running step keeps its
-  place in the queue, and waits there a moment for the function to raise.
-- A function may *outlast* that moment, or swallow the cancellation. That is marked in a note, and
-  the turn goes on. The branch then comes back with its result, or with a tick if it raises later.
-- A hook that has to wait is marked as well, and comes back with a tick.
+A step's function or a submit hook is a *detour*. It runs in the branch's own task, but outside of
+turns, and a replay skips it. So the branch must return to the turns at a point that a replay can
+reproduce:
+
+- If a step ends, its branch returns when the step's result is delivered.
+- In a replay, a cancelled step raises CancelledError at once. To match that, the turn that cancels
+  a running step reserves a *place* in its queue of callbacks. At that place, the turn waits for a
+  grace period so that the function can raise.
+- A function may *outlast* the grace period, or swallow the cancellation. The run then stores a
+  *mark*, and the turn continues. The branch returns with its result, or with a tick if it raises
+  later.
+- A hook that has to wait also gets a mark, and its branch returns with a tick.
 """
 
 from __future__ import annotations
@@ -26,46 +31,53 @@ from taskq.workflows.runs.turn_notes import turn_note_name
 if TYPE_CHECKING:
     from taskq.workflows.coroutines.conductor import Conductor
 
-# How long a turn waits for cancelled work to raise. Slower work only costs a note.
+# How long a turn waits for cancelled work to raise. Slower work only costs a stored mark.
 GRACE_SECS = 0.05
 
 T = TypeVar("T")
 
 
 class _CancelledWaiter(asyncio.Future[None]):
-    """What a branch waits on while it has yet to act on a cancellation."""
+    """The future on which a cancelled branch waits before it may act on the cancellation."""
 
     def __init__(self, turns: Turns) -> None:
         super().__init__(loop=turns.loop)
         self._turns = turns
 
     def cancel(self, msg: Any = None) -> bool:
-        """Further cancellations by the code merge with that one. asyncio delivers any other once
-        the branch goes on."""
+        """Leaves the future pending.
+
+        For a call from the workflow's code, returns True, which merges the two cancellations. For
+        any other call, returns False, so asyncio raises CancelledError when the branch continues.
+        """
         return self._turns.is_current
 
 
 class Detour:
-    """The work of the caller's branch under the name of one step or child."""
+    """The detour of the current branch for the step or child `name`."""
 
     def __init__(self, conductor: Conductor, name: str) -> None:
-        self._conductor, self._name = conductor, name
+        self._conductor = conductor
+        self._name = name
         self._branch = current_branch.get()
-        # How many times the code has cancelled it, in this run.
+        # How many times the workflow's code has cancelled the work in this run.
         self._cancellation_count = 0
         self._has_outlasted = False
-        # Whether the turn has yet to pass the place of the last cancellation.
+        # Whether a place is reserved that the turn has not passed yet.
         self._has_place = False
+        # Set if the work has ended, and the branch is waiting for that place.
         self._place: _CancelledWaiter | None = None
-        # Ends the wait of the turn at that place.
+        # The timer that ends the grace period, and its deadline.
         self._grace: asyncio.TimerHandle | None = None
         self._grace_end = 0.0
 
     # --- doing the work ---------------------------------------------------------------------------
 
     async def perform(self, work: Awaitable[T]) -> T:
-        """Awaits the work. Unless that raises CancelledError, the caller must go on to wait for an
-        input."""
+        """Awaits the work outside of turns, and returns its result.
+
+        The caller must wait for an input next, unless this method raises CancelledError.
+        """
         try:
             value = await self._outside_turns(work)
         except asyncio.CancelledError:
@@ -87,19 +99,21 @@ class Detour:
             current_turns.reset(token)
 
     async def _come_back(self) -> None:
+        """Finishes work that has returned or failed. It may have swallowed a cancellation."""
         if self._has_place:
             await self._wait_for_place()
             self._mark_outlasted()
-        if self._has_outlasted:  # A replay that finds its result must find the mark, too.
+        if self._has_outlasted:  # Store the mark now, so that it precedes the step's result.
             self._conductor.run.steps.keep_interruptions()
 
     async def _come_back_cancelled(self) -> None:
+        """Waits for the point at which the branch may pass on the work's CancelledError."""
         if self._has_place:
             await self._wait_for_place()
         elif self._has_outlasted:
             await self._wait_for_stop()
         elif not self._conductor.is_stopping:
-            await real_sleep_async(0)  # It was cancelled from outside, and needs a turn.
+            await real_sleep_async(0)  # The cancellation was external, so begin a new turn.
 
     async def _wait_for_place(self) -> None:
         self._place = _CancelledWaiter(self._conductor.turns)
@@ -107,7 +121,7 @@ class Detour:
         await self._place
 
     async def _wait_for_stop(self) -> None:
-        """Waits for the tick at which work that has outlasted its cancellation raises."""
+        """Waits for the tick that records a late stop, after the grace period."""
         conductor = self._conductor
         if not conductor.is_stopping:
             await conductor.ticks.wait(self._stop_name, _CancelledWaiter(conductor.turns))
@@ -119,7 +133,7 @@ class Detour:
     # --- the turn that cancels it -----------------------------------------------------------------
 
     def _keep_place(self) -> None:
-        """The branch's task is being cancelled."""
+        """Reserves a place in the current turn. Called when the branch's task is cancelled."""
         conductor = self._conductor
         if conductor.turns.is_current and not (self._has_place or conductor.is_stopping):
             self._has_place = True
@@ -128,7 +142,9 @@ class Detour:
             conductor.loop.call_soon(self._reach_place)
 
     def _reach_place(self) -> None:
-        conductor, turns = self._conductor, self._conductor.turns
+        """Pauses the turn for the rest of the grace period, unless the work has already ended."""
+        conductor = self._conductor
+        turns = self._conductor.turns
         if self._place is None:
             secs = max(self._grace_end - turns.hooks.time(), 0)
             self._grace = conductor.ticks.clock.call_later(secs, self._end_grace)
@@ -142,7 +158,10 @@ class Detour:
             self._conductor.turns.release()
 
     def _pass_place(self) -> None:
-        place, self._place, self._has_place = self._place, None, False
+        """Resumes the branch if its work has ended in time. Otherwise records a mark."""
+        place = self._place
+        self._place = None
+        self._has_place = False
         if place is None:
             self._mark_outlasted()
         else:
@@ -159,7 +178,10 @@ class Detour:
     # --- in a replay ------------------------------------------------------------------------------
 
     async def repeat(self, wait: Callable[[], Awaitable[T]], *, has_result: bool) -> T:
-        """Awaits `wait` in place of the work. A cancellation ends that as it has ended the work."""
+        """Awaits `wait` in place of the work, and reacts to cancellations as the work did.
+
+        `has_result` says whether the work went on to finish in the earlier run.
+        """
         history = self._conductor.run.history
         while True:
             try:
@@ -173,6 +195,7 @@ class Detour:
                     raise
 
     async def _repeat_stop(self) -> None:
+        """Waits for the point at which work that outlasted its cancellation finally stopped."""
         if self._stop_name in self._conductor.run.history.ticks:
             await self._wait_for_stop()
             return
@@ -181,13 +204,15 @@ class Detour:
 
 
 class HookDetour(Detour):
-    """The submit hooks around one child. They run only when that child is made."""
+    """The detour for the submit hooks of one child. Hooks run only when the child is created."""
 
     def __init__(self, conductor: Conductor, name: str) -> None:
         super().__init__(conductor, name)
-        # How many times they have left a turn, in all runs.
+        # How many times the hooks have left a turn in order to wait, counted over all runs.
         self._leave_count = 0
-        self._is_running = self._has_left = False
+        self._is_running = False
+        # Whether the hooks have left a turn in this run.
+        self._has_left = False
 
     async def repeat_waits(self) -> None:
         """Waits wherever the hooks have waited in earlier runs."""
@@ -199,7 +224,8 @@ class HookDetour(Detour):
     async def call(self, hooks: Awaitable[T]) -> T:
         """Awaits the hooks. If they don't wait, the branch keeps its turn."""
         conductor = self._conductor
-        is_alone, self._is_running = conductor.has_no_order, True
+        is_alone = conductor.has_no_order
+        self._is_running = True
         if not is_alone:
             conductor.turns.call_next(self._mark_if_waiting)
         try:
@@ -216,9 +242,10 @@ class HookDetour(Detour):
         if self._has_left:
             await self._wait_for_return()
         elif not self._conductor.turns.is_inside:
-            await real_sleep_async(0)  # Nothing could overtake it, so any turn will do.
+            await real_sleep_async(0)  # No other branch could have run, so any turn will do.
 
     def _mark_if_waiting(self) -> None:
+        """Stores a mark if the hooks are still running when the turn reaches its next callback."""
         if self._is_running:
             self._has_left = True
             self._leave_count += 1

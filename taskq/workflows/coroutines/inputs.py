@@ -1,6 +1,11 @@
-"""Chooses the input of a run's next turn: a result, the cancel, or a tick.
+"""Chooses the next input for an async workflow, in the same order in every run.
 
-This keeps the second and the fourth invariant of `conductor.py`.
+The workflow's asyncio tasks, its *branches*, process one input in each *turn*. An input is a
+result, the workflow's cancellation, or a *tick*: a timer firing, or a call in a thread ending.
+
+Results and the cancellation are delivered in the order of the numbers that the cluster gave them. A
+stored tick follows the same result as in the earlier run. New steps wait with the number `LAST`,
+and so follow all stored inputs. (These are invariants 2 and 4 in `conductor.py`.)
 """
 
 from __future__ import annotations
@@ -20,45 +25,56 @@ if TYPE_CHECKING:
 
 
 class Inputs:
-    """Hands out the inputs of one run. Its methods are called between two turns."""
+    """Delivers the inputs of one run. Its methods are called between two turns."""
 
     def __init__(self, conductor: Conductor) -> None:
-        self._conductor, self._run = conductor, conductor.run
-        self._waiters, self._ticks = conductor.waiters, conductor.ticks
+        self._conductor = conductor
+        self._run = conductor.run
+        self._waiters = conductor.waiters
+        self._ticks = conductor.ticks
         # The results up to this number were there when the run began.
         self.replay_end = 0
-        # The numbers of the stored interruptions that the code has yet to repeat; see
-        # `interruptions.py`. Later results are held back until it has.
+        # Where an earlier run cancelled a step that this run has not cancelled yet. Results from
+        # these numbers on are held back until it does; see `interruptions.py`.
         self.awaited_interruptions: list[int] = []
 
     def hand_out(self) -> bool:
         """Begins a turn with the next input. Returns whether there was one."""
         self._conductor.undoing.settle()
-        ready, stored_tick = self._waiters.first(), self._ticks.next_stored()
+        ready = self._waiters.first()
+        stored_tick = self._ticks.next_stored()
+        # The number of the next result or stored tick. 0 if there is neither.
         number = ready.number if ready else 0
-        if stored_tick and stored_tick[0].after < (number or LAST):
-            number = stored_tick[0].after + 1
+        if stored_tick and stored_tick.place.after < (number or LAST):
+            number = stored_tick.place.after + 1
         else:
             stored_tick = None
-        if (awaited := self.awaited_interruptions) and not 0 < number < min(awaited):
-            # The end of a thread may be what leads to the interruption.
-            return not isinstance(self._ticks.next_new(), Timer) and self.tick_if_due()
-        if 0 < self._run.cancel.due_number < (number or LAST) and self._raise_cancel(number):
+        if self.awaited_interruptions and not 0 < number < min(self.awaited_interruptions):
+            # Hold back results and timers. The end of a thread may cause the awaited interruption.
+            if isinstance(self._ticks.next_new(), Timer):
+                return False
+            return self.tick_if_due()
+        is_cancellation_next = 0 < self._run.cancel.due_number < (number or LAST)
+        if is_cancellation_next and self._raise_cancel(number):
             return True
         if stored_tick:
-            return self._repeat_tick(*stored_tick)
+            return self._repeat_tick(stored_tick.place, stored_tick.source)
         if ready is None:
             return self.tick_if_due()
-        # Of a new step and a new tick, the older one is first. So neither can starve the other.
-        if number < LAST or not self.tick_if_due(older_than=ready.order):
-            self._end_wait(ready.waiter, number)
+        # Between a new step and a new tick, the older goes first, so neither starves the other.
+        is_new_step = number >= LAST
+        if is_new_step and self.tick_if_due(older_than=ready.order):
+            return True
+        self._end_wait(ready.waiter, number)
         return True
 
-    # --- results and the cancel -------------------------------------------------------------------
+    # --- results and the cancellation -------------------------------------------------------------
 
     def _raise_cancel(self, number: int) -> bool:
-        """The branch that has waited longest gets the cancel. A lost one prefers the main task.
-        Returns whether any branch has got it."""
+        """Raises CancelRequested in the oldest wait that allows it. Returns whether there is one.
+
+        If that exception has already ended a branch unnoticed, the main branch is tried first.
+        """
         main = self._conductor.main_branch
         waiters: Iterable[Waiter] = self._waiters.waitables
         if self._run.cancel.is_lost and main:
@@ -71,25 +87,27 @@ class Inputs:
         return main is not None and self._conductor.lookout.cancel_at_lock(main)
 
     def _end_wait(self, waiter: Waiter, number: int) -> None:
+        """Completes a waiter with the pair (value, exception) of its wait."""
         waitable = self._waiters.waitables[waiter]
         self._waiters.remove(waiter)
         self._conductor.lookout.reset()
-        if 0 < number <= self.replay_end:
+        if 0 < number <= self.replay_end:  # Timers are paused during a replay.
             self._ticks.clock.stop()
         try:
             waiter.set_result((waitable.end(self._run, number), None))
         except Exception as error:  # noqa: BLE001 - raised in its branch
             waiter.set_result((None, error))
         except Suspended:
-            pass  # The branch is cancelled with the others.
+            pass  # The run has halted, so all branches will be cancelled.
 
     # --- ticks ------------------------------------------------------------------------------------
 
     def _repeat_tick(self, place: TickPlace, source: Source) -> bool:
-        """Fires a stored tick. Returns False if it has to wait, and all later inputs with it."""
-        conductor, clock = self._conductor, self._ticks.clock
+        """Fires a stored tick. Returns False if it is too early, which delays later inputs too."""
+        conductor = self._conductor
+        clock = self._ticks.clock
         if isinstance(source, Timer):
-            # A branch that waits for a socket or the like has yet to take an earlier result.
+            # An earlier result may be meant for a branch that is still waiting, as for a socket.
             is_early = conductor.position < place.after and conductor.waits_outside()
             if is_early and source.due > clock.elapsed:
                 return False
@@ -109,17 +127,21 @@ class Inputs:
         return True
 
     def tick(self, batch: list[Source]) -> None:
-        """Fires these sources, and notes that for later runs."""
-        conductor, ticks = self._conductor, self._ticks
-        # A thread needs no note if nothing could have overtaken it.
+        """Fires these timers or ended calls as one tick, and records it for later runs."""
+        conductor = self._conductor
+        ticks = self._ticks
+        # The end of a thread is not recorded if nothing else could have happened before it.
         is_alone = conductor.is_alone and len(ticks.pending) == 1 and batch[0].kind == "thread"
         if not (is_alone or self._run.is_halted):
             ticks.record(batch, conductor.position)
         ticks.fire(batch)
 
     def tick_before_reply(self) -> bool:
-        """As `tick_if_due`, while the run awaits the cluster's reply, which may take long. A tick
-        has to wait for that if a replay could find another input before it."""
+        """Fires a new tick while the run awaits the cluster's reply. Returns whether it did.
+
+        A reply may take a long time. But the tick must wait if a replay could deliver another input
+        before it.
+        """
         run = self._run
         if not self._ticks.pending:
             return False

@@ -1,5 +1,9 @@
-"""Watches over the run of a coroutine that cannot be suspended, because a branch works or waits
-for something that taskq does not know. It looks for new results, and for a cancel."""
+"""Polls for new results and for a cancellation while an async workflow cannot be suspended.
+
+The workflow's asyncio tasks are its *branches*. The workflow stays in its worker while a branch
+runs a step, or waits for something that taskq does not control, such as a socket. The cluster does
+not notify a running workflow, so the run has to poll.
+"""
 
 from __future__ import annotations
 
@@ -19,62 +23,75 @@ if TYPE_CHECKING:
     from taskq.workflows.coroutines.branches import Branch
     from taskq.workflows.coroutines.conductor import Conductor
 
-# The time until the first look. Each further one comes after twice as long.
+# The interval between polls doubles from the minimum to the maximum.
 POLL_SECS_MIN = 0.02
 POLL_SECS_MAX = 1.0
-# How long code outside steps may keep a run from being suspended before that is reported.
+# After this time, a warning reports a wait outside of steps that prevents the suspension.
 HELD_UP_SECS = 5.0
 
 _log = logging.getLogger("taskq.worker")
 
 
 class Lookout:
-    """The timer of one run."""
+    """The polling timer of one run. It also cancels branches that wait outside of taskq."""
 
     def __init__(self, conductor: Conductor) -> None:
-        self._conductor, self._run = conductor, conductor.run
+        self._conductor = conductor
+        self._run = conductor.run
         self._timer: asyncio.TimerHandle | None = None
         self._secs = POLL_SECS_MIN
+        # For how long waits outside of steps have prevented the suspension.
         self._held_up_secs = 0.0
 
     @property
     def has_looked(self) -> bool:
-        """Whether it has looked since the run last went on."""
+        """Whether there has been a poll since the run last made progress."""
         return self._secs > POLL_SECS_MIN
 
     @property
     def has_waited_long(self) -> bool:
-        """Whether the run has not gone on for about a second."""
+        """Whether the run has made no progress for about a second."""
         return self._secs == POLL_SECS_MAX
 
     def reset(self) -> None:
-        """The run goes on."""
+        """Returns to the shortest interval, because the run has made progress."""
         self._secs = POLL_SECS_MIN
 
     def look_later(self) -> None:
-        """The run cannot go on now."""
+        """Schedules the next poll, unless one is already scheduled."""
         if self._timer is None:
-            clock, secs = self._conductor.ticks.clock, self._secs
+            clock = self._conductor.ticks.clock
+            secs = self._secs
             self._timer = clock.call_later(secs, partial(self._look, secs))
 
     def stop(self) -> None:
-        """Cancels the next look."""
+        """Cancels the next poll."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _look(self, secs: float) -> None:
-        self._timer, self._secs = None, min(2 * self._secs, POLL_SECS_MAX)
-        conductor, run = self._conductor, self._run
-        is_outside = self.has_waited_long and not conductor.is_working
-        run.exchange.wants_read |= (conductor.has_waits or is_outside) and not run.is_halted
-        if not (run.is_halted or conductor.is_working) and self._held_up_secs < HELD_UP_SECS:
-            kinds = conductor.kinds_of_waits()
-            if busy := next((one for one in kinds if kinds[one] is WaitKind.OTHER), None):
+        """Requests a read of new results if the run needs one. `secs` is the elapsed interval."""
+        self._timer = None
+        self._secs = min(2 * self._secs, POLL_SECS_MAX)
+        conductor = self._conductor
+        run = self._run
+        if not run.is_halted:
+            is_in_long_wait = self.has_waited_long and not conductor.is_working
+            if conductor.has_waits or is_in_long_wait:
+                run.exchange.wants_read = True
+            if not conductor.is_working and self._held_up_secs < HELD_UP_SECS:
+                self._count_held_up_time(secs)
+        conductor.poke()
+
+    def _count_held_up_time(self, secs: float) -> None:
+        """Counts the time if a branch waits outside of taskq, and reports it at the limit."""
+        for branch, kind in self._conductor.kinds_of_waits().items():
+            if kind is WaitKind.OTHER:
                 self._held_up_secs += secs
                 if self._held_up_secs >= HELD_UP_SECS:
-                    self._report(place_of(busy.coroutine))
-        conductor.poke()
+                    self._report(place_of(branch.coroutine))
+                return
 
     def _report(self, place: str) -> None:
         context = self._run.context
@@ -82,35 +99,48 @@ class Lookout:
             f"cannot be suspended, and keeps its worker: one of its asyncio tasks waits outside a "
             f"step, in {place}. Move that into a step, or use taskq.sleep_async."
         )
-        if context.is_stuck:  # as in a test: nothing else happens until this run has ended
+        if context.is_stuck:  # As in a test, where nothing else happens until this run has ended.
             self._run.fail(NoRetry(f"The workflow {text}"))
         else:
             _log.warning("Task %s %s %s", context.name, context.id, text)
 
     def cancel_outside(self) -> None:
-        """No step runs, and no wait takes the cancel. Raises it in a branch that waits outside of
-        taskq, unless that wait is short: the next step is a better place."""
+        """Raises a due cancellation in a branch that has waited outside of taskq for a second.
+
+        Called when no step is running, and no wait in taskq can be cancelled. A short wait is not
+        interrupted, because the next step is a better place for the cancellation.
+        """
         if self.has_waited_long and self._run.cancel.ends_outside():
             kinds = self._conductor.kinds_of_waits()
-            # Branches may be left that only wait for each other.
+            # The remaining branches may all be waiting for each other.
             is_stuck = not self._conductor.has_waits and set(kinds.values()) == {WaitKind.KNOWN}
             for branch, kind in kinds.items():
                 if (is_stuck or kind is not WaitKind.KNOWN) and self._cancel(branch):
                     return
 
     def cancel_at_lock(self, main: Branch) -> bool:
-        """No wait takes the cancel. If only shielded listeners could move the run, raises it in a
-        branch that waits for their event or queue. Returns whether it has."""
+        """Raises the cancellation in a branch that waits for a lock, an event or a queue.
+
+        This applies only if all waits in taskq are waits for signals that cannot be cancelled.
+        Returns whether the cancellation was raised.
+        """
         conductor = self._conductor
         if main.shield or main.is_handling() or conductor.is_working:
             return False
         waitables = filter(None, map(conductor.waitable_of, conductor.branches.values()))
-        if not (all(one.is_listening for one in waitables) and self._run.cancel.ends_outside()):
+        awaits_only_signals = all(waitable.is_listening for waitable in waitables)
+        if not (awaits_only_signals and self._run.cancel.ends_outside()):
             return False
-        kinds = conductor.kinds_of_waits()
-        return any(kinds[one] is WaitKind.LOCK and self._cancel(one) for one in kinds)
+        for branch, kind in conductor.kinds_of_waits().items():
+            if kind is WaitKind.LOCK and self._cancel(branch):
+                return True
+        return False
 
     def _cancel(self, branch: Branch) -> bool:
+        """Raises CancelRequested in a waiting branch, unless it is shielded or in a handler.
+
+        Returns whether the branch was cancelled.
+        """
         is_waiting = branch.awaited is not None and not branch.awaited.done()
         if not is_waiting or branch.shield >= Shield.STEPS or branch.is_handling():
             return False

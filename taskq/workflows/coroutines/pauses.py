@@ -1,8 +1,14 @@
-"""Gives a number to the waits that a replay cannot repeat. It is frozen, like `undoing.py`.
+"""Records where a submit had to wait for other asyncio tasks, so that a replay waits there too.
 
-A submit may wait for steps that are running, and other branches get results meanwhile. In a replay
-no step runs, so that wait would end sooner, and the code could take another way. The run therefore
-stores a note when such a *pause* ends, and in every run the branch goes on at that note's number.
+An *undo* is work that compensates for earlier work. To protect undos, `undoing.py` may *pause* the
+submit of a child while steps are running. The workflow's other asyncio tasks, its *branches*,
+receive results in the meantime.
+
+No step runs in a replay, so the pause would end sooner, and the code could take another path. The
+run therefore stores a *note* when a pause ends. The cluster numbers that note like a result, and
+every run continues the branch at that number.
+
+Released programs depend on these rules, so do not change them.
 """
 
 from __future__ import annotations
@@ -29,18 +35,21 @@ T = TypeVar("T")
 
 
 class Pauses:
-    """The pauses of one run, by the names of their steps."""
+    """The pauses of one run. Each is identified by the name of the submitted step."""
 
     def __init__(self, conductor: Conductor) -> None:
-        self._conductor, self._run = conductor, conductor.run
-        # Those that this run has noted, until their branches go on.
+        self._conductor = conductor
+        self._run = conductor.run
+        # The pauses whose notes this run has added, and whose branches have not continued yet.
         self._new: set[str] = set()
-        # The number of the last note at which a branch has gone on.
+        # The number of the last note at which a branch has continued.
         self.position = 0
 
     async def _go_on(self, name: str) -> None:
-        """Waits for the turn of the step's note, if it has one."""
-        conductor, exchange, note = self._conductor, self._run.exchange, note_of(name, _PAUSED)
+        """Waits until all results before the step's note are delivered, if the step has a note."""
+        conductor = self._conductor
+        exchange = self._run.exchange
+        note = note_of(name, _PAUSED)
         if name in self._new:
             exchange.wants_flush = True
             await conductor.exchange()
@@ -54,6 +63,7 @@ class Pauses:
         self.position = max(self.position, number)
 
     def _note(self, name: str) -> None:
+        """Stores the note for a pause, unless the note or its step already exists."""
         is_sent = note_of(name, _PAUSED) in self._run.exchange.numbers
         if not (is_sent or name in self._new or self._is_stored(name)):
             self._run.exchange.store(StepResult(note_of(name, _PAUSED), NOTE))
@@ -64,10 +74,15 @@ class Pauses:
         return name in steps or note_of(name, _PAUSED) in steps
 
     async def _pause(self, name: str, branch: Branch) -> asyncio.CancelledError | None:
-        """If the workflow's code cancels an undo meanwhile, returns that exception. The undo has
-        been asked for, so only its wait ends."""
-        undoing, run = self._conductor.undoing, self._run
-        is_new, was_raised = name not in run.history.steps, run.cancel.is_raised
+        """Waits until the branch may submit the step `name`.
+
+        If the workflow's code cancels the submit of an undo meanwhile, the CancelledError is
+        returned and not raised. The caller must still submit the undo.
+        """
+        undoing = self._conductor.undoing
+        run = self._run
+        is_new = name not in run.history.steps
+        was_raised = run.cancel.is_raised
         if is_new:
             run.steps.keep_interruptions(name)
         try:
@@ -75,11 +90,14 @@ class Pauses:
                 await self._go_on(name)
             elif await undoing.give_way(is_shielded=bool(branch.delayed)):
                 self._note(name)
-                if run.cancel.number:  # the code may go on with that, and make no children
+                # A cancelled workflow may raise CancelRequested instead of creating the children.
+                # So it must reach the note first.
+                if run.cancel.number:
                     await self._go_on(name)
-            is_overtaken = branch.delayed and run.cancel.is_raised and not was_raised
-            if is_new and is_overtaken and not undoing.is_delayed(branch):
-                await undoing.give_way(is_shielded=False)  # a fallback, to the undo of the cancel
+            was_cancelled_meanwhile = branch.delayed and run.cancel.is_raised and not was_raised
+            if is_new and was_cancelled_meanwhile and not undoing.is_delayed(branch):
+                # The submit now counts as a fallback, which waits for the cancellation's undo.
+                await undoing.give_way(is_shielded=False)
         except asyncio.CancelledError as error:
             if undoing.is_from_code(error):
                 self._note(name)
@@ -92,30 +110,36 @@ class Pauses:
         return None
 
     async def submit(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
-        """Awaits `make` once the caller may make the children of this step; see `undoing.py`. It
-        does not pause on an older cluster, where a cancel meanwhile would drop an undo."""
-        conductor, run = self._conductor, self._run
+        """Pauses if necessary, and then awaits `make`, which creates the step's children.
+
+        There is no pause on an older cluster, where a cancellation in the meantime would drop an
+        undo.
+        """
+        conductor = self._conductor
+        run = self._run
         await conductor.check()
-        if (conductor.is_alone and not conductor.undoing.lingering) or run.lacks(SHIELDED_CHILDREN):
+        has_other_work = not conductor.is_alone or conductor.undoing.lingering
+        if not has_other_work or run.lacks(SHIELDED_CHILDREN):
             return await make()
-        branch, error_count = current_branch.get(), run.redrive.known_error_count()
+        branch = current_branch.get()
+        error_count = run.redrive.known_error_count()
         branch.delayed = run.cancel.shield()
         try:
             interruption = await self._pause(name, branch)
             with run.redrive.called_earlier(error_count):
-                made = await make()
+                result = await make()
             if interruption is not None:
                 raise interruption
-            # The children are sent with the note, so that a cancel stops them even if the run has
-            # not heard of it yet.
+            # The children are sent together with the note. A cancellation then stops them even if
+            # the run has not received it yet.
             if name in self._new:
                 await self._go_on(name)
         finally:
             branch.delayed = Shield.NOTHING
-        return made
+        return result
 
     async def finish(self) -> None:
-        """The function has returned. Waits for the delayed undos of other branches."""
+        """Waits for the paused undos of other branches, after the function has returned."""
         conductor = self._conductor
 
         def is_over() -> bool:

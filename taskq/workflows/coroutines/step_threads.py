@@ -1,4 +1,9 @@
-"""Makes declared undos wait for the threads of a step or of an async child."""
+"""Makes declared undos wait for the threads of a step or of an async child.
+
+An *undo* is a task that compensates for a workflow's earlier work. It starts after the workflow's
+current run and its children have ended. A cancelled coroutine may leave threads behind that are
+still doing that work, so this module delays the end until those threads have finished.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,7 @@ POLL_SECS = 0.1
 
 @contextmanager
 def awaiting_threads(conductor: Conductor) -> Iterator[None]:
-    """Wraps the function of a step. If that fails, the run stays open for the threads it leaves."""
+    """Wraps a step's function. If the function fails, the run waits for its remaining threads."""
     with watching_threads() as calls:
         try:
             yield
@@ -30,8 +35,10 @@ def awaiting_threads(conductor: Conductor) -> Iterator[None]:
 
 
 def _keep_run_open(conductor: Conductor, call: WatchedCall) -> None:
-    """Keeps a run from ending until a thread has, for as long as an undo may follow. A run that is
-    stopped is about to lose its lease and cannot wait, so it stops the thread instead."""
+    """Keeps a run from ending while a thread is running and an undo may still follow.
+
+    A run that is being stopped is about to lose its lease. It cannot wait, so it stops the thread.
+    """
     run = conductor.run
     working = ExitStack()
 
@@ -54,8 +61,11 @@ def _keep_run_open(conductor: Conductor, call: WatchedCall) -> None:
 
 
 async def run_with_threads(run: Awaitable[Ended], stop_reason: Callable[[], str]) -> Ended:
-    """Awaits the run of an async child. If that fails or is cancelled, its outcome is returned only
-    after its threads have ended. At its time limit, those threads are stopped."""
+    """Awaits the run of an async child, and returns its outcome.
+
+    If the child fails or is cancelled, this function first waits for the child's threads. Those
+    threads are stopped when the child reaches its time limit.
+    """
     hooks = LoopHooks.add_run(asyncio.get_running_loop())
     try:
         with watching_threads() as calls:

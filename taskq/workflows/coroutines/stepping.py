@@ -1,8 +1,14 @@
-"""A step in a branch of a coroutine: its attempts, and its replay.
+"""Runs or replays a step of an async workflow.
 
-A step waits for the conductor twice: before each attempt, until all stored results are handed out,
-and after the last one, until its own result is the next in order. In between, its function runs
-outside of turns (`detours.py`), side by side with those of other branches.
+The workflow's asyncio tasks are its *branches*. The *conductor* delivers results to them in the
+order in which the cluster has numbered the results, so that every run takes the same path.
+
+A new step waits for the conductor twice. Before each attempt, it waits until all stored results
+have been delivered. After the last attempt, it waits until its own result is next. In between, its
+function runs concurrently with the steps of other branches (`detours.py`).
+
+An *undo* is a step that compensates for earlier work. A *shielded* step runs even if the workflow
+has been cancelled.
 """
 
 from __future__ import annotations
@@ -10,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from contextvars import copy_context
 from functools import partial
@@ -41,14 +47,19 @@ class _Call(NamedTuple):
     """The function of a step, with its arguments."""
 
     function: Function
-    args: Any
-    kwargs: Any
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
 
 
 async def step_in_branch(
-    name: str, function: Function, args: Any, kwargs: Any, returns: Any, options: StepOptions
+    name: str,
+    function: Function,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    returns: Any,
+    options: StepOptions,
 ) -> Any:
-    """`step_async` with these options."""
+    """Implements `taskq.step_async`: returns the step's result, running the step if it is new."""
     conductor = conductor_of("step_async")
     run = conductor.run
     name = run.names.take(name, run.names.calls.describe(function, args, kwargs))
@@ -56,7 +67,7 @@ async def step_in_branch(
         await conductor.check()
     if options.is_send:
         name = pass_failed_send(run, name)
-    stored = run.steps.use(name, STEP, True)
+    stored = run.steps.use(name, STEP, is_checked=True)
     schema = schema_of_step(run, function, returns)
     is_shielded = run.cancel.spares(name)
     is_interrupted = name in run.history.interruptions
@@ -65,12 +76,14 @@ async def step_in_branch(
     if stored is not None and not is_interrupted and conductor.has_no_order:
         return step_value(run, stored, schema)
     conductor.ticks.name_timeouts(name)
-    branch.step, branch.called_at = name, next(conductor.undoing.clock)
+    branch.step = name
+    branch.called_at = next(conductor.undoing.clock)
     detour = Detour(conductor, name)
     try:
         if stored is None and not is_interrupted:
-            kind = SendAttempts if options.is_send else Attempts
-            attempts = kind(run, name, options, schema, is_shielded, returns is not UNSET)
+            attempts_class = SendAttempts if options.is_send else Attempts
+            is_strict = returns is not UNSET
+            attempts = attempts_class(run, name, options, schema, is_shielded, is_strict)
             call = _Call(function, args, kwargs)
             stored = await _new_step(conductor, attempts, detour, call)
         else:
@@ -82,12 +95,13 @@ async def step_in_branch(
             conductor.uncaught.interrupted(branch, error)
         raise
     finally:
-        branch.step, branch.stepping = "", Stepping.NOT_BEGUN
+        branch.step = ""
+        branch.stepping = Stepping.NOT_BEGUN
     return step_value(run, stored, schema)
 
 
 async def _stored_step(conductor: Conductor, name: str, stored: Step | None) -> Step:
-    """Waits for the place at which the step has ended in an earlier run."""
+    """Waits for the point at which the step ended or was interrupted in an earlier run."""
     if stored is None or name in conductor.run.history.interruptions:
         await repeat_interruption(conductor, name)
     await conductor.wait(InOrder(name, stored.number))
@@ -95,19 +109,21 @@ async def _stored_step(conductor: Conductor, name: str, stored: Step | None) -> 
 
 
 async def _new_step(conductor: Conductor, attempts: Attempts, detour: Detour, call: _Call) -> Step:
+    """Runs attempts until the step has a stored result or error, and returns the stored step."""
     name = attempts.name
     if conductor.run.history.later_timers:
         await await_noted_timeout(conductor)
     try:
         while True:
-            # An earlier run may have crashed while the function was outlasting a cancellation.
+            # An earlier run may have crashed while the function was ignoring a cancellation. This
+            # wait must then react to the cancellation in the same way.
             await detour.repeat(partial(_await_attempt, conductor, attempts), has_result=False)
             await _attempt(conductor, attempts, detour, call)
             await conductor.exchange()
             if attempts.backoff is None:
                 stored = attempts.stored()
                 await conductor.check()
-                # A pending timer may wait: a result is ahead of every new tick.
+                # Pending timers do not matter here, because a result always precedes a new timer.
                 if not conductor.is_alone or conductor.turns.has_callbacks:
                     await conductor.wait(InOrder(name, stored.number))
                 return stored
@@ -126,30 +142,39 @@ async def _await_attempt(conductor: Conductor, attempts: Attempts) -> None:
 
 
 async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
-    """Returns when an attempt of a step may begin. Raises CancelRequested."""
-    run, cancel = conductor.run, conductor.run.cancel
-    branch, is_undo = current_branch.get(), name in cancel.undos
-    if cancel.follows_lost_run:
-        is_shielded, branch.stepping = True, Stepping.BEGUN
-    is_due = cancel.ends(name, 0, is_shielded=True)  # an earlier run has raised it here
+    """Waits until an attempt of a step may begin. Raises CancelRequested."""
+    run = conductor.run
+    cancel = conductor.run.cancel
+    branch = current_branch.get()
+    is_undo = name in cancel.undos
+    if cancel.follows_lost_run:  # The step may have had its effects already, so it must finish.
+        is_shielded = True
+        branch.stepping = Stepping.BEGUN
+    # At first, this is true only if an earlier run has raised the cancellation at this step.
+    is_cancellation_due = cancel.ends(name, number=0, is_shielded=True)
     while True:
-        if is_due or not conductor.has_no_order or conductor.undoing.lingering:
-            await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))  # raises the cancel
+        if is_cancellation_due or not conductor.has_no_order or conductor.undoing.lingering:
+            # This wait raises CancelRequested if that is due.
+            await conductor.wait(InOrder(name, LAST, is_shielded=is_shielded))
             if is_undo or not is_shielded:
                 await conductor.undoing.give_way(is_shielded=is_undo)
-            if is_undo and name not in cancel.undos:  # the cancel has come, and it is a fallback
+            if is_undo and name not in cancel.undos:
+                # The workflow was cancelled meanwhile, and the step now counts as a fallback.
                 await conductor.undoing.give_way(is_shielded=False)
         run.steps.keep_interruptions()
         run.prepare_step()
         await conductor.exchange()
         if not is_shielded and cancel.due_number:
-            cancel.forget_point()  # all stored results have been handed out
-        if not (is_due := not is_shielded and bool(cancel.due_number)):
+            # The replay is over, so no branch will reach a stored place of the cancellation.
+            cancel.forget_point()
+        is_cancellation_due = not is_shielded and bool(cancel.due_number)
+        if not is_cancellation_due:
             branch.stepping = Stepping.BEGUN
             return
 
 
 async def _attempt(conductor: Conductor, attempts: Attempts, detour: Detour, call: _Call) -> None:
+    """Calls the step's function once, and then stores its outcome or schedules a retry."""
     replace_broken_connections()
     with conductor.working():
         await detour.perform(_call_function(conductor, attempts, call))
@@ -159,25 +184,29 @@ async def _attempt(conductor: Conductor, attempts: Attempts, detour: Detour, cal
 
 
 async def _call_function(conductor: Conductor, attempts: Attempts, call: _Call) -> None:
-    """Leaves the function's value or error in `attempts`."""
-    (function, args, kwargs), limit_ms = call, attempts.options.timeout
+    """Calls the step's function, and leaves its value or error in `attempts`."""
+    function, args, kwargs = call
+    limit_ms = attempts.options.timeout
     with current_branch.get().working(), attempts, awaiting_threads(conductor):
         attempts.check_lost_runs()
-        if is_coroutine(getattr(function, "function", function)):  # a task has one
+        # A task that is used as a step keeps its code in the attribute `function`.
+        if is_coroutine(getattr(function, "function", function)):
             value = function(*args, **kwargs)
         else:
             work = partial(function, *args, **kwargs)
-            work = partial(_within, limit_ms, work) if limit_ms else work
+            if limit_ms:
+                work = partial(_within, limit_ms, work)
             value = await _in_thread(conductor, attempts, work)
         attempts.value = await awaited_within(value, limit_ms)
 
 
 def _within(limit_ms: int, call: Callable[[], Any]) -> Any:
-    return call_within(limit_ms, call, ThreadInterruption())  # made in the thread that it stops
+    # The interruption must be created in the thread that it will stop.
+    return call_within(limit_ms, call, ThreadInterruption())
 
 
 async def awaited_within(value: Any, limit_ms: int | None) -> Any:
-    """The result of what a step's function has returned, which may have to be awaited."""
+    """Awaits a step function's return value within the time limit, if it needs awaiting."""
     if limit_ms and inspect.isawaitable(value):
         return await await_within(limit_ms, awaited_within(value, None))
     while inspect.iscoroutine(value) or asyncio.isfuture(value):
@@ -186,7 +215,7 @@ async def awaited_within(value: Any, limit_ms: int | None) -> Any:
 
 
 async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[], Any]) -> Any:
-    """Returns or raises what a call in a thread does."""
+    """Calls a function in a new thread, and returns its result or raises its exception."""
     loop = conductor.loop
     ended: asyncio.Future[CallOutcome] = loop.create_future()
     watched = WatchedCall()
@@ -197,8 +226,10 @@ async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[]
         with suppress(RuntimeError):  # the loop was closed
             loop.call_soon_threadsafe(ended.set_result, outcome)
 
-    # Not of a pool: its size would limit how many steps run at a time.
-    threading.Thread(None, copy_context().run, "taskq-step", (work,), daemon=True).start()
+    # A thread pool would limit how many steps can run at a time.
+    threading.Thread(
+        target=copy_context().run, name="taskq-step", args=(work,), daemon=True
+    ).start()
     try:
         await asyncio.wait([ended])
     except asyncio.CancelledError as error:
@@ -209,25 +240,32 @@ async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[]
 
 
 def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[CallOutcome]) -> None:
-    """The code has cancelled a step, whose thread cannot be stopped. The code goes on at once, as
-    it will in a replay. Its undo and the end of the run wait for the thread a while.
-    Declared undos wait for as long as it takes (`step_threads.py`)."""
-    undoing, working = conductor.undoing, ExitStack()
+    """Keeps track of a thread that is still running after the code has cancelled its step.
+
+    The thread cannot be stopped, and the code continues at once, as it will in a replay. Undos in
+    exception handlers and the end of the run wait for the thread for a limited time. Declared undos
+    wait for as long as it takes (`step_threads.py`).
+    """
+    undoing = conductor.undoing
+    working = ExitStack()
     working.enter_context(conductor.working())
     undoing.lingering[attempts.name] = current_branch.get()
 
     def end(_: object = None) -> None:
         timer.cancel()
         with working, suppress(Suspended):
-            if undoing.lingering.pop(attempts.name, None) is None or conductor.is_stopping:
+            branch = undoing.lingering.pop(attempts.name, None)  # None in the second call.
+            if branch is None or conductor.is_stopping:
                 return
             if not ended.done():
                 undoing.overtake(attempts.name)
                 return
             attempts.value, error = ended.result()
             is_done = error is None and not inspect.isawaitable(attempts.value)
-            if is_done and not conductor.run.host.replays:  # a test's replay must time out again
-                attempts.store()  # the work is done, and no retry of the run will repeat it
+            # Store finished work, so that a retry of the run does not repeat it. The exception is a
+            # test that replays after each step, in which the step must time out again.
+            if is_done and not conductor.run.host.replays:
+                attempts.store()
 
     timer = conductor.ticks.clock.call_later(undoing.wait_secs(), end)
     ended.add_done_callback(end)

@@ -1,7 +1,9 @@
-"""Makes the asyncio tasks of a workflow's code, so that they are branches of its run.
+"""Creates the asyncio tasks of a workflow's code, and registers them as branches of its run.
 
-asyncio keeps tasks and coroutines in sets, whose order follows their addresses in memory. That
-order would differ from run to run, so this module replaces it by the order in the code.
+A *run* is one call of the workflow's function, and a *branch* is a task that the run controls.
+
+asyncio keeps tasks and coroutines in sets, whose order depends on memory addresses. A replay needs
+the same order in every run, so this module derives it from the order of creation.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ _loops: WeakSet[asyncio.AbstractEventLoop] = WeakSet()
 
 
 class _Conductor(Protocol):
+    """The part of `Conductor` that this module uses. Importing that class would be circular."""
+
     loop: asyncio.AbstractEventLoop
     task_maker: TaskMaker
 
@@ -47,13 +51,18 @@ class TaskMaker:
 
     def __init__(self, conductor: _Conductor, task_id: bytes) -> None:
         self._conductor = conductor
-        # All tasks of a process are in one set. The id keeps those of different runs apart there.
+        # The hashes for new tasks. asyncio keeps all tasks of a process in one set, so each
+        # workflow starts at another number to avoid collisions.
         self._serials = itertools.count(int.from_bytes(task_id[-4:]) << 16)
         # The tasks that `as_completed` has yet to ask for, by their coroutines.
         self._made_early: dict[Any, Task] = {}
 
     def make(self, coroutine: Any, other_factory: Factory | None, options: dict[str, Any]) -> Task:
-        """Returns the task for a coroutine. `other_factory` is the application's own."""
+        """Returns the task for a coroutine. `other_factory` is the application's task factory.
+
+        `asyncio.as_completed` asks for its tasks in the order of a set. So its first request
+        creates all of them, in the order in which the code has passed them.
+        """
         if coroutine not in self._made_early:
             for member in members_of_as_completed(coroutine):
                 self._made_early[member] = self._make(member, other_factory, {})
@@ -70,8 +79,10 @@ class TaskMaker:
 
 
 def install_task_factory(loop: asyncio.AbstractEventLoop) -> None:
-    """From now on, runs make the tasks that their code creates on this loop. Other tasks stay as
-    they are."""
+    """Installs a task factory that turns the tasks of workflows into branches.
+
+    Tasks that other code creates on this loop are not affected.
+    """
     if loop in _loops:
         return
     _loops.add(loop)

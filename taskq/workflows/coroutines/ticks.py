@@ -1,10 +1,14 @@
-"""The inputs of a run that are no results: timers that fire, and calls in threads that end.
+"""Records and replays the asyncio timers and thread calls of an async workflow.
 
-The cluster numbers the results, but knows nothing of these. So the run notes each *tick* with the
-number of the last result before it. A replay fires it at that place, without asking the clock.
+The workflow's asyncio tasks, its *branches*, process one input in each *turn*. Every run must get
+its inputs in the same order. The cluster numbers results, but it does not know when a timer fires
+or a call in a thread ends. Such an event is a *tick*, and the timer or call is its *source*.
 
-A later run finds a timer by its name. A timeout is named after the first step or wait inside it,
-and any other timer after the last step of its branch. So a deploy may still move code around.
+The run stores each tick with the number of the last result before it. A replay fires the tick after
+the same result, regardless of the time.
+
+A later run recognizes a source by its name. A timeout is named after the first step or wait inside
+it. Any other source is named after the last step of its branch. So a deploy may move code around.
 """
 
 from __future__ import annotations
@@ -15,7 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from taskq.workflows.coroutines.awaiting import is_of_sleep
 from taskq.workflows.coroutines.branches import current_branch
@@ -24,12 +28,20 @@ from taskq.workflows.coroutines.turns import Turns, current_turns
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.turn_notes import Tick, TickPlace
 
-# Code that reads the clock so often in a row, without setting a timer, is polling it.
+# Code that reads the clock more often than this without setting a timer is in a busy loop.
 _POLLING_READ_COUNT = 10
 
 
+class StoredSource(NamedTuple):
+    """A source that had its tick in an earlier run. These tuples sort in the order of firing."""
+
+    place: TickPlace
+    order: int  # `Source.order`, because sources cannot be compared.
+    source: Source
+
+
 class _TimerHandle(asyncio.TimerHandle):
-    """What the code gets for a timer. The loop does not know it."""
+    """The handle of a workflow's timer. It is not registered with the event loop."""
 
     on_cancel: Callable[[], None]
 
@@ -39,28 +51,36 @@ class _TimerHandle(asyncio.TimerHandle):
 
 
 class Ticks:
-    """The sources of one run. `order` also numbers the waits of that run."""
+    """The sources of one run.
+
+    `order` numbers the run's sources and waits. `poke` is called when a tick may be due.
+    """
 
     def __init__(
         self, run: Run, turns: Turns, order: Iterator[int], poke: Callable[[], None]
     ) -> None:
-        self._run, self._turns, self._order, self._poke = run, turns, order, poke
+        self._run = run
+        self._turns = turns
+        self._order = order
+        self._poke = poke
         self._hooks = turns.hooks
         self.clock = Clock(turns.hooks, poke)
         # The sources that have neither fired nor been cancelled, with the futures that they set.
         self.pending: dict[Source, Any] = {}
-        # Those of them that were made in this turn, and the work that has ended.
+        # An ordered set of the pending sources that were created in this turn.
         self._new: dict[Source, None] = {}
+        # An ordered set of the pending sources whose work has ended.
         self._ended: dict[Source, None] = {}
-        # A heap of those that have had their ticks in an earlier run.
-        self._stored: list[tuple[TickPlace, int, Source]] = []
+        # A heap of the sources that had their ticks in an earlier run.
+        self._stored: list[StoredSource] = []
         self._name_counts: Counter[str] = Counter()
-        # The number of the result after which the last repeated tick had come.
+        # The number of the result that preceded the last replayed tick.
         self.position = 0
         self.fired_timer_count = 0
         # How often each branch has read the clock in this turn since the last new timer.
         self._clock_reads: Counter[object] = Counter()
-        # What the loop has during a turn.
+        # These methods replace those of the event loop during a turn. A step or another thread may
+        # also call them then, and is passed on to the real loop.
         self.loop_methods: dict[str, Callable[..., Any]] = {
             "time": self._time,
             "call_at": self._call_at,
@@ -68,7 +88,7 @@ class Ticks:
             "run_in_executor": self._run_in_executor,
         }
 
-    # --- methods of the loop. A step or another thread may call them during a turn, too. ----------
+    # --- methods of the loop ----------------------------------------------------------------------
 
     def _time(self) -> float:
         if not self._turns.is_current:
@@ -76,7 +96,7 @@ class Ticks:
         branch = current_branch.get(None)
         self._clock_reads[branch] += 1
         if self._clock_reads[branch] > _POLLING_READ_COUNT:
-            self.clock.catch_up()  # Its loop, and with it the turn, would never end otherwise.
+            self.clock.catch_up()  # A busy loop would never end if the time stood still.
         return self.clock.now
 
     def _call_later(self, delay: float, callback: Any, *args: Any, **options: Any) -> Any:
@@ -91,25 +111,32 @@ class Ticks:
             return self._hooks.call_at(when, callback, *args, context=context)
         self._clock_reads.clear()
         context = copy_context() if context is None else context
-        length, branch = when - self.clock.now, context.get(current_branch)
+        length = when - self.clock.now
+        branch = context.get(current_branch)
         if branch is None or context.get(current_turns) is not self._turns:
+            # The callback does not belong to this run, so it gets a real timer.
             call_later = partial(self._hooks.call_later, length, callback, *args, context=context)
             return Context().run(call_later)
         handle = _TimerHandle(when, callback, args, self._turns.loop, context)
         kind = "sleep" if is_of_sleep(callback) else "timer"
         timer = Timer(branch, next(self._order), handle, kind, when=when, length=length)
         handle.on_cancel = partial(self._remove, timer)
-        self._add(timer, args[0] if args and asyncio.isfuture(args[0]) else None)
+        future = None
+        if args and asyncio.isfuture(args[0]):  # As with `asyncio.sleep`.
+            future = args[0]
+        self._add(timer, future)
         branch.own_timers[timer] = None
         branch.first_timer = branch.first_timer or timer
         self.clock.schedule(timer, self.clock.elapsed + length)
         return handle
 
     def _run_in_executor(self, executor: Any, function: Any, *args: Any) -> Any:
+        """Starts a call in a thread. Returns a future that gets the outcome at the call's tick."""
         start = partial(self._hooks.run_in_executor, executor, function, *args)
         if not self._turns.is_current or current_branch.get(None) is None:
             return start()
-        call, outcome = Context().run(start), self._turns.loop.create_future()
+        call = Context().run(start)
+        outcome = self._turns.loop.create_future()
         source = self._add_work("thread", outcome, partial(_copy_outcome, call, outcome))
 
         def on_done(_: object) -> None:
@@ -123,7 +150,7 @@ class Ticks:
     # --- sources ----------------------------------------------------------------------------------
 
     async def wait(self, name: str, waiter: asyncio.Future[None] | None = None) -> None:
-        """Waits for a tick of this name. If none is stored, that comes after all stored inputs."""
+        """Waits for the tick with this name. A new tick comes after all stored inputs."""
         waiter = self._turns.loop.create_future() if waiter is None else waiter
         source = self._add_work("end", waiter, partial(_wake, waiter))
         source.name = name
@@ -149,7 +176,7 @@ class Ticks:
             self._poke()
 
     def has_ended(self, source: Source) -> bool:
-        """Whether work in a thread or the like is over, and only awaits its tick."""
+        """Returns whether the work of a source has ended, so that its tick may fire."""
         return source in self._ended
 
     def _remove(self, source: Source) -> None:
@@ -162,7 +189,7 @@ class Ticks:
     # --- names ------------------------------------------------------------------------------------
 
     def name_timeouts(self, place: str) -> None:
-        """The caller begins a step or a wait. Names the new timeouts around it, innermost first."""
+        """Names the new timeouts around the step or wait `place` after it, innermost first."""
         if self._new:
             for branch in current_branch.get().line():
                 for timer in reversed(branch.own_timers):
@@ -174,36 +201,40 @@ class Ticks:
         return f"{stem} {self._name_counts[stem]}"
 
     def end_turn(self) -> None:
-        """Starts the timers of this turn, and looks for the stored ticks of its sources."""
+        """Names this turn's new sources, starts their timers, and looks up their stored ticks."""
         self._clock_reads.clear()
         if not self._new:
             return
-        elapsed, stored = self.clock.elapsed, self._run.history.ticks
+        elapsed = self.clock.elapsed
+        stored = self._run.history.ticks
         for source in self._new:
             source.name = source.name or self._numbered(f"{source.branch.last_step}/{source.kind}")
             if isinstance(source, Timer) and source.due < elapsed + source.length:
                 self.clock.schedule(source, elapsed + source.length)
             if place := stored.get(source.name):
-                heapq.heappush(self._stored, (place, source.order, source))
+                heapq.heappush(self._stored, StoredSource(place, source.order, source))
         self._new.clear()
 
     # --- ticks of earlier runs --------------------------------------------------------------------
 
-    def next_stored(self) -> tuple[TickPlace, Source] | None:
-        """Returns the first source of the stored tick that is next."""
+    def next_stored(self) -> StoredSource | None:
+        """Returns the first source of the next stored tick, or None if there is none."""
         while self._stored:
-            place, _, source = self._stored[0]
-            if source in self.pending:
-                return place, source
+            first = self._stored[0]
+            if first.source in self.pending:
+                return first
             heapq.heappop(self._stored)
         return None
 
     def repeat(self) -> None:
-        """Fires that tick."""
-        first, batch = self._stored[0][0], []
-        while (found := self.next_stored()) and found[0].is_in_tick_of(first):
+        """Fires all sources of the tick that `next_stored` has just found."""
+        first = self._stored[0].place
+        batch = []
+        stored = self.next_stored()
+        while stored is not None and stored.place.is_in_tick_of(first):
             heapq.heappop(self._stored)
-            batch.append(found[1])
+            batch.append(stored.source)
+            stored = self.next_stored()
         self.position = max(self.position, first.after)
         self.fire(batch)
 
@@ -214,11 +245,13 @@ class Ticks:
         return next(iter(self._ended), None) or self.clock.first_due()
 
     def take_with(self, source: Source) -> list[Source]:
-        """Returns all that fires in one tick with `next_new`."""
-        return [*self.clock.take_with(source)] if isinstance(source, Timer) else [source]
+        """Returns the source that `next_new` has found, with any timers of the same deadline."""
+        if isinstance(source, Timer):
+            return [*self.clock.take_with(source)]
+        return [source]
 
     def record(self, batch: list[Source], after: int) -> None:
-        """Notes for later runs that these sources fire now, after the result with this number."""
+        """Records for later runs that these sources fire after the result numbered `after`."""
         self._run.turn_log.ticks.append(Tick(after, [source.name for source in batch]))
 
     def fire(self, batch: Iterable[Source]) -> None:
@@ -239,7 +272,9 @@ def _wake(waiter: asyncio.Future[None]) -> None:
 def _copy_outcome(call: asyncio.Future[Any], outcome: asyncio.Future[Any]) -> None:
     if outcome.done() or call.cancelled():
         outcome.cancel()
-    elif (error := call.exception()) is not None:
+        return
+    error = call.exception()
+    if error is not None:
         outcome.set_exception(error)
     else:
         outcome.set_result(call.result())

@@ -1,11 +1,12 @@
-"""A run's own ready queue, inside the worker's event loop.
+"""Gives each run of an async workflow its own queue of callbacks inside the worker's event loop.
 
-The code of a workflow runs in *turns*. A turn takes one input, and then calls the run's callbacks
-in order until none is left. So the same inputs in the same order give the same run.
+A *run* is one call of the workflow's function. Its code executes in *turns*. A turn takes one
+input, such as a result or a timer, and then calls the run's callbacks until none is left. So the
+same inputs in the same order always make the code behave the same.
 
-The run has no loop of its own, because locks, queues and connections are bound to the loop on which
-they were first used. Instead, `loop.call_soon` passes each callback to the queue that its context
-names, and a few other methods of the loop are replaced while a turn is under way.
+A run cannot have its own loop, because locks, queues and connections are bound to the loop on which
+they were first used. Instead, `loop.call_soon` is patched to pass each callback to the queue of the
+run that it belongs to. A few other methods of the loop are replaced during a turn.
 """
 
 from __future__ import annotations
@@ -18,12 +19,13 @@ from typing import Any, Final
 
 from taskq.workflows.coroutines.watched_threads import run_watched
 
-# A round calls each callback that is ready. After so many, the worker's other tasks get the loop.
+# A round calls each callback that is ready. After this many rounds, the worker's other tasks run.
 _ROUNDS_AT_ONCE: Final = 100
-# Code that is still busy after so many rounds polls with `sleep(0)`. It gets its inputs anyway.
+# Code that is still busy after this many rounds is assumed to poll with `sleep(0)`. Its turn counts
+# as over, so that it can receive the input that it is polling for.
 _ROUNDS_MAX: Final = 10_000
 
-# The queue for callbacks with this context. It is None in the function of a step.
+# The queue that receives the callbacks of the current context. None in the function of a step.
 current_turns: ContextVar[Turns | None] = ContextVar("taskq_current_turns", default=None)
 
 # Where a loop keeps its `LoopHooks`.
@@ -31,21 +33,23 @@ _ATTRIBUTE: Final = "_taskq_hooks"
 
 
 class LoopHooks:
-    """Routes the callbacks of one loop. It is installed only while that loop has runs, so other
-    programs don't pay for it."""
+    """Patches one event loop, so that it routes callbacks to their runs.
+
+    The patches are installed only while the loop has runs, so they do not slow down other programs.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._run_count = 0
-        # The loop's own methods. Their callers must be outside of turns.
+        # The loop's original methods. They must be called outside of turns.
         self.time = loop.time
         self.call_at = loop.call_at
         self.call_later = loop.call_later
         self._run_in_executor = loop.run_in_executor
         self._call_soon = loop.call_soon
-        # What other code has set on this instance, such as instrumentation.
+        # The loop's instance attributes before patching, which may include other code's patches.
         self._attributes = dict(vars(loop))
-        # What the loop has for as long as it has runs.
+        # The patches that stay in place for as long as the loop has runs.
         self._installed = {
             _ATTRIBUTE: self,
             "call_soon": self._route,
@@ -54,7 +58,7 @@ class LoopHooks:
 
     @classmethod
     def add_run(cls, loop: asyncio.AbstractEventLoop) -> LoopHooks:
-        """Returns the hooks of a loop. The first run installs them."""
+        """Registers a run, and returns the loop's hooks. The first run installs them."""
         hooks: LoopHooks | None = vars(loop).get(_ATTRIBUTE)
         if hooks is None:
             hooks = cls(loop)
@@ -63,7 +67,7 @@ class LoopHooks:
         return hooks
 
     def remove_run(self) -> None:
-        """The last run leaves the loop as it was."""
+        """Unregisters a run. After the last run, the patches are removed."""
         self._run_count -= 1
         if not self._run_count:
             names = list(self._installed)
@@ -71,7 +75,7 @@ class LoopHooks:
             self.restore(names)
 
     def replace(self, methods: Mapping[str, Any]) -> None:
-        """Gives the loop other methods."""
+        """Overrides methods of the loop, by name."""
         vars(self._loop).update(methods)
 
     def restore(self, names: Iterable[str]) -> None:
@@ -86,10 +90,11 @@ class LoopHooks:
                 attributes.pop(name, None)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
-        """Calls the loop's own method, and lets undos wait for the call."""
+        """Calls the original method, and tracks the call so that compensation can wait for it."""
         return run_watched(self._run_in_executor, executor, func, *args)
 
     def _route(self, callback: Any, *args: Any, context: Context | None = None) -> Any:
+        """Replaces `loop.call_soon`. Adds the callback to its run's queue, if it has a run."""
         turns = current_turns.get() if context is None else context.get(current_turns)
         if turns is None or turns.hooks is not self or not turns.is_open:
             return self._call_soon(callback, *args, context=context)
@@ -99,18 +104,20 @@ class LoopHooks:
 
 
 class Turns:
-    """The callbacks of one run. Calls `poke` when `run` has something to do."""
+    """The queue of one run's callbacks. It calls `poke` whenever callbacks become ready."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, poke: Callable[[], None]) -> None:
-        self.loop, self._poke = loop, poke
+        self.loop = loop
+        self._poke = poke
         self.hooks = LoopHooks.add_run(loop)
         self.is_open = True
-        # Whether new callbacks follow from the input of this turn.
+        # Whether a turn is executing, so that new callbacks belong to that turn.
         self.is_inside = False
         self._ready: deque[asyncio.Handle] = deque()
-        # What comes from outside, as from a socket, waits until the turn is over.
+        # Callbacks from external events, such as a socket. They wait until the turn is over.
         self._arrived: list[asyncio.Handle] = []
         self._is_held = False
+        # How many rounds the current turn has taken.
         self._round_count = 0
 
     @property
@@ -130,30 +137,36 @@ class Turns:
 
     def add(self, handle: asyncio.Handle) -> None:
         """Queues a callback."""
-        (self._ready if self.is_inside else self._arrived).append(handle)
+        if self.is_inside:
+            self._ready.append(handle)
+        else:
+            self._arrived.append(handle)
         self._poke()
 
     def call_next(self, callback: Callable[[], None]) -> None:
-        """In a turn: calls a function ahead of all that is queued."""
+        """Puts a callback at the front of the current turn's queue."""
         self._ready.appendleft(asyncio.Handle(callback, (), self.loop, Context()))
 
     def resume_next(self, waiter: asyncio.Future[None]) -> None:
-        """In a turn: resumes the task that awaits `waiter`, ahead of all that is queued."""
+        """Completes `waiter`, and moves its callbacks to the front of the current turn's queue."""
         count = len(self._ready)
         waiter.set_result(None)
         self._ready.rotate(len(self._ready) - count)
 
     def hold(self) -> None:
-        """Stops the turn after the present callback, until `release`."""
+        """Pauses the turn after the current callback, until `release` is called."""
         self._is_held = True
 
     def release(self) -> None:
-        """Lets the turn go on."""
+        """Lets a paused turn continue."""
         self._is_held = False
         self._poke()
 
     def run(self, methods: Mapping[str, Callable[..., Any]]) -> bool:
-        """Calls callbacks, while the loop has these methods. Returns whether the turn is over."""
+        """Calls the queued callbacks, and returns whether the turn is over.
+
+        `methods` replace the loop's methods of the same names in the meantime.
+        """
         ready = self._ready
         if not self.can_run:
             return not self._is_held
@@ -183,6 +196,6 @@ class Turns:
                     return
 
     def close(self) -> None:
-        """The run is over. New callbacks of what it leaves behind go to the loop."""
+        """Ends the run. Any tasks that it leaves behind use the real loop from now on."""
         self.is_open = False
         self.hooks.remove_run()

@@ -1,11 +1,12 @@
-"""Ends a workflow at once if it fails with a timeout that every retry would only repeat.
+"""Prevents the retries of a workflow that fails with a timeout which every retry would repeat.
 
-If the code continues after it has interrupted a step, for example to report the timeout, the
-interruption is stored, and every replay repeats it (`interruptions.py`). The timeout is then a
-stored error like `StepFailed`: if it leaves the function, the task dies without retries.
+A timeout of asyncio *interrupts* a step by cancelling it. If the code then continues, for example
+to report the timeout, the interruption is stored, and every replay repeats it (`interruptions.py`).
+The timeout has become a stored error like `StepFailed`. If it leaves the workflow's function, the
+task dies without retries.
 
-asyncio tells which exception that is. The CancelledError that has interrupted the step is the
-context of the TimeoutError which `wait_for`, `asyncio.timeout` or anyio raises in its place.
+`wait_for`, `asyncio.timeout` and anyio replace the CancelledError with a TimeoutError. This module
+finds the interrupted step through the `__context__` of that TimeoutError.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _log = logging.getLogger("taskq.worker")
 
 
 class UncaughtTimeouts:
-    """Knows which exceptions of one run stand for interrupted steps."""
+    """Tracks which exceptions of one run come from interrupted steps."""
 
     def __init__(self, conductor: Conductor) -> None:
         self._conductor = conductor
@@ -37,44 +38,52 @@ class UncaughtTimeouts:
         self._steps: defaultdict[BaseException, list[str]] = defaultdict(list)
 
     def interrupted(self, branch: Branch, error: asyncio.CancelledError) -> None:
-        """Records that the workflow's code has cancelled the step of a branch."""
+        """Records that the workflow's code has cancelled the step of one of its asyncio tasks."""
         self._steps[error].append(branch.step)
         for maker in branch.line():
-            # A task group cancels its tasks with other exceptions than the one that it has got.
+            # A task group cancels its tasks with new exceptions, so record its own exception too.
             if maker.cancellation is not None and self._conductor.task_of(maker).cancelling():
                 self._steps[maker.cancellation].append(branch.step)
 
     async def judge(self, error: BaseException) -> None:
-        """Prevents the retries after the function's exception if they would be of no use, and
-        adds the command that repeats the step to that exception."""
+        """Prevents retries if the function's exception comes from a stored interruption.
+
+        In that case, the exception also gets a note with the command that repeats the step.
+        """
         run = self._run
         if not (self._steps and run.is_last) or run.is_direct or run.context.is_cancelled:
             return
-        behind = {name for cause in explicit_causes(error) for name in self._steps_behind(cause)}
+        causing_steps = {
+            name for cause in explicit_causes(error) for name in self._steps_behind(cause)
+        }
         stored = run.steps.stored_interruptions()
-        names = [name for name in stored if name in behind]
+        names = [name for name in stored if name in causing_steps]
         if names:
             error.add_note(await self._advice(names[0]))
-            # Code that looks at its attempt may take another path in the next one.
+            # Code that reads its attempt number may take another path in the next attempt.
             if not (run.state.uses_attempt or isinstance(error, Retry)):
                 for leaf in leaves(error):
                     run.final(leaf)
-        elif stored and not behind and not run.is_final(error):
+        elif stored and not causing_steps and not run.is_final(error):
             # The error may or may not follow from an interruption, so the task is retried.
             text = "Task %s %s: no retry repeats its interrupted step %r; only %s does."
             name = stored[-1]
             _log.warning(text, run.context.name, run.context.id, name, self._command(name))
 
     def _steps_behind(self, error: BaseException) -> list[str]:
+        """Returns the names of the steps whose interruption has caused this exception."""
         cancellation = error.__context__ if isinstance(error, TimeoutError) else error
         if not isinstance(cancellation, asyncio.CancelledError):
             return []
         return self._steps.get(cancellation, [])
 
     async def _advice(self, name: str) -> str:
-        """The note for the exception. `describe` keeps notes that begin so in a task's reason."""
+        """Returns the note that tells an operator how to repeat a step.
+
+        `describe` recognizes the note by its first words, and keeps it in the task's error text.
+        """
         exchange = self._run.exchange
-        if exchange.page is None:  # it tells whether the task is a child
+        if exchange.page is None:  # A read tells whether the task has a parent.
             exchange.wants_read = True
             await self._conductor.answers()
         advice = f"in the interrupted step {name!r}; only {self._command(name)} repeats it"

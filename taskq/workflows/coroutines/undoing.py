@@ -1,19 +1,25 @@
-"""Keeps the branches of a run from disturbing an undo that is not declared.
+"""Keeps the asyncio tasks of a workflow from disturbing compensation in exception handlers.
 
-These rules are frozen; see `taskq/workflows/inferred/`.
+The tasks are called *branches*, and the branch that created a task is its *maker*. In this module,
+an *undo* is a step or child in an exception handler or under `taskq.shield()`. *The cancellation*
+is the exception CancelRequested, as opposed to asyncio's CancelledError.
 
-asyncio lets the siblings of a task go on when that fails, and cuts them off when their maker does.
-Three rules prevent what would follow from that.
+When a task in a `gather` fails, asyncio lets its siblings continue. They could then do work that
+the undo has just reversed. When a maker fails, its tasks are cut off, perhaps in the middle of an
+undo. Three rules prevent both problems:
 
-- An undo waits for the steps that the other members of a failed `gather` have called, and for
-  cancelled steps that still run.
-- Those members begin no further work during the steps of that undo. After a cancel, they also wait
-  for the rest of its handler; after an error, that may need them, or expect them to finish.
-- An exception leaves a branch only when none of its siblings undoes.
+- Rule 1: An undo waits for the steps that the other members of a failed `gather` have already
+  called. It also waits for cancelled steps that are still running.
+- Rule 2: Those members begin no new work during the steps of the undo. After the cancellation, they
+  wait until the whole handler has ended. After an ordinary error they do not, because the handler
+  may need them, or expect them to finish.
+- Rule 3: An exception leaves a branch only when none of its siblings is undoing.
 
-A branch *undoes* under `taskq.shield()`, and while the first rule delays its submit. After a
-cancel, it also does while it is in a shielded step, or waits in a handler of the cancel. Any other
-handler may be a fallback that must be stopped.
+A branch is *undoing* under `taskq.shield()`, and while rule 1 delays its submit. After the
+cancellation, it is also undoing while it is in a shielded step, or waits in a handler of the
+cancellation. Any other handler may be a fallback, which must be stopped.
+
+Released programs depend on these rules, so do not change them (see `taskq/workflows/inferred/`).
 """
 
 from __future__ import annotations
@@ -46,7 +52,8 @@ if TYPE_CHECKING:
     from taskq.workflows.coroutines.clock import Timer
     from taskq.workflows.coroutines.conductor import Conductor
 
-# How long a branch waits for the running step of another. That step may be waiting for it.
+# How long a branch waits for another branch's running step. Without a limit, a step that is itself
+# waiting for this branch would cause a deadlock.
 OVERTAKE_SECS = 15.0
 
 _log = logging.getLogger("taskq.worker")
@@ -55,31 +62,38 @@ Makers = tuple[Branch, ...]
 
 
 class Undoing:
-    """The rules for the branches of one run."""
+    """Applies the three rules to the branches of one run."""
 
     def __init__(self, conductor: Conductor) -> None:
-        self._conductor, self._run = conductor, conductor.run
-        # Orders the making of branches, and their failures.
+        self._conductor = conductor
+        self._run = conductor.run
+        # An event counter. It orders the creation of branches, their steps and their failures.
         self.clock = itertools.count(1)
-        # The cancelled steps whose threads still run, with their branches.
+        # The cancelled steps whose threads are still running, with their branches.
         self.lingering: dict[str, Branch] = {}
-        # The steps that an undo has waited for in vain.
+        # The running steps for which an undo has stopped waiting.
         self._overtaken: set[str] = set()
-        # What the branches wait for that hold an exception, by their maker and shield. Those of a
-        # large `gather` share one condition.
+        # The conditions that end the waits of rule 3, keyed by the arguments of `_has_no_undo`.
+        # They are cached so that the members of a large `gather` share one condition.
         self._conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
-        # The same for the branches that pause for an undo.
+        # The cached conditions that end the waits of rule 2.
         self._pauses: dict[Makers, Callable[[], bool]] = {}
-        # For each step of an undo, until when they pause while it runs.
+        # For each step of an undo, the time at which rule 2 stops waiting for it.
         self._limits: dict[str, float] = {}
-        # The maker of a branch that has ended with the cancel since the last result, and when.
+        # If the cancellation has ended a branch since the last result: that branch's maker, and the
+        # value of `clock` at that moment.
         self._cancel_leaves: tuple[Branch | None, int] | None = None
-        # The last branch outside of task groups that has ended with it, and whether it was awaited.
-        self._has_cancel: tuple[asyncio.Task[Any] | None, bool] = None, False
+        # The last task outside of task groups that has ended with the cancellation.
+        self._cancelled_task: asyncio.Task[Any] | None = None
+        self._was_cancelled_task_awaited = False
 
     def undoes(self, branch: Branch, is_inside_shield: bool = False) -> bool:
-        """Whether a branch undoes now. If the asker `is_inside_shield` as well, a shielded wait
-        does not count: its error may be what ends that wait."""
+        """Returns whether a branch is undoing now.
+
+        `is_inside_shield` says that the failed branch, which would wait for this one, is under
+        `taskq.shield()` too. A shielded wait does not count then, because the failure may be the
+        only thing that ends it.
+        """
         cancel = self._run.cancel
         if branch.step:
             return branch.step in cancel.undos and (cancel.is_raised or branch.shield is Shield.ALL)
@@ -89,63 +103,87 @@ class Undoing:
         if branch.shield == Shield.ALL:
             is_endless = waitable.is_listening and not waitable.timer
             return not (is_inside_shield or _is_listener(branch, is_endless))
-        return cancel.is_raised and (
-            self._awaits_prompt_child(branch)
-            or (cancel.is_undo_among([waitable.name]) and _is_needed(branch))
-            or any(map(_is_cancel, branch.handled()))
-        )
+        if not cancel.is_raised:
+            return False
+        if self._awaits_prompt_child(branch):
+            return True
+        if cancel.is_undo_among([waitable.name]) and _is_needed(branch):
+            return True
+        return any(map(_is_cancel, branch.handled()))
 
     def is_delayed(self, branch: Branch) -> bool:
-        """Whether a branch has submitted an undo that the first rule may have kept from beginning.
-        Neither the end of the function nor the cancel of its asyncio task drops that."""
-        return branch.delayed >= (Shield.PROMPT if self._run.cancel.is_raised else Shield.EXPOSED)
+        """Returns whether a branch is submitting an undo that rule 1 may be delaying.
+
+        Such an undo is submitted even if the function ends, or the branch's task is cancelled.
+        """
+        lowest_grade = Shield.PROMPT if self._run.cancel.is_raised else Shield.EXPOSED
+        return branch.delayed >= lowest_grade
 
     def is_from_code(self, error: asyncio.CancelledError) -> bool:
-        """Whether the workflow's own code has cancelled the caller."""
+        """Returns whether a CancelledError comes from the workflow's code, and not from taskq."""
         is_ending = self._run.is_halted or self._conductor.is_stopping
         return not (is_ending or isinstance(error, SoftTimeout))
 
     def holds_back_others(self, branch: Branch) -> bool:
-        """Whether those that give way to a branch go on doing so, although nothing else can move.
-        Its handler may need them for what it awaits, but not for a prompt child of its own."""
+        """Returns whether paused branches keep waiting for this branch when the run is idle.
+
+        They are normally released then, because the handler may be waiting for them. That cannot be
+        so if the handler is waiting for its own child.
+        """
         return self._awaits_prompt_child(branch) or self.undoes(branch)
 
     def _awaits_prompt_child(self, branch: Branch) -> bool:
+        """Returns whether a branch awaits a shielded child that is not delayed or a workflow."""
         waitable = self._conductor.waitable_of(branch)
-        return (waitable and waitable.name.partition(SEPARATOR)[0]) in self._run.cancel.prompt
+        if waitable is None:
+            return False
+        step_name = waitable.name.partition(SEPARATOR)[0]
+        return step_name in self._run.cancel.prompt
 
-    # --- the way of the cancel to the main task --------------------------------------------------
+    # --- following the cancellation to the main task ----------------------------------------------
 
     def failed(self, error: BaseException) -> None:
-        """The caller's branch is ending with an exception. A task group passes that on."""
+        """Records that the current branch is ending with an exception."""
         if self._run.cancel.is_in(error):
             self._cancel_leaves = current_branch.get().maker, next(self.clock)
-            if not is_in_group(task := asyncio.current_task()):
-                self._has_cancel = task, is_awaited(task)
+            task = asyncio.current_task()
+            if not is_in_group(task):  # A task group always passes the exception on.
+                self._cancelled_task = task
+                self._was_cancelled_task_awaited = is_awaited(task)
 
     def is_beside_cancel(self, branch: Branch) -> bool:
-        """Whether a sibling of a branch has just ended with the cancel, which has not reached their
-        maker yet."""
+        """Returns whether the cancellation has ended a sibling, and is on its way to the maker."""
         if self._cancel_leaves is None:
             return False
         maker, order = self._cancel_leaves
-        return any(one.maker is maker and one.made_at < order for one in branch.line())
+        return any(
+            ancestor.maker is maker and ancestor.made_at < order for ancestor in branch.line()
+        )
 
     def ended(self, task: asyncio.Task[Any]) -> None:
-        """The task of a branch is done. Nobody else has heard of that yet."""
-        if task is self._has_cancel[0] and (error := task.exception()):
+        """Starts watching whether any code retrieves the cancellation that has ended a task.
+
+        This is called for every finished branch, before the task's other callbacks.
+        """
+        if task is not self._cancelled_task:
+            return
+        error = task.exception()
+        if error:
             cancel = self._run.cancel
-            cancel.drop(error, is_awaited=self._has_cancel[1])
-            watch_exception(task, lambda read: cancel.give([read]))
+            cancel.drop(error, is_awaited=self._was_cancelled_task_awaited)
+            watch_exception(task, lambda retrieved: cancel.give([retrieved]))
 
     def settle(self) -> None:
-        """No branch moves, so an exception has come as far as it can."""
+        """Records that all branches are waiting, so no exception is propagating any more."""
         self._cancel_leaves = None
 
     # --- before a step or child -------------------------------------------------------------------
 
     async def give_way(self, *, is_shielded: bool) -> bool:
-        """Waits until the caller may begin work. Returns whether it had to."""
+        """Waits until the caller may begin a step or child. Returns whether it had to wait.
+
+        An undo, for which `is_shielded` is true, follows rule 1. Other work follows rule 2.
+        """
         branch = current_branch.get()
         if is_shielded:
             has_waited = await self._await_steps(branch)
@@ -155,7 +193,7 @@ class Undoing:
         if self._may_go_on(makers) or self._is_awaited(branch):
             return False
         is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
-        branch.called_at = sys.maxsize  # a further failure must not make the undo wait for it
+        branch.called_at = sys.maxsize  # No undo may wait for this step, even after a new failure.
         await self._conductor.wait(Until(is_over))
         if branch.step:
             await self._conductor.wait(InOrder("", LAST))
@@ -164,43 +202,48 @@ class Undoing:
         return True
 
     def _may_go_on(self, makers: Makers) -> bool:
-        if not any(one.leaving_count or one.is_handling() for one in makers):
+        """Returns whether the branches that rule 2 has paused for these makers may continue."""
+        if not any(maker.leaving_count or maker.is_handling() for maker in makers):
             return True
-        run, branches = self._run, self._conductor.branches.values()
+        run = self._run
+        branches = self._conductor.branches.values()
         now = run.host.clock()
         if any(now >= self._limits.get(name, math.inf) for name in run.steps.running):
             return True
-        steps = (one.step for one in branches if one.stepping is not Stepping.BACKING_OFF)
+        steps = (branch.step for branch in branches if branch.stepping is not Stepping.BACKING_OFF)
         return not run.cancel.is_raised and run.cancel.undos.isdisjoint(steps)
 
     def _is_awaited(self, branch: Branch) -> bool:
-        """Whether a branch is in a step that an undo waits for: one that was called before the
-        failure, with its retries. After a cancel, only a running one counts."""
+        """Returns whether a branch is in a step that an undo has to wait for.
+
+        That is a step which was called before the failure, including its retries. After the
+        cancellation, only a running step counts.
+        """
         if self._run.cancel.is_raised or not branch.step:
             return branch.stepping is Stepping.BEGUN
         makers = itertools.islice(branch.line(), 1, None)
-        is_early = any(branch.called_at < maker.failed_at for maker in makers)
-        return is_early or branch.stepping is not Stepping.NOT_BEGUN
+        was_called_before_failure = any(branch.called_at < maker.failed_at for maker in makers)
+        return was_called_before_failure or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
-        handlers = {undo, *(one for one in undo.line() if one.shield or one.is_handling())}
+        """Applies rule 1 to the branch `undo`. Returns whether that branch had to wait."""
+        handlers = {branch for branch in undo.line() if branch.shield or branch.is_handling()}
+        handlers.add(undo)
         cancelled = self._cancelled_steps(handlers)
-        handlers = {one for one in handlers if one.failed_at}
-        if not (handlers or cancelled):
+        failed_handlers = {branch for branch in handlers if branch.failed_at}
+        if not (failed_handlers or cancelled):
             return False
-        run, undos = self._run, self._run.cancel.undos
-        steps = [
-            (branch, branch.step)
-            for branch in self._conductor.branches.values()
-            if self._is_awaited(branch) and branch.step not in undos
-            if any(one.maker in handlers and self._is_interrupted(one) for one in branch.line())
-        ]
+        steps = self._steps_of_siblings(failed_handlers)
         if not (steps or cancelled):
             return False
-        # A time-out around the undo lends at most half of its time, and gets that back.
+        # The wait uses at most half of any timeout around the undo. Those timeouts are extended
+        # afterwards by the time that it took.
+        run = self._run
         clock = self._conductor.ticks.clock
-        left = {timer: timer.due - clock.elapsed for timer in self._deadlines_of(undo)}
-        secs = min([self.wait_secs(), *(one / 2 for one in left.values())])
+        secs_left = {
+            deadline: deadline.due - clock.elapsed for deadline in self._deadlines_of(undo)
+        }
+        secs = min([self.wait_secs(), *(remaining / 2 for remaining in secs_left.values())])
         limit = run.host.clock() + secs
 
         def is_over() -> bool:
@@ -216,39 +259,62 @@ class Undoing:
             await self._conductor.wait(Until(is_over, is_firm=True))
         finally:
             timer.cancel()
-        for one, rest in left.items():
-            if one in clock.timers and one.due < clock.elapsed + rest:
-                clock.schedule(one, clock.elapsed + rest)
+        for deadline, remaining in secs_left.items():
+            if deadline in clock.timers and deadline.due < clock.elapsed + remaining:
+                clock.schedule(deadline, clock.elapsed + remaining)
         for name in filter(self._is_running, sorted(cancelled)):
             self.overtake(name)
         return True
 
+    def _steps_of_siblings(self, handlers: set[Branch]) -> list[tuple[Branch, str]]:
+        """Returns the steps that the undos of these handlers wait for, each with its branch."""
+
+        def is_affected_member(branch: Branch) -> bool:
+            return branch.maker in handlers and self._is_interrupted(branch)
+
+        steps = []
+        for branch in self._conductor.branches.values():
+            is_in_step = self._is_awaited(branch) and branch.step not in self._run.cancel.undos
+            if is_in_step and any(map(is_affected_member, branch.line())):
+                steps.append((branch, branch.step))
+        return steps
+
     def _deadlines_of(self, undo: Branch) -> list[Timer]:
-        """The timeouts around an undo, and the sleeps with which background tasks begin. Those may
-        be watchdogs."""
-        line = set(undo.line())
-        watchdogs = [
-            timer
-            for timer in self._conductor.ticks.clock.timers
-            if timer.is_sleep and timer is timer.branch.first_timer and timer.branch.maker in line
-            if not (timer.branch.called_at or is_gathered(timer.branch.task))
-        ]
-        return [timer for timer in undo.timers() if not timer.is_sleep] + watchdogs
+        """Returns the timers that may cut off an undo: its timeouts, and possible watchdogs.
+
+        A watchdog is a background task that begins with a sleep.
+        """
+        ancestors = set(undo.line())
+        deadlines = [timer for timer in undo.timers() if not timer.is_sleep]
+        for timer in self._conductor.ticks.clock.timers:
+            owner = timer.branch
+            is_first_sleep = timer.is_sleep and timer is owner.first_timer and not owner.called_at
+            if is_first_sleep and owner.maker in ancestors and not is_gathered(owner.task):
+                deadlines.append(timer)
+        return deadlines
 
     def _cancelled_steps(self, handlers: set[Branch]) -> set[str]:
-        """The cancelled steps of these branches and their tasks that still run."""
-        threads = {name for name, one in self.lingering.items() if handlers & set(one.line())}
-        others = {one.step for top in handlers for one in top.at_work if one.is_cancelled}
-        return threads | (others - self._overtaken)
+        """Returns the cancelled steps that still run in these branches or their descendants."""
+        in_threads = {
+            name for name, branch in self.lingering.items() if handlers & set(branch.line())
+        }
+        in_coroutines: set[str] = set()
+        for handler in handlers:
+            in_coroutines.update(branch.step for branch in handler.at_work if branch.is_cancelled)
+        return in_threads | (in_coroutines - self._overtaken)
 
     def _is_running(self, name: str) -> bool:
         return name in self.lingering or name in self._run.steps.running
 
     def _is_interrupted(self, branch: Branch) -> bool:
-        """An error concerns the other members of a `gather`; a cancel also background tasks."""
+        """Returns whether the failure affects a branch.
+
+        An error affects the other members of a `gather`. The cancellation affects all branches.
+        """
         return self._run.cancel.is_raised or branch.has_failed_sibling
 
     def _is_over(self, branch: Branch, name: str, limit: float) -> bool:
+        """Returns whether the wait for a branch's step is over. Gives up at the time `limit`."""
         run = self._run
         if branch.step != name or not self._is_awaited(branch):
             return True
@@ -257,18 +323,18 @@ class Undoing:
         return name in self._overtaken
 
     def wait_secs(self) -> float:
-        """How many seconds to wait for a running step. The run keeps half of its time limit."""
+        """Returns how long to wait for a running step, leaving the run half of its time limit."""
         return max(min(OVERTAKE_SECS, self._run.context.room_until - time.time()), 0)
 
     def overtake(self, name: str) -> None:
-        """The run goes on, although this step has not ended."""
+        """Stops waiting for a step that is still running, and logs a warning."""
         if name not in self._overtaken:
             self._overtaken.add(name)
             text = "Task %s %s goes on, although its step %r is still running."
             _log.warning(text, self._run.context.name, self._run.context.id, name)
 
     def interrupted(self, branch: Branch) -> None:
-        """The workflow's own code has cancelled the step of a branch."""
+        """Warns if the step that the workflow's code has cancelled is an undo that never began."""
         run = self._run
         if branch.step in run.cancel.undos and branch.stepping is Stepping.NOT_BEGUN:
             text = (
@@ -280,86 +346,109 @@ class Undoing:
     # --- at the end of a branch -------------------------------------------------------------------
 
     def hold(self, branch: Branch, error: Exception) -> Coroutine[Any, Any, NoReturn] | None:
-        """A branch is ending with an exception. Returns what it does first, if anything."""
+        """Applies rule 3 to a branch that is ending with an exception.
+
+        Returns a coroutine that waits and then raises the exception, or None if no wait is needed.
+        """
         maker = branch.maker or branch
         maker.failed_at = next(self.clock)
         if self._run.is_halted or self._conductor.is_alone:
             return None
-        key = maker, branch.shield == Shield.ALL
+        is_inside_shield = branch.shield == Shield.ALL
+        key = maker, is_inside_shield
         is_over = self._conditions.setdefault(key, partial(self._has_no_undo, *key))
         if is_over() and not self._may_cut_off_shield(branch):
             return None
         return self._leave(maker, error, is_over)
 
     def _may_cut_off_shield(self, branch: Branch) -> bool:
-        """Whether a sibling in a task group has yet to begin. It may enter a shield before the
-        group cancels it, and would then never declare the undo for that work."""
+        """Returns whether a sibling in the branch's task group has not started yet.
+
+        The sibling may enter a shield before the group cancels it. It would then never declare the
+        undo for its shielded work.
+        """
         if not (self._run.undos.named_tasks and is_in_group(branch.task)):
-            return False  # Workflows that have declared no undo keep their released order.
+            return False  # Workflows without `taskq.undo` keep the order of earlier releases.
         others = self._conductor.branches.values()
         return any(other.maker is branch.maker and not other.has_begun for other in others)
 
     def _has_no_undo(self, maker: Branch, is_inside_shield: bool) -> bool:
-        """Whether neither `maker` undoes, nor a branch that it has made."""
-        branches = reversed(self._conductor.branches.values())  # the last is likely to end last
+        """Returns whether neither `maker` nor any of its descendants is undoing."""
+        # The newest branch is the most likely to be still undoing.
+        branches = reversed(self._conductor.branches.values())
         return not any(
-            self.undoes(one, is_inside_shield) and maker in one.line() for one in branches
+            self.undoes(branch, is_inside_shield) and maker in branch.line() for branch in branches
         )
 
     async def _leave(
         self, maker: Branch, error: Exception, is_over: Callable[[], bool]
     ) -> NoReturn:
+        """Holds back an exception until `is_over` returns true, and then raises it."""
         cancel = self._run.cancel
         is_cancel = cancel.is_in(error)
         maker.leaving_count += 1
-        cancel.held_count += is_cancel
+        if is_cancel:
+            cancel.held_count += 1
         try:
             await self._conductor.wait(Until(is_over, is_firm=True))
         except asyncio.CancelledError:
-            if self._conductor.is_stopping:  # for the workflow's code, the branch has ended
+            # The workflow's code cannot cancel a branch that has, from its view, already failed.
+            if self._conductor.is_stopping:
                 raise
         finally:
             maker.leaving_count -= 1
-            cancel.held_count -= is_cancel
+            if is_cancel:
+                cancel.held_count -= 1
         raise error
 
     async def spare_group(self) -> None:
-        """Before the cancel is raised in the body of a task group, which would cancel its tasks:
-        waits until none of them undoes."""
-        branch, conductor = current_branch.get(), self._conductor
+        """Waits until no task in the current branch's task groups is undoing.
+
+        This is called before the cancellation is raised in the branch, because a task group would
+        then cancel its tasks.
+        """
+        branch = current_branch.get()
+        conductor = self._conductor
         members = {
-            one
-            for task, one in conductor.branches.items()
-            if one.maker is branch and is_in_group(task)
+            other
+            for task, other in conductor.branches.items()
+            if other.maker is branch and is_in_group(task)
         }
 
         def is_over() -> bool:
             undoers = filter(self.undoes, conductor.branches.values())
-            return all(members.isdisjoint(one.line()) for one in undoers)
+            return all(members.isdisjoint(other.line()) for other in undoers)
 
         if members and not is_over():
             await conductor.wait(Until(is_over, is_firm=True))
 
 
 def _failed_makers(branch: Branch) -> Makers:
-    """The makers whose undo a branch pauses for. There are none if the code has created the task
-    itself: it can cancel that, or may still want its result."""
-    members = [one for one in branch.line() if one.has_failed_sibling]
-    is_abandoned = any(is_made_by_gather(one.task) for one in members)
-    return tuple(one.maker for one in members if one.maker and is_abandoned)
+    """Returns the makers for whose undos rule 2 pauses a branch.
+
+    The rule applies only to tasks that `gather` has created. Code that has created a task itself
+    can cancel it, or may still want its result.
+    """
+    members = [member for member in branch.line() if member.has_failed_sibling]
+    if not any(is_made_by_gather(member.task) for member in members):
+        return ()
+    return tuple(member.maker for member in members if member.maker)
 
 
 def _is_cancel(error: BaseException) -> bool:
-    return any(isinstance(one, CancelRequested) for one in causes(error))
+    return any(isinstance(cause, CancelRequested) for cause in causes(error))
 
 
 def _is_needed(branch: Branch) -> bool:
-    """Whether its maker waits for its end. One that races a deadline may never come to that."""
+    """Returns whether a branch's maker waits for it to end, and not just until a deadline."""
     return branch.maker is None or branch.maker.awaited is branch.task or is_gathered(branch.task)
 
 
 def _is_listener(branch: Branch, is_wait_endless: bool) -> bool:
-    """Whether a branch under `taskq.shield()` only wants to outlive the cancel."""
+    """Returns whether a branch uses `taskq.shield()` only to keep listening after a cancellation.
+
+    Such a branch is not undoing.
+    """
     if branch.maker is None:
         return False
     if is_wait_endless and branch.is_born_shielded and branch.maker.shield is not Shield.ALL:

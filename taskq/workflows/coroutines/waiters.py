@@ -1,4 +1,8 @@
-"""The waits of a run's branches that have not ended, in the order of their results."""
+"""Keeps the unfinished waits of an async workflow in the order in which they must end.
+
+Each waiting asyncio task, or *branch*, sleeps on a future called its *waiter*. The cluster numbers
+the workflow's results. The wait whose result has the lowest number ends first, in every run.
+"""
 
 from __future__ import annotations
 
@@ -11,41 +15,42 @@ from taskq.workflows.coroutines.branches import Until
 from taskq.workflows.runs.run import Run
 from taskq.workflows.runs.waits import Waitable
 
-# What a branch sleeps on. Its result is a pair: the value of the wait, or the exception to raise.
+# The result of a waiter is a pair: the value of the wait, and the exception to raise or None.
 Waiter = asyncio.Future[Any]
 
 
 class Ready(NamedTuple):
-    """A wait that has a result. Of several, the lowest ends first."""
+    """A wait that has a result. These tuples sort in the order in which the waits must end."""
 
     number: int
-    # Its rank, or else its age. That decides between two that the same result ends.
+    # Orders waits with the same number: `Waitable.rank` if that is set, or else the wait's age.
     order: int
-    # Futures cannot be compared.
+    # A last tie-breaker, because futures cannot be compared.
     waiter_id: int
     waiter: Waiter
 
 
 class Waiters:
-    """`order` numbers the waits as they begin."""
+    """The unfinished waits of one run. `order` numbers the waits as they begin."""
 
     def __init__(self, run: Run, order: Iterator[int]) -> None:
-        self._run, self._order = run, order
-        # What each one waits for, the oldest first.
+        self._run = run
+        self._order = order
+        # What each waiter is waiting for, oldest first.
         self.waitables: dict[Waiter, Waitable] = {}
         self._orders: dict[Waiter, int] = {}
-        # A heap. An entry may be out of date, so `first` checks it before it counts.
+        # A heap. An entry may be outdated, so `first` checks it before returning it.
         self._ready: list[Ready] = []
-        # The `Exchange.version` for which `_ready` was built. After a read it is built anew.
+        # The `Exchange.version` for which `_ready` was built. Reading new results changes it.
         self._version = -1
-        # The waiters of each `Until`, by its condition. Many may share one, which is tested once.
+        # The waiters that wait for a condition, grouped so that each condition is tested once.
         self.untils: dict[Callable[[], bool], list[Waiter]] = {}
 
     def __bool__(self) -> bool:
         return bool(self.waitables)
 
     def add(self, waiter: Waiter, waitable: Waitable) -> None:
-        """A wait begins."""
+        """Registers a new wait."""
         self.waitables[waiter] = waitable
         self._orders[waiter] = waitable.rank or next(self._order)
         self._push_if_ready(waiter)
@@ -53,20 +58,23 @@ class Waiters:
             self.untils.setdefault(waitable.is_over, []).append(waiter)
 
     def remove(self, waiter: Waiter) -> None:
-        """A wait has ended, or was cancelled."""
+        """Removes a wait that has ended or was cancelled."""
         self.waitables.pop(waiter, None)
         self._orders.pop(waiter, None)
 
     def waitable_of(self, waiter: Any) -> Waitable | None:
-        """What a future waits for, if it is a waiter that has not ended."""
-        found = self.waitables.get(waiter)
-        return None if found is None or waiter.done() else found
+        """Returns what a future is waiting for, or None if it is not an unfinished waiter."""
+        waitable = self.waitables.get(waiter)
+        if waitable is None or waiter.done():
+            return None
+        return waitable
 
     def first(self) -> Ready | None:
         """Returns the wait whose result has the lowest number."""
         run = self._run
         if self._version != run.exchange.version:
-            self._version, self._ready = run.exchange.version, []
+            self._version = run.exchange.version
+            self._ready = []
             for waiter in self.waitables:
                 self._push_if_ready(waiter)
         while self._ready:
@@ -84,10 +92,11 @@ class Waiters:
             heapq.heappush(self._ready, Ready(number, self._orders[waiter], id(waiter), waiter))
 
     def end_untils(self) -> bool:
-        """Ends each `Until` that is over. Returns whether any branch moves."""
+        """Ends the waits whose conditions now hold. Returns whether there were any."""
         count = len(self.waitables)
-        for is_over in [condition for condition in self.untils if condition()]:
-            for waiter in self.untils.pop(is_over):
+        fulfilled = [condition for condition in self.untils if condition()]
+        for condition in fulfilled:
+            for waiter in self.untils.pop(condition):
                 if not waiter.done():
                     self.remove(waiter)
                     waiter.set_result((None, None))

@@ -1,7 +1,7 @@
-"""Keeps track of the threads that a coroutine starts, so that undos can wait for them.
+"""Keeps track of the threads that a coroutine starts, so that compensation can wait for them.
 
-A timeout or a cancellation ends a coroutine at once, but not the thread that it has started with
-`asyncio.to_thread`. That thread may still charge the card which an undo is about to refund.
+A timeout or a cancellation ends a coroutine at once, but not a thread that it has started with
+`asyncio.to_thread`. That thread could still charge a card after the workflow has sent the refund.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _watched: ContextVar[set[WatchedCall]] = ContextVar("taskq_watched_calls")
 
 
 class WatchedCall:
-    """A call in another thread or process. It joins the current `watching_threads` block."""
+    """A call in another thread or process, tracked by the enclosing `watching_threads` block."""
 
     def __init__(self, ended: Future[Any] | None = None) -> None:
         # Done once the call has returned, or was cancelled before its start.
@@ -47,14 +47,20 @@ class WatchedCall:
             self.ended.set_result(None)
 
     def stop(self, reason: str) -> None:
-        """Raises RunStopped in the thread. A call that blocks, such as a read, returns first."""
+        """Cancels the call, or raises RunStopped in its thread if it has already started.
+
+        A thread that is blocked, as in a read, gets the exception only when it is unblocked.
+        """
         if not self.ended.cancel() and self._interruption is not None:
             self._interruption.stop(reason)
 
 
 @contextmanager
 def watching_threads() -> Iterator[set[WatchedCall]]:
-    """Yields the set of unfinished calls that the block has started. Other threads change it."""
+    """Yields the set of unfinished calls that the block has started.
+
+    Other threads remove calls from the set, so copy it before iterating.
+    """
     calls: set[WatchedCall] = set()
     token = _watched.set(calls)
     try:
@@ -66,12 +72,13 @@ def watching_threads() -> Iterator[set[WatchedCall]]:
 def run_watched(
     run_in_executor: RunInExecutor, executor: Executor | None, function: Any, *args: Any
 ) -> asyncio.Future[Any]:
-    """Calls a loop's `run_in_executor`, and watches the call inside a `watching_threads` block."""
+    """Calls a loop's `run_in_executor`. Inside `watching_threads`, also tracks the call."""
     if _watched.get(None) is None:
         return run_in_executor(executor, function, *args)
     if executor is not None and not isinstance(executor, ThreadPoolExecutor):
-        # A process pool pickles the function, so it cannot be wrapped.
-        return asyncio.wrap_future(WatchedCall(executor.submit(function, *args)).ended)
+        # A process pool pickles the function, so the function cannot be wrapped.
+        call = WatchedCall(executor.submit(function, *args))
+        return asyncio.wrap_future(call.ended)
     call = WatchedCall()
     try:
         outcome = run_in_executor(executor, call.run, function, *args)
