@@ -1,1 +1,1 @@
-"""Workflows as the command line and the web page show them. Nothing here runs one."""
+"""Prepares the steps and values of workflows for display in the command line and the web UI."""

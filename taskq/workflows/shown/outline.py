@@ -1,8 +1,13 @@
-"""The steps of a task as people read them.
+"""Turns a workflow's stored steps into the rows that the command line and the web UI show.
 
-A wait, its time-out and its signal are three records, and one entry. The children of a `gather`
-are the parts of its entry. A signal that a loop has read is one entry with its answer, and so is an
-ask. Long lists are abridged to what needs attention.
+The list of rows is the *outline*, and each row is an *entry*. An entry may combine several steps:
+
+- A wait is shown together with its timeout, and with the signal that has ended it.
+- A `gather` has its children as its parts.
+- A signal that a loop has read is shown together with its answer.
+- An *ask*, a signal for whose answer this workflow waits, is shown together with that answer.
+
+Long outlines can be abridged to the entries that need attention.
 """
 
 from __future__ import annotations
@@ -50,60 +55,78 @@ from taskq.workflows.runs.history import (
 )
 from taskq.workflows.shown.undos import UNDO, UNDO_KINDS, UndoRow, is_undo_child, undo_rows
 
-COMPLETED, WAITING, TIMED_OUT = "completed", "waiting", "timed out"
+# The states of entries.
+COMPLETED = "completed"
+WAITING = "waiting"
+TIMED_OUT = "timed out"
 FAILURES = frozenset({"failed", "dead", "expired", "refused", "too large"})
-SLEEP, ASK = "sleep", "ask"
-_UNREAD, _ANSWERED, _NOT_ANSWERED = "unread", "answered", "not answered"
-# The state of a signal that another entry shows.
+_UNREAD = "unread"
+_ANSWERED = "answered"
+_NOT_ANSWERED = "not answered"
+# The state of a signal that is hidden, because another entry shows it.
 _MERGED = "merged"
-# The end of the name of a step that takes or answers the signal with this number.
-_OF_SIGNAL = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
-# The same for the timer of a loop or of an ask.
-_OF_WAIT = re.compile(rf"{SEPARATOR}\((?:after \d+|answer)\)(?: \d+)?$")
-_ASK_KEY, _ASK_TIMER = note_of("", "key"), note_of("", "answer")
-# An ask without a time-out has the longest timer that there is. Clocks may drift meanwhile.
+# Kinds of entry, in addition to the kinds of step.
+SLEEP = "sleep"
+ASK = "ask"
+# Matches the name of a step that reads or answers a signal, and captures the signal's number.
+_SIGNAL_STEP = re.compile(rf"{SEPARATOR}(?:\(read|\(answer|invalid) (\d{{1,18}})\)?$")
+# Matches the name of the timer of a signal loop or of an ask.
+_WAIT_TIMER = re.compile(rf"{SEPARATOR}\((?:after \d+|answer)\)(?: \d+)?$")
+# The suffixes of the two extra steps of an ask.
+_ASK_KEY = note_of("", "key")
+_ASK_TIMER = note_of("", "answer")
+# An ask without a timeout has the longest possible timer. The margin allows for clock drift.
 _NEVER = timedelta(milliseconds=DURATION_MS_MAX * 0.9)
+# Truncated UTF-8 may end with this many bytes of an incomplete character.
+_PARTIAL_CHARACTER_SIZE_MAX = 3
 
 
 @dataclass(slots=True)
 class Entry:
-    """A row of the outline. `ended` is None while it is open. `made` and `number` order its
-    beginning and its end among all steps; `number` is 0 while it is open."""
+    """A row of the outline. It is *open* until its work or wait has ended."""
 
     name: str
     kind: str
     state: str
+    # The position of its beginning among the workflow's numbered events.
     made: int
-    number: int
-    began: datetime | None
-    ended: datetime | None
-    # Its value or error, or what has ended it, in one line.
+    # The position of its end. 0 while it is open.
+    number: int = 0
+    began: datetime | None = None
+    # None while it is open.
+    ended: datetime | None = None
+    # One line with its value, its error, or the event that has ended it.
     text: str = ""
+    # When its timer fires.
     due: datetime | None = None
+    # The stored step behind it, if there is one.
     step: StepStatus | None = None
+    # For a `gather`, the entries of its children.
     parts: list[Entry] = field(default_factory=list)
-    # Of a signal: the workflow's answer, or why there is none.
+    # For a signal, the workflow's answer, or the reason why there is none.
     answer: str = ""
 
     @property
     def is_step(self) -> bool:
-        """Whether the task can be redriven from it."""
+        """Whether the task can be redriven from this entry."""
         return self.kind not in (SIGNAL, CANCEL, UNDO) and self.step is not None
 
     @property
     def is_from_undo_log(self) -> bool:
-        """Whether it is a commit, a rollback, or an undo that has not started."""
+        """Whether the entry is a commit, a rollback, or a compensation task yet to start."""
         return self.kind in UNDO_KINDS and self.step is None
 
     @property
     def is_moment(self) -> bool:
-        """Whether it has no duration."""
+        """Whether the entry has no duration."""
         return self.kind in (SIGNAL, CANCEL) or (self.kind == UNDO and self.step is None)
 
     @property
     def step_name(self) -> str:
-        """The name by which a redrive or a cancel means it."""
-        return self.step.name if self.step and _OF_WAIT.search(self.step.name) else self.name
+        """The step name by which a redrive or a stored cancellation refers to this entry."""
+        if self.step and _WAIT_TIMER.search(self.step.name):
+            return self.step.name
+        return self.name
 
 
 class Gap(NamedTuple):
@@ -113,71 +136,90 @@ class Gap(NamedTuple):
 
     @property
     def text(self) -> str:
-        """Their states."""
-        first, *others = {one.state for one in self.entries}
+        """The common state of the entries, or the count of each state if they differ."""
+        first, *others = {entry.state for entry in self.entries}
         return counts_text(self.entries) if others else first
 
 
 def outline(task: TaskSteps, submitted_at: datetime | None, note: str = "") -> list[Entry]:
-    """The entries in the order in which they began. `note`: what the task waits for."""
+    """Returns the entries in the order in which they began.
+
+    `note` is the status text that says what the task is waiting for.
+    """
     entries = _Outline(task, submitted_at).entries
     awaited = {names[0]: " or ".join(names) for names in signal_waits(note)}
-    waits = [one for one in entries if one.kind == WAIT and one.state == WAITING]
+    waits = [entry for entry in entries if entry.kind == WAIT and entry.state == WAITING]
     for wait in waits:
         wait.name = awaited.get(wait.name, wait.name)
     if awaited and not waits:
-        # A wait without a time-out has no record until it ends.
+        # A wait without a timeout has no stored step until it ends.
         made = _next_number(entries)
-        began = max(filter(None, [submitted_at, *map(_moved, entries)]), default=None)
-        entries += [Entry(name, WAIT, WAITING, made, 0, began, None) for name in awaited.values()]
+        began = max(filter(None, [submitted_at, *map(_last_activity, entries)]), default=None)
+        entries += [Entry(name, WAIT, WAITING, made, began=began) for name in awaited.values()]
     return entries
 
 
 def with_retries(status: TaskStatus, entries: Sequence[Entry]) -> list[Entry]:
-    """The entries, and one for each step that is being retried, in place of its present pause. Such
-    a step has no record yet, but the errors of the task's attempts name it."""
-    failed = [(failed_step(one.error), one) for one in status.attempts if one.error]
-    # A stored result resets `retries`. A step with retries of its own has timers instead.
-    names = [one.name for one in entries if one.kind == BACKOFF]
-    names += [name for name, _ in failed[-1:] if name and status.retries]
-    ended = {one.name for one in entries if one.kind == STEP}
-    made, found = _next_number(entries), []
-    for name in () if status.finished else dict.fromkeys(names):
-        runs = [one for step, one in failed if step == name]
-        if runs and name not in ended:
-            text = first_line(runs[-1].error).removesuffix(f" {step_origin(name)}")
-            found.append(Entry(name, STEP, "retrying", made, 0, runs[0].ended_at, None, text))
-    pauses = {(one.name, BACKOFF, WAITING) for one in found}
-    return [one for one in entries if (one.name, one.kind, one.state) not in pauses] + found
+    """Returns the entries, with a "retrying" entry added for each step that is being retried.
+
+    Such a step is not stored yet, but the errors of the task's attempts name it. Its new entry
+    replaces the entry for its current backoff.
+    """
+    if status.finished:
+        return list(entries)
+    failed = [(failed_step(attempt.error), attempt) for attempt in status.attempts if attempt.error]
+    # A step with its own retries has backoff timers.
+    names = [entry.name for entry in entries if entry.kind == BACKOFF]
+    # Any other step uses the task's retries, whose count is reset by each stored result.
+    if failed and status.retries:
+        last_failed, _ = failed[-1]
+        if last_failed:
+            names.append(last_failed)
+    ended = {entry.name for entry in entries if entry.kind == STEP}
+    made = _next_number(entries)
+    retrying = []
+    for name in dict.fromkeys(names):
+        attempts = [attempt for step, attempt in failed if step == name]
+        if attempts and name not in ended:
+            text = first_line(attempts[-1].error).removesuffix(f" {step_origin(name)}")
+            began = attempts[0].ended_at
+            retrying.append(Entry(name, STEP, "retrying", made, began=began, text=text))
+    replaced = {(entry.name, BACKOFF, WAITING) for entry in retrying}
+    kept = [entry for entry in entries if (entry.name, entry.kind, entry.state) not in replaced]
+    return kept + retrying
 
 
 def _next_number(entries: Sequence[Entry]) -> int:
-    return max((max(one.made, one.number) for one in entries), default=0) + 1
+    return max((max(entry.made, entry.number) for entry in entries), default=0) + 1
 
 
 class _Outline:
+    """Builds `entries` from the stored steps of a task."""
+
     def __init__(self, task: TaskSteps, submitted_at: datetime | None) -> None:
         self.entries: list[Entry] = []
         self._by_name: dict[str, Entry] = {}
         self._signals: dict[str, Entry] = {}
-        # By the number of a signal, the entry that shows it.
+        # The entry that shows each signal, by the signal's number.
         self._by_number: dict[int, Entry] = {}
-        self._unread = unread = set(task.unread)
-        # False if a wait does not say what has ended it: its value is hidden, or was cut.
+        # The numbers of the signals that the cluster reports as unread.
+        unread = set(task.unread)
+        self._unread = unread
+        # False if some wait's value is hidden or truncated, so that its signal is not known.
         self._knows_winners = True
         # When the task last did something.
-        self._moved = submitted_at
+        self._last_activity = submitted_at
         log_rows = undo_rows(task)
         for step in task.steps:
-            if serial_of(step.kind, step.name):
+            if serial_of(step.kind, step.name):  # The step is an entry of the undo log.
                 if step.name in log_rows:
                     self.entries.append(_log_entry(log_rows[step.name]))
                 continue
-            # The error that has killed the task is stale once that is redriven.
+            # A dropped step holds the error that killed the task. It is hidden after a redrive.
             is_stale = step.dropped and task.state != TaskState.DEAD
-            retry = RETRY_TIMER.search(step.name) if step.kind == TIMER else None
-            is_note = step.kind in (OUTLINE_KIND, NOTE, BACKOFF) or (retry and retry[1] == "0")
-            if not (is_note or is_stale or self._merge(step)):
+            if _is_internal(step) or is_stale:
+                continue
+            if not self._merge(step):
                 self._add(step)
         for entry in self.entries:
             if entry.parts:
@@ -186,34 +228,50 @@ class _Outline:
                 entry.state = "unfinished"
             elif entry.state == _UNREAD and not (self._knows_winners or entry.number in unread):
                 entry.state = "received"
-        self.entries = [one for one in self.entries if one.state != _MERGED]
+        self.entries = [entry for entry in self.entries if entry.state != _MERGED]
 
     def _merge(self, step: StepStatus) -> bool:
-        """Takes in a step of a loop or an ask that has no entry of its own. False for any other."""
-        if step.kind in (WAIT, ANSWER) and (found := _OF_SIGNAL.search(step.name)):
-            if (signal := self._by_number.get(int(found[1]))) is None:
-                return False
-            self._moved = step.ended_at
-            if step.kind == ANSWER:
-                if step.outcome == OK:
-                    signal.state = _ANSWERED
-                elif signal.number not in self._unread:
-                    signal.state = _NOT_ANSWERED
-                signal.answer = first_line(step.error) or value_text(step)
-            else:  # it is shown among the steps that it has caused
-                self._by_number[signal.number] = read = replace(signal, state="read")
-                read.began = read.ended = step.ended_at
-                signal.state = _MERGED
-                self._append(read)
-            return True
+        """Merges a step of a signal loop or of an ask into an existing entry, or ignores it.
+
+        Returns False if the step needs an entry of its own.
+        """
+        if step.kind in (WAIT, ANSWER):
+            return self._merge_into_signal(step)
         if step.kind == TIMER and not step.name.endswith(_ASK_TIMER):
-            return bool(step.outcome and _OF_WAIT.search(step.name))
-        if step.kind == STEP and (ask := self._by_name.get(step.name + _ASK_TIMER)):
-            if step.outcome != OK:  # the send was refused
-                ask.state, ask.text = "failed", _entry(step).text
-                ask.number, ask.ended = step.number, step.ended_at
-            return True
-        return step.kind == STEP and step.name.endswith(_ASK_KEY)
+            # The idle timer of a signal loop is shown only while it is running.
+            return bool(step.outcome and _WAIT_TIMER.search(step.name))
+        if step.kind != STEP:
+            return False
+        ask = self._by_name.get(step.name + _ASK_TIMER)
+        if ask is None:
+            return step.name.endswith(_ASK_KEY)
+        if step.outcome != OK:  # The ask's signal was refused.
+            ask.state = "failed"
+            ask.text = _entry(step).text
+            ask.number = step.number
+            ask.ended = step.ended_at
+        return True
+
+    def _merge_into_signal(self, step: StepStatus) -> bool:
+        """Updates the signal that a step has read or answered. Returns whether there is one."""
+        match = _SIGNAL_STEP.search(step.name)
+        signal = self._by_number.get(int(match[1])) if match else None
+        if signal is None:
+            return False
+        self._last_activity = step.ended_at
+        if step.kind == ANSWER:
+            if step.outcome == OK:
+                signal.state = _ANSWERED
+            elif signal.number not in self._unread:
+                signal.state = _NOT_ANSWERED
+            signal.answer = first_line(step.error) or value_text(step)
+        else:
+            # Move the signal to where it was read, next to the steps that it has caused.
+            read = replace(signal, state="read", began=step.ended_at, ended=step.ended_at)
+            self._by_number[signal.number] = read
+            signal.state = _MERGED
+            self._append(read)
+        return True
 
     def _add(self, step: StepStatus) -> None:
         entry = _entry(step)
@@ -222,29 +280,37 @@ class _Outline:
             owner.parts.append(entry)
             return
         if step.kind == SIGNAL:
-            self._signals[step.name] = self._by_number[step.number] = entry
+            self._signals[step.name] = entry
+            self._by_number[step.number] = entry
         elif step.kind == CANCEL_POINT and owner is not None and owner.state == WAITING:
-            owner.state, owner.number, owner.ended = "cancelled", step.number, step.ended_at
+            owner.state = "cancelled"
+            owner.number = step.number
+            owner.ended = step.ended_at
         if step.kind in (WAIT, FIRST):
-            entry = self._wait(entry, step)
+            entry = self._finish_wait(entry, step)
         else:
             self._append(entry)
-        self._moved = _moved(entry) or self._moved
+        self._last_activity = _last_activity(entry) or self._last_activity
 
     def _append(self, entry: Entry) -> None:
         self.entries.append(entry)
         if entry.kind not in (SIGNAL, CANCEL):
             self._by_name[entry.step_name] = entry
 
-    def _wait(self, new: Entry, step: StepStatus) -> Entry:
-        """A wait has ended. If it has a time-out, that has made its entry."""
+    def _finish_wait(self, new: Entry, step: StepStatus) -> Entry:
+        """Returns the entry for a finished wait. Reuses the entry of its timeout, if any."""
         entry = self._by_name.get(step.name)
         if entry is None:
-            entry, new.began = new, self._moved
+            entry = new
+            new.began = self._last_activity
             self._append(entry)
         has_fired = entry.state == TIMED_OUT
-        entry.kind, entry.number, entry.ended, entry.step = new.kind, new.number, new.ended, step
-        entry.state, entry.text = COMPLETED, ""
+        entry.kind = new.kind
+        entry.number = new.number
+        entry.ended = new.ended
+        entry.step = step
+        entry.state = COMPLETED
+        entry.text = ""
         try:
             ((kind, name),) = json.loads(step.value or b"").items()
         except (ValueError, AttributeError):
@@ -253,24 +319,39 @@ class _Outline:
             return entry
         if kind == TIMER:
             entry.state = TIMED_OUT
-        elif kind == SIGNAL and (signal := self._signals.get(str(name))) is not None:
-            signal.state, self._by_number[signal.number] = _MERGED, entry
-            entry.text = f"signal {signal.name}" + (f": {signal.text}" if signal.text else "")
+        elif kind == SIGNAL and str(name) in self._signals:
+            signal = self._signals[str(name)]
+            signal.state = _MERGED
+            self._by_number[signal.number] = entry
+            entry.text = f"signal {signal.name}"
+            if signal.text:
+                entry.text += f": {signal.text}"
         else:
             entry.text = f"{kind} {name}"
         return entry
 
 
-def _moved(entry: Entry) -> datetime | None:
-    """The last moment at which the task is known to have worked on an entry."""
+def _is_internal(step: StepStatus) -> bool:
+    """Returns whether a step is bookkeeping that is never shown."""
+    if step.kind == TIMER:
+        # The timer for "retry 0" only marks that a step has begun.
+        retry = RETRY_TIMER.search(step.name)
+        return retry is not None and retry[1] == "0"
+    return step.kind in (OUTLINE_KIND, NOTE, BACKOFF)
+
+
+def _last_activity(entry: Entry) -> datetime | None:
+    """Returns the last time at which the task is known to have worked on an entry."""
     if entry.kind == CANCEL or entry.state in (_UNREAD, "received"):
         return None
-    return entry.began if entry.kind == CHILD else entry.ended or entry.began
+    if entry.kind == CHILD:
+        return entry.began
+    return entry.ended or entry.began
 
 
 def _log_entry(row: UndoRow) -> Entry:
     first = row.first
-    entry = Entry(row.name, row.kind, row.state, first.made, 0, first.made_at, None, row.text)
+    entry = Entry(row.name, row.kind, row.state, first.made, began=first.made_at, text=row.text)
     if row.last is not None:
         entry.number = row.last.number
         entry.ended = row.last.ended_at
@@ -278,53 +359,98 @@ def _log_entry(row: UndoRow) -> Entry:
 
 
 def _entry(step: StepStatus) -> Entry:
+    """Returns the entry for one step, with internal names and kinds translated for people."""
     if step.kind == TIMER and step.name.endswith(_ASK_TIMER):
-        return _ask(step)
-    name, kind, due = step.name, STEP if step.kind == UNTYPED_STEP else step.kind, step.due_at
-    state = {"ok": COMPLETED, "": WAITING}.get(step.outcome, step.outcome.replace("_", " "))
-    text = ": ".join(filter(None, (step.error_type, first_line(step.error)))) or value_text(step)
+        return _ask_entry(step)
+    name = step.name
+    kind = STEP if step.kind == UNTYPED_STEP else step.kind
+    state = _state_of(step)
+    error_text = ": ".join(filter(None, (step.error_type, first_line(step.error))))
+    text = error_text or value_text(step)
+    retry = RETRY_TIMER.search(name) if kind == TIMER else None
     if kind == CHILD:
         state = _state_of_child(step, state)
         if is_undo_child(step):
             name = f"undo {step.child_name}"
             kind = UNDO
     elif kind == TIMER and name.endswith(TIMEOUT):
-        name, kind = name.removesuffix(TIMEOUT), WAIT
-        state = TIMED_OUT if state == COMPLETED else state
-    elif kind == TIMER and (retry := RETRY_TIMER.search(name)):
-        name, kind, text = name[: retry.start()], BACKOFF, f"before retry {retry[1]}"
+        name = name.removesuffix(TIMEOUT)
+        kind = WAIT
+        if state == COMPLETED:
+            state = TIMED_OUT
+    elif retry:
+        name = name[: retry.start()]
+        kind = BACKOFF
+        text = f"before retry {retry[1]}"
     elif kind == TIMER:
-        kind = WAIT if _OF_WAIT.search(name) else SLEEP
+        kind = WAIT if _WAIT_TIMER.search(name) else SLEEP
     elif kind == CLOSE:
-        name, kind, state = name.partition(SEPARATOR)[0], SIGNAL, "closed"
+        name = name.partition(SEPARATOR)[0]
+        kind = SIGNAL
+        state = "closed"
     elif kind == SIGNAL:
-        name, state = name.partition(SEPARATOR)[0], _UNREAD
+        name = name.partition(SEPARATOR)[0]
+        state = _UNREAD
     elif kind == CANCEL_POINT:
-        name, kind, state, text = name.rpartition(SEPARATOR)[0], CANCEL, "raised", "CancelRequested"
+        name = name.rpartition(SEPARATOR)[0]
+        kind = CANCEL
+        state = "raised"
+        text = "CancelRequested"
     elif kind == INTERRUPTION:
-        name, kind, state, text = name.rpartition(SEPARATOR)[0], STEP, "interrupted", ""
+        name = name.rpartition(SEPARATOR)[0]
+        kind = STEP
+        state = "interrupted"
+        text = ""
     elif kind == CANCEL:
-        name, state = "cancel", "requested"
+        name = "cancel"
+        state = "requested"
     elif kind == GATHER:
         text = ""
-    times = step.made_at, step.ended_at
-    name = _OF_WAIT.sub("", name)
-    return Entry(name, kind, state, step.made, step.number, *times, text, due, step)
+    return _entry_with(step, _WAIT_TIMER.sub("", name), kind, state, text)
 
 
-def _ask(timer: StepStatus) -> Entry:
-    """Once the receiver has ended the timer, `child_id` is its id, though it need be no child."""
+def _entry_with(step: StepStatus, name: str, kind: str, state: str, text: str) -> Entry:
+    """Returns an entry that takes its numbers and times from a step."""
+    return Entry(
+        name,
+        kind,
+        state,
+        made=step.made,
+        number=step.number,
+        began=step.made_at,
+        ended=step.ended_at,
+        text=text,
+        due=step.due_at,
+        step=step,
+    )
+
+
+def _ask_entry(timer: StepStatus) -> Entry:
+    """Returns the entry for an ask, which is stored as a timer.
+
+    Once the receiver has ended that timer, `child_id` holds the receiver's id. The receiver need
+    not be a child.
+    """
     timer = replace(timer, child_name="", child_has_steps=False, content_type="")
     if timer.child_id is None:
         state = {OK: TIMED_OUT, "": WAITING}.get(timer.outcome, timer.outcome)
     else:
         state = _ANSWERED if timer.outcome == OK else _NOT_ANSWERED
-    began, due = timer.made_at, timer.due_at
-    due = due if due and began and due - began < _NEVER else None
-    name, text = timer.name.removesuffix(_ASK_TIMER), first_line(timer.error) or value_text(timer)
-    return Entry(
-        name, ASK, state, timer.made, timer.number, began, timer.ended_at, text, due, timer
-    )
+    name = timer.name.removesuffix(_ASK_TIMER)
+    text = first_line(timer.error) or value_text(timer)
+    entry = _entry_with(timer, name, ASK, state, text)
+    has_timeout = entry.due and entry.began and entry.due - entry.began < _NEVER
+    if not has_timeout:
+        entry.due = None
+    return entry
+
+
+def _state_of(step: StepStatus) -> str:
+    if not step.outcome:
+        return WAITING
+    if step.outcome == OK:
+        return COMPLETED
+    return step.outcome.replace("_", " ")
 
 
 def _state_of_child(step: StepStatus, state: str) -> str:
@@ -336,36 +462,45 @@ def _state_of_child(step: StepStatus, state: str) -> str:
 
 
 def _sum_up(entry: Entry) -> None:
+    """Derives the state, text and end of a `gather` from its children."""
     parts = entry.parts
     entry.text = counts_text(parts)
     if all(part.number for part in parts):
         last = max(parts, key=lambda part: part.number)
-        entry.number, entry.ended = last.number, last.ended
+        entry.number = last.number
+        entry.ended = last.ended
         entry.state = overall_state(parts)
     else:
-        entry.state, entry.number, entry.ended = WAITING, 0, None
+        entry.state = WAITING
+        entry.number = 0
+        entry.ended = None
 
 
 def overall_state(entries: Iterable[Entry]) -> str:
-    """One word for entries that have ended."""
-    states = {one.state for one in entries}
-    return "failed" if states & FAILURES else "cancelled" if "cancelled" in states else COMPLETED
+    """Returns one state that sums up several finished entries."""
+    states = {entry.state for entry in entries}
+    if states & FAILURES:
+        return "failed"
+    if "cancelled" in states:
+        return "cancelled"
+    return COMPLETED
 
 
 def counts_text(entries: Iterable[Entry]) -> str:
-    """ "2 dead, 998 completed"."""
-    counts = Counter(one.state for one in entries).most_common()
+    """Returns the count of each state, failures first, such as "2 dead, 998 completed"."""
+    counts = Counter(entry.state for entry in entries).most_common()
     counts.sort(key=lambda pair: pair[0] not in FAILURES)
     return ", ".join(f"{count:,} {state}" for state, count in counts)
 
 
 def value_text(step: StepStatus) -> str:
-    """The value of a step as JSON, or its beginning; empty if it has none."""
+    """Returns a step's value as JSON, as truncated text, or as its size. Empty if it has none."""
     if not step.value:
         return ""
-    if mark := sealed.shown(step.value):
-        return mark
-    codec, is_whole = codec_of(step.content_type or None), len(step.value) == step.size
+    if encryption_label := sealed.shown(step.value):
+        return encryption_label
+    codec = codec_of(step.content_type or None)
+    is_whole = len(step.value) == step.size
     if codec is not None and is_whole:
         try:
             value = codec.decode(step.value)
@@ -373,28 +508,32 @@ def value_text(step: StepStatus) -> str:
         except (ValueError, TypeError, RecursionError):
             pass
     text = step.value.decode(errors="ignore")
-    if not text.isprintable() or len(text.encode()) < len(step.value) - 3:
+    invalid_size = len(step.value) - len(text.encode())
+    if not text.isprintable() or invalid_size > _PARTIAL_CHARACTER_SIZE_MAX:
         return f"{step.size:,} bytes"
     return text if is_whole else f"{text}..."
 
 
 def abridged(entries: Sequence[Entry], count: int) -> list[Entry | Gap]:
-    """At most `count` of the entries, in their order: above all those that have failed or are
-    open, and then the first and the last ones."""
+    """Returns at most `count` entries in their order, with a `Gap` for each omitted stretch.
+
+    Failed and open entries are preferred, followed by the first and the last entries.
+    """
     if len(entries) <= count:
         return list(entries)
-    places = range(len(entries))
-    failed = [at for at in places if entries[at].state in FAILURES]
-    running = [at for at in places if entries[at].state in ("leased", "retrying")]
-    still_open = [at for at in places if entries[at].made and not entries[at].number]
+    indices = range(len(entries))
+    failed = [index for index in indices if entries[index].state in FAILURES]
+    running = [index for index in indices if entries[index].state in ("leased", "retrying")]
+    still_open = [index for index in indices if entries[index].made and not entries[index].number]
+    # Each of four groups gets up to a quarter of the rows. The last entries fill the rest.
     share = max(count // 4, 1)
-    wanted = [*failed[:share], *running[:share], *still_open[:share], *places[:share]]
-    chosen = list(dict.fromkeys([*wanted, *reversed(places[-count:])]))[:count]
+    wanted = [*failed[:share], *running[:share], *still_open[:share], *indices[:share]]
+    chosen = list(dict.fromkeys([*wanted, *reversed(indices[-count:])]))[:count]
     shown: list[Entry | Gap] = []
-    behind = 0
-    for at in [*sorted(chosen), len(entries)]:
-        if at > behind:
-            shown.append(Gap(entries[behind:at]))
-        shown += entries[at : at + 1]
-        behind = at + 1
+    gap_start = 0
+    for index in [*sorted(chosen), len(entries)]:
+        if index > gap_start:
+            shown.append(Gap(entries[gap_start:index]))
+        shown += entries[index : index + 1]
+        gap_start = index + 1
     return shown

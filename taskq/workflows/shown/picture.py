@@ -1,7 +1,11 @@
-"""A workflow as a graph of bounded size: boxes in stages, each behind those that it follows.
+"""Lays out a workflow as a diagram of bounded size.
 
-A `taskq.graph` has its edges in its plan. In any other workflow, a step follows those that had
-ended when it began.
+Each *box* shows one step, or a group of steps. Boxes are arranged in *stages*, so that a box comes
+after all boxes that it depends on. A workflow made with `taskq.graph` lists its dependencies in its
+*plan*. In any other workflow, a step depends on the steps that had ended when it began.
+
+Steps are given as `Entry` objects. `Entry.made` and `Entry.number` are the positions of a step's
+beginning and end among the workflow's events, or 0 if they have not happened.
 """
 
 from __future__ import annotations
@@ -18,130 +22,168 @@ from taskq.workflows.plan import OUTLINE_KIND
 from taskq.workflows.runs.history import CHILD
 from taskq.workflows.shown.outline import WAITING, Entry, overall_state
 
-# Stages that are drawn, and boxes in each.
+# The maximum number of stages that are drawn.
 STAGE_COUNT = 8
+# The maximum number of boxes in a stage.
 BOX_COUNT = 6
-# So many of the stages are those after the last one that has begun.
+# In a long workflow, how many stages are drawn beyond the last stage that has begun.
 _AHEAD_COUNT = 3
 NOT_STARTED = "not started"
 
-# For each part of a graph: its step, its task, and the places of the earlier parts that it needs.
+# For each part of a graph: its step name, its task name, and the indices of the parts it needs.
 Plan = Sequence[tuple[str, str, Sequence[int]]]
 
 
 @dataclass(slots=True)
 class Box:
-    """One step, or several of a stage. `after`: the places of the boxes that it follows."""
+    """One step, or several steps of the same stage."""
 
     name: str
     stage: int
     entries: list[Entry]
+    # The indices of the boxes that this box directly depends on.
     after: list[int] = field(default_factory=list)
 
     @property
     def state(self) -> str:
-        """The state of its only step, or one word for all."""
-        if len({one.state for one in self.entries}) == 1:
+        """The common state of the box's steps, or a summary if their states differ."""
+        if len({entry.state for entry in self.entries}) == 1:
             return self.entries[0].state
-        has_ended = all(one.number or one.state == NOT_STARTED for one in self.entries)
+        has_ended = all(entry.number or entry.state == NOT_STARTED for entry in self.entries)
         return overall_state(self.entries) if has_ended else WAITING
 
 
 class Picture(NamedTuple):
-    """The boxes of some of the `stage_count` stages, in the order of their stages."""
+    """The boxes to draw, ordered by stage. `stage_count` includes stages that are not drawn."""
 
     boxes: list[Box]
     stage_count: int
 
 
 def plan_question(task: TaskSteps) -> ReadSteps | None:
-    """The question for the whole plan of a graph; None if the task is none, or hides its plan."""
-    step = next((one for one in task.steps if one.kind == OUTLINE_KIND and one.size), None)
+    """Returns the query for a graph's plan, or None if the task has no plan or hides it."""
+    step = next((step for step in task.steps if step.kind == OUTLINE_KIND and step.size), None)
     if step is None or task.hidden:
         return None
-    return ReadSteps(task.id.bytes, step.number - 1, 1, VALUE_SIZE_MAX)
+    return ReadSteps(task.id.bytes, after=step.number - 1, limit=1, value_size_max=VALUE_SIZE_MAX)
 
 
 def plan_in(page: StepPage) -> Plan | None:
-    """The plan in the answer to that; None if it is not one. Any worker may have written it."""
+    """Returns the plan in the reply to `plan_question`, or None if it is malformed.
+
+    Any worker may have written the plan, so it is not trusted.
+    """
+    plan = []
     try:
-        return [
-            (str(name), str(task), [int(one) for one in needs if 0 <= one < place])
-            for place, (name, task, needs) in enumerate(json.loads(page.steps[0].value or b""))
-        ]
+        rows = json.loads(page.steps[0].value or b"")
+        for index, (name, task, needs) in enumerate(rows):
+            earlier = [int(needed) for needed in needs if 0 <= needed < index]
+            plan.append((str(name), str(task), earlier))
     except (ValueError, TypeError, IndexError, RecursionError):
         return None
+    return plan
 
 
 def not_started(plan: Plan, entries: Sequence[Entry]) -> list[Entry]:
-    """Entries for the parts that have none."""
-    begun = {one.name for one in entries if one.kind == CHILD}
-    return [
-        Entry(name, CHILD, NOT_STARTED, 0, 0, None, None) for name, *_ in plan if name not in begun
-    ]
+    """Returns placeholder entries for the parts of a graph that have not started."""
+    begun = {entry.name for entry in entries if entry.kind == CHILD}
+    return [Entry(name, CHILD, NOT_STARTED, made=0) for name, _, _ in plan if name not in begun]
 
 
 def of_plan(plan: Plan, entries: Sequence[Entry]) -> Picture:
-    """The picture of a graph."""
-    by_name = {
-        one.name: one for one in (*entries, *not_started(plan, entries)) if one.kind == CHILD
-    }
-    parts = [by_name[name] for name, *_ in plan]
+    """Returns the picture of a graph, with the dependencies from its plan."""
+    all_entries = [*entries, *not_started(plan, entries)]
+    by_name = {entry.name: entry for entry in all_entries if entry.kind == CHILD}
+    parts = [by_name[name] for name, _, _ in plan]
     stages: list[int] = []
     for _, _, needs in plan:
-        stages.append(max((stages[one] + 1 for one in needs), default=0))
+        stages.append(max((stages[needed] + 1 for needed in needs), default=0))
     picture = _picture(parts, [task for _, task, _ in plan], stages)
-    place_of = {id(one): at for at, box in enumerate(picture.boxes) for one in box.entries}
-    for part, (_, _, needs) in zip(parts, plan, strict=True):
-        if id(part) in place_of:
-            after = picture.boxes[place_of[id(part)]].after
-            after += {place_of[key] for one in needs if (key := id(parts[one])) in place_of}
-            after[:] = sorted(set(after))
+
+    # The index of the box of each part that is drawn, by step name.
+    box_of = {entry.name: index for index, box in enumerate(picture.boxes) for entry in box.entries}
+    for name, _, needs in plan:
+        if name in box_of:
+            needed_names = [parts[needed].name for needed in needs]
+            needed_boxes = {box_of[needed] for needed in needed_names if needed in box_of}
+            box = picture.boxes[box_of[name]]
+            box.after = sorted(needed_boxes.union(box.after))
     return picture
 
 
 def of_order(entries: Sequence[Entry]) -> Picture:
-    """The picture of any other workflow."""
+    """Returns the picture of a workflow without a plan, from the order of its steps."""
     parts = [entry for entry in entries if not (entry.is_moment or entry.is_from_undo_log)]
-    stages, reached = [0] * len(parts), 0
-    moments = [(one.made, False, at) for at, one in enumerate(parts)]
-    moments += [(one.number, True, at) for at, one in enumerate(parts) if one.number]
-    for _, is_end, at in sorted(moments):
-        if is_end:
-            reached = max(reached, stages[at] + 1)
-        else:
-            stages[at] = reached
-    labels = [(one.step and one.step.child_name) or one.kind for one in parts]
-    picture = _picture(parts, labels, stages)
-    ends = [min((one.number for one in box.entries if one.number), default=0) for box in picture[0]]
-    before: list[set[int]] = []
-    for box in picture.boxes:
-        made = max(one.made for one in box.entries)
-        earlier = [at for at in range(len(before)) if picture.boxes[at].stage < box.stage]
-        before.append({at for at in earlier if 0 < ends[at] < made})
-        box.after = sorted(before[-1].difference(*(before[at] for at in before[-1])))
+    picture = _picture(parts, [_label(part) for part in parts], _stages_by_order(parts))
+    _connect_by_order(picture.boxes)
     return picture
 
 
+def _label(part: Entry) -> str:
+    """Returns the label by which steps are grouped: a child's task name, or else the kind."""
+    if part.step and part.step.child_name:
+        return part.step.child_name
+    return part.kind
+
+
+def _stages_by_order(parts: Sequence[Entry]) -> list[int]:
+    """Returns the stage of each step, which follows all steps that had ended when it began."""
+    # Each event is (position, whether it is an end, index of the step).
+    events = [(part.made, False, index) for index, part in enumerate(parts)]
+    events += [(part.number, True, index) for index, part in enumerate(parts) if part.number]
+    stages = [0] * len(parts)
+    next_stage = 0
+    for _, is_end, index in sorted(events):
+        if is_end:
+            next_stage = max(next_stage, stages[index] + 1)
+        else:
+            stages[index] = next_stage
+    return stages
+
+
+def _connect_by_order(boxes: Sequence[Box]) -> None:
+    """Sets `after` for each box, leaving out dependencies that follow from other dependencies."""
+    first_ends = [
+        min((entry.number for entry in box.entries if entry.number), default=0) for box in boxes
+    ]
+    # For each box so far, the indices of all boxes that it depends on.
+    dependencies: list[set[int]] = []
+    for box in boxes:
+        last_start = max(entry.made for entry in box.entries)
+        earlier = [index for index, other in enumerate(boxes) if other.stage < box.stage]
+        needed = {index for index in earlier if 0 < first_ends[index] < last_start}
+        implied = {indirect for index in needed for indirect in dependencies[index]}
+        box.after = sorted(needed - implied)
+        dependencies.append(needed)
+
+
 def _picture(parts: Sequence[Entry], labels: Sequence[str], stages: Sequence[int]) -> Picture:
-    count = max(stages, default=-1) + 1
-    reached = max((stage for one, stage in zip(parts, stages, strict=True) if one.made), default=0)
-    first = max(min(reached + 1 + _AHEAD_COUNT, count) - STAGE_COUNT, 0)
+    """Returns unconnected boxes for the stages around the workflow's current position."""
+    stage_count = max(stages, default=-1) + 1
+    begun = [stage for part, stage in zip(parts, stages, strict=True) if part.made]
+    current = max(begun, default=0)
+    end = min(current + 1 + _AHEAD_COUNT, stage_count)
+    first = max(end - STAGE_COUNT, 0)
     by_stage: dict[int, list[tuple[str, Entry]]] = defaultdict(list)
     for part, label, stage in zip(parts, labels, stages, strict=True):
         if first <= stage < first + STAGE_COUNT:
             by_stage[stage].append((label, part))
     boxes = [box for stage in sorted(by_stage) for box in _boxes(stage, by_stage[stage])]
-    return Picture(boxes, count)
+    return Picture(boxes, stage_count)
 
 
 def _boxes(stage: int, parts: Sequence[tuple[str, Entry]]) -> list[Box]:
-    """A box for each part. If there are too many, those with the same label share one."""
+    """Returns a box for each step. If there are too many, steps with one label share a box."""
     if len(parts) <= BOX_COUNT:
-        return [Box(one.name, stage, [one]) for _, one in parts]
+        return [Box(part.name, stage, [part]) for _, part in parts]
     groups: dict[str, list[Entry]] = defaultdict(list)
-    for label, one in parts:
-        groups[label if label in groups or len(groups) < BOX_COUNT - 1 else "others"].append(one)
-    return [
-        Box(label if len(some) > 1 else some[0].name, stage, some) for label, some in groups.items()
-    ]
+    for label, part in parts:
+        if label in groups or len(groups) < BOX_COUNT - 1:
+            groups[label].append(part)
+        else:
+            groups["others"].append(part)
+    boxes = []
+    for label, members in groups.items():
+        name = label if len(members) > 1 else members[0].name
+        boxes.append(Box(name, stage, members))
+    return boxes

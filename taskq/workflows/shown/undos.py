@@ -1,7 +1,11 @@
 """Reads the undo log of a workflow for display.
 
-Unlike a run, a viewer may get entries whose values are hidden, and any worker may have written
-them. So nothing here raises an exception for an entry that it cannot read.
+An *undo* is a task that the workflow has declared as compensation. A *commit* is an irreversible
+step, which drops earlier undos. In a *rollback*, the remaining undos run. The undo log records
+these events as steps, called its *entries*, which are numbered by their *serials*.
+
+The values of entries may be hidden from a viewer, and any worker may have written them. So nothing
+here raises an exception for an entry that it cannot read.
 """
 
 from __future__ import annotations
@@ -37,26 +41,28 @@ _ENDING_TEXTS: dict[str, str] = {
 
 @dataclass(slots=True)
 class UndoRow:
-    """An undo that has not started, a commit or a rollback."""
+    """A displayed row for a commit, a rollback, or an undo that has not started."""
 
     name: str
     kind: str
     state: str
-    # The entries of the log with which it has begun and ended. `last` is None while it is open.
+    # The entry with which the row begins.
     first: StepStatus
+    # The entry with which it ends. None while it is in progress.
     last: StepStatus | None
     text: str = ""
 
 
 def read_event(value: bytes | None) -> Event | None:
-    """Returns the event in the whole value of an entry, or None if it cannot be read."""
+    """Decodes the value of an entry. Returns None if it cannot be read."""
     if not value:
         return None
     text = decode_entry(value).event
-    if not text:  # The machine has written it.
+    if not text:  # The cluster writes an entry without an event when it cancels a dead workflow.
         return Event(Happened.CANCELLED)
     try:
-        event = Event(*json.loads(text)[: len(Event._fields)])
+        fields = json.loads(text)
+        event = Event(*fields[: len(Event._fields)])  # A newer version may have added fields.
         dropped = [int(serial) for serial in event.dropped]
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         return None
@@ -81,13 +87,15 @@ def entry_document(kind: str, name: str, value: bytes | None) -> dict[str, Any] 
 
 
 def is_undo_child(step: StepStatus) -> bool:
-    """Whether a step is the child that runs an undo. See `Undo.step_name`."""
+    """Returns whether a step is the child that runs an undo. See `Undo.step_name`."""
     return step.name.startswith("(undo ") and step.name.endswith(f") {step.child_name}")
 
 
 def undo_rows(task: TaskSteps) -> dict[str, UndoRow]:
-    """Returns the rows for a task's log, by the names of their first entries. An undo that has
-    started has none, because its child stands for it."""
+    """Returns the rows for a task's undo log, by the names of their first entries.
+
+    An undo that has started has no row here, because it is shown as a child task.
+    """
     entries = [step for step in task.steps if serial_of(step.kind, step.name)]
     reader = _LogReader(task)
     for step in entries:
@@ -100,8 +108,10 @@ def undo_rows(task: TaskSteps) -> dict[str, UndoRow]:
 
 
 def pending_since(task: TaskSteps, number: int) -> list[str]:
-    """Returns the task names of the pending undos that were declared after the step that was made
-    at this number."""
+    """Returns the task names of the pending undos that were declared after a given step.
+
+    `number` is that step's `made`, its position among the workflow's events.
+    """
     rows = [row for row in undo_rows(task).values() if row.state == _PENDING]
     names = [row.name.removeprefix(f"{UNDO} ") for row in rows if row.first.made > number]
     return list(dict.fromkeys(names))
@@ -113,6 +123,8 @@ def _state_only(last: StepStatus) -> dict[str, UndoRow]:
 
 
 class _LogReader:
+    """Builds `rows` from the entries of an undo log, in order."""
+
     def __init__(self, task: TaskSteps) -> None:
         self.rows: dict[str, UndoRow] = {}
         self._state = task.state
@@ -120,8 +132,9 @@ class _LogReader:
         self._shown_steps = {step.name for step in task.steps if is_dead or not step.dropped}
         # The undos that have neither started nor been dropped, by their serials.
         self._pending: dict[int, UndoRow] = {}
+        # The serials of the undos that also run after a success.
         self._always: set[int] = set()
-        # By the names of their first steps.
+        # The unfinished commits, by the names of their first steps.
         self._open_commits: dict[str, UndoRow] = {}
         self._open_rollback: UndoRow | None = None
 
@@ -135,7 +148,7 @@ class _LogReader:
             self._end_commit(step, event)
         elif event.happened in _ENDING_TEXTS:
             self._end_function(step, event)
-        elif self._open_rollback is not None:
+        elif self._open_rollback is not None:  # The event is FINISHED.
             self._open_rollback.state = _COMPLETED
             self._open_rollback.last = step
             self._open_rollback = None
@@ -155,14 +168,14 @@ class _LogReader:
             self._drop(list(self._pending), "by force")
 
     def _begin(self, step: StepStatus, name: str, kind: str) -> UndoRow:
-        self.rows[step.name] = UndoRow(name, kind, _RUNNING, step, None)
+        self.rows[step.name] = UndoRow(name, kind, _RUNNING, first=step, last=None)
         return self.rows[step.name]
 
     def _declare(self, step: StepStatus, event: Event) -> None:
-        undo = Undo(serial_of(step.kind, step.name), event.subject, event.always, b"")
+        undo = Undo(serial_of(step.kind, step.name), event.subject, event.always, task=b"")
         if undo.step_name in self._shown_steps:
             return
-        row = UndoRow(f"undo {undo.name}", UNDO, _PENDING, step, step)
+        row = UndoRow(f"undo {undo.name}", UNDO, _PENDING, first=step, last=step)
         self.rows[step.name] = row
         self._pending[undo.serial] = row
         if undo.always:
@@ -171,7 +184,7 @@ class _LogReader:
 
     def _end_commit(self, step: StepStatus, event: Event) -> None:
         row = self._open_commits.pop(event.subject, None)
-        if row is None:  # Its block has made no new step.
+        if row is None:  # A commit without a new step has no entry for its beginning.
             row = self._begin(step, f"commit {event.subject}".rstrip(), COMMIT)
         row.state = _COMPLETED if event.happened == Happened.COMMITTED else "failed"
         row.last = step

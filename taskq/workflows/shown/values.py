@@ -1,4 +1,4 @@
-"""The values that a task has published, as people read them."""
+"""Reads and formats the named values that a task has published, for the CLI and the web UI."""
 
 from __future__ import annotations
 
@@ -11,19 +11,25 @@ from taskq.messages.output import NamedValue, ReadValues, ValuePage
 
 async def read_values(
     ask: Callable[[ReadValues], Awaitable[ValuePage]],
-    question: ReadValues,
+    query: ReadValues,
     *,
     omitted_as: bytes | None = None,
 ) -> list[NamedValue]:
-    """Reads the values of a task. Large ones, which the first answer omits, are read singly, unless
-    `omitted_as` stands in for them. The list is empty if the task is gone meanwhile, or if the
-    cluster is too old to have values."""
+    """Returns the values of a task, sorted by name.
+
+    - `ask`: sends a query to the cluster, and returns the reply.
+    - `query`: the query for all values of the task. Its reply omits large values.
+    - `omitted_as`: a placeholder for each omitted value. Without it, each is read separately.
+
+    The list is empty if the task no longer exists, or if the cluster is too old to have values.
+    """
     try:
-        page = await ask(question)
+        page = await ask(query)
         values = list(page.values)
         for name in page.omitted:
             if omitted_as is None:
-                values += (await ask(question._replace(name=name))).values
+                single = await ask(query._replace(name=name))
+                values += single.values
             else:
                 values.append(NamedValue(name, 0, omitted_as))
         return sorted(values, key=lambda value: value.name)
@@ -34,8 +40,11 @@ async def read_values(
 
 
 def shown_value(data: bytes | None, length: int | None) -> str:
-    """The JSON of a value, cut after `length` characters; or why it cannot be shown."""
+    """Returns a value's JSON, cut after `length` characters, or says why it cannot be shown."""
     if data is None:
         return "hidden"
-    text = sealed.shown(data) or data.decode(errors="backslashreplace") or "null"
-    return text if length is None or len(text) <= length else f"{text[:length]}..."
+    encryption_label = sealed.shown(data)
+    text = encryption_label or data.decode(errors="backslashreplace") or "null"
+    if length is None or len(text) <= length:
+        return text
+    return f"{text[:length]}..."
