@@ -82,16 +82,19 @@ def send_all(run: Run) -> None:
 
 
 def wait(run: Run, waitable: Waitable) -> Any:
-    """Returns the result of a wait, or raises its error. Suspends the run if it has neither yet."""
+    """Returns the result of a wait, or raises its error. Suspends the run until there is one."""
     if run.is_halted:
         raise Suspended
     waitable.begin(run)
-    while not (number := waitable.number(run)):
-        if run.exchange.is_behind:
+    # The cluster numbers all results. The number is 0 while the wait has no result.
+    number = waitable.number(run)
+    while not number:
+        if run.exchange.is_behind:  # The cluster has results that the run has not read.
             run.exchange.wants_read = True
         elif waitable.is_cancelled(run):
             break
         elif not try_to_linger(run, [waitable]):
             run.suspend([waitable])
         exchange(run)
+        number = waitable.number(run)
     return waitable.end(run, number)

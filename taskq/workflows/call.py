@@ -36,6 +36,8 @@ class WorkflowCall(FunctionCall):
 
     Hooks see a suspension as the exception Suspended, or as the error of a step that will be
     retried (`hook_calls.py`). The workflow is suspended even if a hook catches that exception.
+
+    The inherited attribute `self.run` is the task's `TaskContext`, and not a `Run`.
     """
 
     __slots__ = (
@@ -75,7 +77,8 @@ class WorkflowCall(FunctionCall):
             self.run.headers = {
                 name: value for name, value in self.run.headers.items() if name != RESUMED_HEADER
             }
-        # A resumed task has already accepted its arguments, so their dates are not checked again.
+        # A resumed task has already accepted its arguments, so checks such as "must be in the
+        # future" are not repeated.
         self._reading = Reading(checks_time=self._history_key is None)
         # The arguments before hooks can replace them. Only kept if they have generated defaults.
         self._decoded: tuple[list[Any], dict[str, Any]] = [], {}
@@ -95,7 +98,8 @@ class WorkflowCall(FunctionCall):
         if run.undos.log.ending:
             return settle(run) if run.conductor is None else _settle_async(run)
         if self._reading.is_timed:
-            # Mark the task as begun, so that a retry of its first step checks no dates again.
+            # Mark the task as begun, so that even a retry of its first step skips time-dependent
+            # checks of the arguments.
             run.exchange.wait_in_place()
         if self._reading.defaults or self._reading.unstable:
             args, kwargs = self._with_first_defaults(run, args, kwargs)
@@ -146,7 +150,7 @@ class WorkflowCall(FunctionCall):
         return self._last_run
 
     def within_hooks(self, function: Callable[[Any], Any]) -> Any:
-        """Calls `function` inside the `around_run` hooks, which also see errors of retried steps."""
+        """Calls `function` inside the `around_run` hooks, which also see retried errors."""
         return HookCalls(function, self._last_failures).run(super().within_hooks)
 
     def within_hooks_async(self, function: Callable[[Any], Any]) -> Awaitable[Any]:
@@ -162,7 +166,8 @@ class WorkflowCall(FunctionCall):
             return reported
         run = self._last_run
         if run is not None and run.state.output is not None and run.is_repeating:
-            # No earlier run has returned here, so the output since the last step is new.
+            # Output is held back during a replay. No earlier run has returned here, so the held
+            # output is new, and must be sent.
             run.state.output.release(run.step_count)
         return super().returned(value)
 

@@ -6,7 +6,8 @@ nothing is stored, and the run halts before it would call the function of a step
 The code has *departed* from its history if it makes a new step where an earlier run made a
 different step. A second replay then uses the stored step as a *stand-in*: the new step gets its
 result. If the code still asks for the stored step, the new step was inserted. Otherwise the step
-was renamed, and its work would be repeated.
+was renamed, and its work would be repeated. The workflow's *undos*, the tasks that it declares as
+compensation, are compared with the stored undos, too.
 
 The cluster numbers the events of a workflow in order. `Step.made` is the number of a step's
 creation, and `Step.number` is the number of its result, or 0 if it has none yet.
@@ -40,9 +41,9 @@ from taskq.workflows.runs.waits import Waitable
 # How many extra new steps get a stand-in in a second replay. A loop could make them endlessly.
 _SPARE_STAND_INS = 20
 # The kinds of step that have side effects.
-_WORK = (STEP, UNTYPED_STEP, CHILD)
+_WORK_KINDS = (STEP, UNTYPED_STEP, CHILD)
 # What findings call each kind of step.
-_WORDS = {CHILD: "child", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
+_KIND_TITLES = {CHILD: "child", TIMER: "sleep", WAIT: "wait", FIRST: "wait"}
 
 # The highest `Step.made` among the stored steps that this thread or asyncio task has used.
 _passed: ContextVar[int] = ContextVar("taskq_passed", default=0)
@@ -66,7 +67,7 @@ class Finding(NamedTuple):
     text: str
 
 
-class _New(NamedTuple):
+class _NewStep(NamedTuple):
     """A step that the code has asked for, and that is not stored."""
 
     name: str
@@ -80,7 +81,7 @@ class _New(NamedTuple):
 class _Departure(NamedTuple):
     """A new step that the code makes where an earlier run made the `stored` step."""
 
-    new: _New
+    new: _NewStep
     stored: Step
 
 
@@ -150,7 +151,7 @@ class _CheckedSteps(RunSteps):
     def __init__(self, run: Run, names: _CheckedNames, stand_ins: Sequence[Step]) -> None:
         super().__init__(run)
         self._names = names
-        self.new: list[_New] = []
+        self.new: list[_NewStep] = []
         # For a new child, the first stored step that the code has used after it.
         self.overtaken: dict[str, Step] = {}
         # The new children since the last stored step.
@@ -169,34 +170,40 @@ class _CheckedSteps(RunSteps):
             _passed.set(max(_passed.get(), stored.made))
             self.overtaken.update(dict.fromkeys(self._children, stored))
             self._children.clear()
-        elif name not in self._history.dropped and (kind != TIMER or name in self._names.taken):
+        elif self._is_new(name, kind):
             error = sys.exception()
             if not isinstance(error, Exception) or self._is_expected(error):
                 error = None
-            self.new.append(_New(name, kind, max(self.position, _passed.get()), error))
+            self.new.append(_NewStep(name, kind, max(self.position, _passed.get()), error))
             if kind == CHILD:
                 self._children.append(name)
             if self._stand_ins and kind in (STEP, CHILD, TIMER):
                 return self._stand_in(name, kind, self._stand_ins.pop())
         return stored
 
+    def _is_new(self, name: str, kind: str) -> bool:
+        """Returns whether a missing step is neither an internal timer nor dropped by a redrive."""
+        is_internal_timer = kind == TIMER and name not in self._names.taken
+        return not is_internal_timer and name not in self._history.dropped
+
     def _is_expected(self, error: BaseException) -> bool:
+        """Returns whether taskq has caused an exception, as for a failed step or a cancellation."""
         return any(
             self._run.is_final(cause) or self._run.cancel.is_in(cause) for cause in causes(error)
         )
 
     def _stand_in(self, name: str, kind: str, old: Step) -> Step:
-        """Adds `old` to the history under a new name. Without a fitting result, it returns None to
-        the code.
-        """
-        if not (old.number and old.kind.endswith(kind)):
+        """Adds `old` to the history under a new name. Returns the added step."""
+        has_usable_result = old.number and old.kind.endswith(kind)  # "untyped step" fits "step".
+        if not has_usable_result:
             old = old._replace(kind=kind, number=old.made, outcome=OK, value=None)
         self.stood_in.append(name)
         self._history.steps[name] = old
         return old
 
     def value(self, stored: Step, schema: Schema) -> Any:
-        if self.stood_in and stored.name not in self.used and self.problem_with(stored, schema):
+        is_stand_in = self.stood_in and stored.name not in self.used
+        if is_stand_in and self.problem_with(stored, schema):
             self.misread.add(self.stood_in[-1])
             return None
         return super().value(stored, schema)
@@ -306,7 +313,7 @@ def _check_undos(run: Run, *, is_suspended: bool) -> Finding | None:
 
 
 def _unknown_undo(run: Run) -> Finding | None:
-    """Looks for a pending undo (a compensation task) that the app does not define.
+    """Looks for a pending undo that the app does not define.
 
     The task may belong to another program. It is therefore a definite problem only if the code no
     longer declares the undo.
@@ -336,7 +343,7 @@ def _check_steps(
     run = replay.run
     ahead = [] if run is None else _unreached(run)
     if _is_failure(ended):
-        # A step or child that has failed since the last run fails any version of the code.
+        # If a step or child has failed since the last run, the code is not to blame.
         is_past_replay = run is not None and not is_suspended and not run.steps.is_replaying
         is_new_failure = is_past_replay and run and replay.error and run.failed_steps(replay.error)
         if not is_new_failure:
@@ -386,7 +393,7 @@ def _unreached(run: _CheckedRun) -> list[Step]:
     return [step for step in unreached if step.name.rpartition(SEPARATOR)[0] not in owners]
 
 
-def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list[_New]:
+def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list[_NewStep]:
     """Returns the new steps that would start. `ahead` lists the unreached stored steps."""
     if isinstance(run.report, Wait):
         replay.note(run.report)
@@ -397,10 +404,10 @@ def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list
     begun = set(replay.started)
     # A wait is stored only when it ends. So it counts as new only if the task was waiting for
     # something else.
-    if run.steps.awaited or any(step.kind not in _WORK or not step.number for step in ahead):
+    if run.steps.awaited or any(step.kind not in _WORK_KINDS or not step.number for step in ahead):
         begun.add(run.waits_at)
 
-    def would_start(step: _New) -> bool:
+    def would_start(step: _NewStep) -> bool:
         if step.kind == STEP:
             return step.name not in passed
         return step.name in begun
@@ -408,8 +415,11 @@ def _starting_steps(run: _CheckedRun, replay: Replay, ahead: list[Step]) -> list
     return [step for step in run.steps.new if would_start(step)]
 
 
-def _departure(starting: list[_New], ahead: list[Step]) -> _Departure | None:
-    """Finds the first unreached step that comes after a new step, and the nearest such new step."""
+def _departure(starting: list[_NewStep], ahead: list[Step]) -> _Departure | None:
+    """Finds the first step in `ahead` that a new step precedes.
+
+    If several new steps precede it, the departure names the closest of them.
+    """
     if not starting:
         return None
     earliest = min(new.after for new in starting)
@@ -421,16 +431,18 @@ def _departure(starting: list[_New], ahead: list[Step]) -> _Departure | None:
     return _Departure(max(earlier, key=lambda new: new.after), stored)
 
 
-def _may_replace(new: _New, old: Step) -> bool:
-    return new.kind == old.kind or (new.kind in _WORK and old.kind in _WORK)
+def _may_replace(new: _NewStep, old: Step) -> bool:
+    return new.kind == old.kind or (new.kind in _WORK_KINDS and old.kind in _WORK_KINDS)
 
 
 def _is_renamed(
-    page: StepPage, play: Callable[[Replay], Ended], new: _New, old: Step, stand_ins: list[Step]
+    page: StepPage, play: Callable[[Replay], Ended], new: _NewStep, old: Step, stand_ins: list[Step]
 ) -> bool:
     """Replays the workflow with stand-ins, and returns whether `new` is `old` under a new name."""
-    if not stand_ins or new.kind in (WAIT, FIRST):  # nothing can stand in for a signal
-        return bool(stand_ins)
+    if not stand_ins:
+        return False
+    if new.kind in (WAIT, FIRST):  # Nothing can stand in for a signal, so assume a rename.
+        return True
     replay = Replay(page, stand_ins)
     ended = play(replay)
     run = replay.run
@@ -445,7 +457,7 @@ def _is_renamed(
     return not (fails_at_new_step or new.name in run.steps.misread)
 
 
-def _inserted(new: _New, old: str) -> Finding:
+def _inserted(new: _NewStep, old: str) -> Finding:
     text = (
         f"It would make the new {_title(new)} after {old}, which comes later in the "
         "code. Put the new one under taskq.patched()."
@@ -453,7 +465,7 @@ def _inserted(new: _New, old: str) -> Finding:
     return Finding(Problem.INSERTED, text)
 
 
-def _title(step: _New | Step) -> str:
+def _title(step: _NewStep | Step) -> str:
     if step.kind == TIMER and step.name.endswith(TIMEOUT):
         return f"wait {step.name.removesuffix(TIMEOUT)!r}"
-    return f"{_WORDS.get(step.kind, 'step')} {step.name!r}"
+    return f"{_KIND_TITLES.get(step.kind, 'step')} {step.name!r}"

@@ -87,8 +87,10 @@ def start(
     `specs` is keyed by step names that the run has already reserved. A child's idempotency key is
     derived from its step name, unless `key_names` maps that to another name.
     """
-    if run.is_alone:  # Otherwise another asyncio task may still reach a stored `patched` call.
-        run.steps.check_way(next(iter(specs)))
+    # Check that the code has followed the path of earlier runs. With several asyncio tasks, that
+    # cannot be decided yet.
+    if run.is_alone:
+        run.steps.check_path(next(iter(specs)))
     run.undos.check_swallowed_cancel()
     if run.undos.ending is not None:
         raise Suspended
@@ -104,10 +106,11 @@ def start(
         if is_shielded:
             task = _with_header(task, SHIELDED_HEADER, "1")
         if not spec.task_id:
-            if run.host.new_id is not new_task_id:
+            if run.host.new_id is not new_task_id:  # The host has its own source of ids.
                 task = task._replace(id=run.host.new_id())
-            task = with_key(run, task, name, key_names[name] if key_names else name)
-        if run.undos.may_follow:
+            key_name = key_names[name] if key_names else name
+            task = with_key(run, task, name, key_name)
+        if run.undos.may_follow:  # Any compensation has to wait until this child has stopped.
             task = _with_header(task, BEFORE_UNDOS_HEADER, "1")
         children.append(Child(name, task))
     submit_children(run, children)
@@ -314,15 +317,16 @@ class _Gathering:
         is_shielded = run.cancel.spares_children(name, children)
         count = len(self.specs)
         digests = self._digests if count > 1 else []
-        places: Sequence[int] = range(count)
+        positions: Sequence[int] = range(count)
         if stored is not None:
             stored_count = json.loads(stored.value or b"")["children"]
             if stored_count != count:
                 problem = f"has gathered {stored_count} children, but now has {count}"
                 raise run.steps.changed(name, problem)
-            places = _places(run, name, digests) or places
-        names = [f"{name}{SEPARATOR}{place}" for place in places]
-        if missing := self._missing(name, names):
+            positions = _stored_positions(run, name, digests) or positions
+        names = [f"{name}{SEPARATOR}{place}" for place in positions]
+        missing = self._missing(name, names)
+        if missing:
             run.cancel.check(name, is_shielded=is_shielded)
         if stored is None:
             self._store(name, digests)
@@ -345,7 +349,7 @@ class _Gathering:
         return key_names
 
     def _missing(self, name: str, names: Sequence[str]) -> dict[str, TaskSpec[Any]]:
-        """Returns the specs that have no stored child. Fails the run if a child's task has changed."""
+        """Returns the specs without a stored child. Fails the run if a child's task changed."""
         run = self._run
         missing = {}
         for step_name, spec in zip(names, self.specs, strict=True):
@@ -373,12 +377,14 @@ class _Gathering:
             )
 
     def results(self, steps: Sequence[Step]) -> list[Any]:
+        """Returns the results of the finished children, or raises the first error if asked to."""
         run = self._run
         failed = [step.name for step in steps if step.outcome != OK]
         run.redrive.wait_ended(failed)
         results: list[Any] = []
         for step, spec in zip(steps, self.specs, strict=True):
-            if (error := error_of(step)) is not None:
+            error = error_of(step)
+            if error is not None:
                 results.append(run.final(error, failed))
                 if self._raises:
                     raise error
@@ -411,7 +417,7 @@ def _digest_of(run: Run, spec: TaskSpec[Any]) -> bytes:
     return blake2b(call, digest_size=_CALL_SIZE).digest() + crc32(options).to_bytes(4)
 
 
-def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
+def _stored_positions(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
     """Returns the position of the stored child for each spec, or None if the order is unchanged.
 
     The order of specs may differ between runs, for example if they come from a set. Specs are first
@@ -419,8 +425,10 @@ def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
     remaining children. Equal specs keep their order.
     """
     note = run.history.steps.get(note_of(name, "arguments"))
-    packed = b"" if note is None else run.steps.value(note, Schema(None))
-    if packed == b"".join(digests) or (note is None and len(set(digests)) < 2):
+    packed = b"" if note is None else run.steps.value(note, Schema(codec=None))
+    if note is None and len(set(digests)) < 2:  # All specs are equal, so any order will do.
+        return None
+    if packed == b"".join(digests):
         return None
     matches: list[int | None] = [None] * len(digests)
     # These lists of positions are in descending order, so that `pop` returns the lowest.
@@ -431,11 +439,11 @@ def _places(run: Run, name: str, digests: list[bytes]) -> list[int] | None:
             start = place * _DIGEST_SIZE
             places_by_digest.setdefault(packed[start : start + size], []).append(place)
         for index, digest in enumerate(digests):
-            places = places_by_digest.get(digest[:size])
-            if matches[index] is None and places:
-                matches[index] = places.pop()
+            positions = places_by_digest.get(digest[:size])
+            if matches[index] is None and positions:
+                matches[index] = positions.pop()
         unmatched = sorted(
-            (place for places in places_by_digest.values() for place in places), reverse=True
+            (place for positions in places_by_digest.values() for place in positions), reverse=True
         )
     if any(f"{name}{SEPARATOR}{place}" in run.history.steps for place in unmatched):
         why = "were made by an earlier version" if note is None else "had other arguments"
@@ -548,9 +556,9 @@ class ChildOfRun(Source):
         """Returns the child's final state if the parent knows it. The task itself may be gone."""
         stored = self.run.history.steps.get(self.name)
         if stored is not None and stored.number:
-            return CancelStatus(_STATES.get(stored.outcome, TaskState.COMPLETED), False)
+            return CancelStatus(_STATES.get(stored.outcome, TaskState.COMPLETED), requested=False)
         if self.run.is_direct:
-            return CancelStatus(TaskState.COMPLETED, False)
+            return CancelStatus(TaskState.COMPLETED, requested=False)
         return None
 
     def waitables(self, timeout: Duration | None) -> tuple[Choice | None, Children]:
@@ -583,7 +591,8 @@ class ChildOfRun(Source):
         race, end = self.waitables(timeout)
         if race is not None:
             wait(run, race)
-        return result_of(run, wait(run, end)[0], self.schema)
+        (finished,) = wait(run, end)
+        return result_of(run, finished, self.schema)
 
     async def value_async(self, timeout: Duration | None) -> Any:
         """Does the same as `value` for a parent that is a coroutine."""

@@ -106,7 +106,7 @@ def rollback(value: Any = None) -> NoReturn:
 
 
 def _run_with_undos(caller: str) -> Run:
-    """Returns the workflow's current run. Fails the run if the cluster does not support undos yet."""
+    """Returns the workflow's current run. Fails it if the cluster does not support undos yet."""
     run = workflow_run(caller)
     if run.is_halted:
         raise Suspended
@@ -132,6 +132,7 @@ def _pack(run: Run, spec: TaskSpec[Any], key: str) -> bytes:
     task_id = task.id if spec.task_id else None
     terms = {name: term for name, term in task.terms.items() if not name.startswith(_KEY_TERMS)}
     packed: bytes = msgpack.packb(task._replace(id=task_id, headers=headers, terms=terms))
+    # The limit applies to the payload. Options count only if they exceed their own allowance.
     size = max(len(task.payload), len(packed) - _OPTIONS_SIZE_MAX)
     size_max = min(step_size_max(run, size), payload_size_max(run, size))
     if size > size_max:

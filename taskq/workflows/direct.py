@@ -55,8 +55,8 @@ class DirectRun(Run):
     is_direct = True
 
     def __init__(self, definition: Definition, name: str, codec: Codec) -> None:
-        context = TaskContext(new_task_id(), 0, "", name, 1, {})
-        super().__init__(context, definition, codec, Host(self._send), None)
+        context = TaskContext(new_task_id(), token=0, queue="", name=name, attempt=1, headers={})
+        super().__init__(context, definition, codec, Host(self._send), history=None)
         context.retries_left = 0
         # The steps that the cluster would have ended, such as children and timers.
         self._results: list[Step] = []
@@ -78,7 +78,7 @@ class DirectRun(Run):
         elif self._timers:
             name = min(self._timers, key=self._timers.__getitem__)
             self._wall_ms = max(self._wall_ms, self._timers.pop(name))
-            self._add(Step(name, TIMER, 0, 0, OK, 0))
+            self._add(name, TIMER)
             self.exchange.wants_read = True
         else:
             waits = f"{self.context.name} waits for {waitables[0].note(self)}"
@@ -127,19 +127,19 @@ class DirectRun(Run):
         steps = [step for step in self._results if step.number > number]
         return StepPage(
             steps,
-            None,
-            len(self._results),
-            0,
-            self._last_number,
-            0,
-            0,
-            0,
-            TaskState.LEASED,
-            None,
-            0,
-            0,
-            False,
-            0,
+            after=None,
+            ended=len(self._results),
+            told=0,
+            last=self._last_number,
+            generation=0,
+            cancel=0,
+            retries_left=0,
+            state=TaskState.LEASED,
+            parent=None,
+            count=0,
+            size=0,
+            hidden=False,
+            wall_ms=0,
             repeats_names=True,
             result_size_max=CONTENT_SIZE_MAX,
             payload_size_max=CONTENT_SIZE_MAX,
@@ -159,12 +159,19 @@ class DirectRun(Run):
             done(self._apply(command))
 
     def _run_child(self, child: Child) -> Any:
-        """Runs a child, and returns its `Ended`. For an async child, returns a coroutine instead."""
+        """Runs a child, and returns its `Ended`. For an async child, returns a coroutine."""
         spec = child.task
         task = self.definition.find_task(spec.name)
         if task is None:
             return failed(LookupError(f"a direct call cannot run {spec.name!r}: no app has it"))
-        context = TaskContext(spec.id or b"", 0, spec.queue, spec.name, 1, spec.headers)
+        context = TaskContext(
+            spec.id or b"",
+            token=0,
+            queue=spec.queue,
+            name=spec.name,
+            attempt=1,
+            headers=spec.headers,
+        )
         call = FunctionCall(task, spec.payload, spec.headers, task.rules, context)
         token = direct_child.set(context)
         try:
@@ -184,27 +191,44 @@ class DirectRun(Run):
 
     def _record_outcome(self, child: Child, ended: Ended) -> None:
         outcome = OK if ended.ok else "failed"
-        step = Step(child.name, CHILD, 0, 0, outcome, 0, value=ended.result, error=ended.error)
-        self._add(step._replace(child_id=child.task.id, child_name=child.task.name))
+        self._add(
+            child.name,
+            CHILD,
+            outcome,
+            value=ended.result,
+            error=ended.error,
+            child_id=child.task.id,
+            child_name=child.task.name,
+        )
 
-    def _add(self, step: Step) -> None:
-        """Gives a step the next number, and adds it to the results."""
+    def _add(self, name: str, kind: str, outcome: str = OK, **fields: Any) -> None:
+        """Adds a finished step with the next number. `fields` are further fields of `Step`."""
         self._last_number += 1
-        self._results.append(step._replace(made=self._last_number, number=self._last_number))
+        number = self._last_number
+        step = Step(name, kind, made=number, number=number, outcome=outcome, made_wall_ms=0)
+        self._results.append(step._replace(**fields))
 
     def _apply(self, command: PutSteps) -> StepsStored:
         """Applies the results and timers of a command, and returns the reply."""
         for result in command.results:
             self._timers.pop(result.timer, None)
-            if result.kind == CLOSE:
+            if result.kind == CLOSE:  # A signal loop asks to receive no more signals.
                 _, *signal_names = (result.value or b"").decode().split(SEPARATOR)
                 for name in signal_names:
-                    self._add(Step(close_name(name), CLOSE, 0, 0, OK, 0))
+                    self._add(close_name(name), CLOSE)
         for timer in command.timers:
-            self._timers[timer.name] = timer.at_wall_ms or self._wall_ms + timer.delay_ms
+            self._timers[timer.name] = timer.at_wall_ms or (self._wall_ms + timer.delay_ms)
         numbers = [self._last_number + 1 + index for index in range(len(command.results))]
         self._last_number += len(numbers)
-        return StepsStored(len(self._results), 0, self._last_number, 0, 0, 0, numbers)
+        return StepsStored(
+            ended=len(self._results),
+            told=0,
+            last=self._last_number,
+            generation=0,
+            cancel=0,
+            retries_left=0,
+            numbers=numbers,
+        )
 
 
 def _returned(call: FunctionCall, value: Any) -> Ended:
@@ -231,7 +255,7 @@ def _run_to_end(ended: Any) -> Any:
     """
     if not iscoroutine(ended):
         return ended
-    with ThreadPoolExecutor(1, "taskq-child") as thread:
+    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="taskq-child") as thread:
         return thread.submit(copy_context().run, asyncio.run, ended).result()
 
 
@@ -260,7 +284,7 @@ def call_directly(
         run = new_run()
         try:
             return drive(run, partial(function, *args, **kwargs))
-        except Suspended:
+        except Suspended:  # The workflow has compensation to run, or has restarted.
             ending = run.undos.ending or Ending(Happened.RESTARTED, run.report)
         run.run_undos()
         if ending.how is not Happened.RESTARTED:
@@ -275,7 +299,7 @@ async def _call_async(
         run = new_run()
         try:
             return await Conductor(run).drive(partial(function, *args, **kwargs))
-        except Suspended:
+        except Suspended:  # The workflow has compensation to run, or has restarted.
             ending = run.undos.ending or Ending(Happened.RESTARTED, run.report)
         await run.run_undos_async()
         if ending.how is not Happened.RESTARTED:

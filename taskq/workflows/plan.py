@@ -156,7 +156,9 @@ def _keywords(payload: bytes, codec: Codec | None) -> dict[str, Any]:
         keywords = body.get("kwargs")
     if not (isinstance(keywords, dict) and isinstance(keywords.get("parts"), list)):
         raise ValueError('kwargs: must be an object with the array "parts"')
-    for name in keywords.keys() - {"parts", "result"}:
+    unknown = keywords.keys() - {"parts", "result"}
+    if unknown:
+        name = next(iter(unknown))
         raise ValueError(f"kwargs.{name!s:.60}: unknown field; the fields are: parts, result")
     check_size(size=0, part_count=len(keywords["parts"]))
     for index, part in enumerate(keywords["parts"]):
@@ -174,7 +176,7 @@ class _PlanParser:
         # The index of each parsed part, by step name.
         self._indices: dict[str, int] = {}
         # The explicit step names in the whole plan. Generated names must avoid them.
-        self._chosen = {part["step"] for part in parts if isinstance(part.get("step"), str)}
+        self._explicit_steps = {part["step"] for part in parts if isinstance(part.get("step"), str)}
         # How many step names have been generated from each task name.
         self._counts: Counter[str] = Counter()
         # A cache of validated options, because most parts have the same options.
@@ -224,7 +226,7 @@ class _PlanParser:
         """Validates the options of a part, and returns them as keywords of `TaskSpec`."""
         key = repr((name, queue, fields))
         if key not in self._checked:
-            options = dict(map(_option, fields, fields.values()))
+            options = dict(_option(field, value) for field, value in fields.items())
             if not isinstance(options.get("headers", {}), dict):
                 raise TypeError("headers: must be an object")
             try:
@@ -292,7 +294,7 @@ class _PlanParser:
         while True:
             self._counts[name] += 1
             step = name if self._counts[name] == 1 else f"{name} {self._counts[name]}"
-            if not (step in self._chosen or step in self._indices or step == OUTLINE_STEP):
+            if not (step in self._explicit_steps or step in self._indices or step == OUTLINE_STEP):
                 return step
 
 

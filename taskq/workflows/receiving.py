@@ -4,8 +4,8 @@ A *signal* is a named value that is sent to a workflow. An *ask* is a signal who
 an answer. The cluster numbers signals in order of arrival, along with all other results.
 
 Each *run* calls the workflow's function from the top. A loop therefore first *replays* the signals
-that it read in earlier runs. A loop ends when its signals are *closed*, which it requests after
-being idle for `idle_ms`.
+that it read in earlier runs. After being idle for `idle_ms`, a loop asks the cluster to *close* its
+signals, so that no more can arrive. That ends the loop.
 """
 
 from __future__ import annotations
@@ -163,7 +163,7 @@ class _NextSignal(Waitable):
     def decision(self, run: Run) -> Step | None:
         found = self._oldest(run)
         if found is None:
-            return self._close(run)
+            return self._closing_step(run)
         signal, _ = found
         return run.history.steps.get(read_of(signal))
 
@@ -176,13 +176,13 @@ class _NextSignal(Waitable):
         if self._found is not None and self._found[0].name not in run.mailbox.taken:
             return self._found
         self._found = _next_replayed(run, self._kinds)
-        if self._found is None and self._close(run) is None:
+        if self._found is None and self._closing_step(run) is None:
             unread = [(run.mailbox.oldest(kind, in_loop=True), kind) for kind in self._kinds]
             found = [(signal, kind) for signal, kind in unread if signal]
             self._found = min(found, key=lambda pair: pair[0].number, default=None)
         return self._found
 
-    def _close(self, run: Run) -> Step | None:
+    def _closing_step(self, run: Run) -> Step | None:
         """Returns the step that has ended the loop by closing its signals, if there is one."""
         steps = {kind.name: run.history.steps.get(close_name(kind.name)) for kind in self._kinds}
         closes = {name: step for name, step in steps.items() if step}
@@ -196,7 +196,7 @@ class _NextSignal(Waitable):
 
     def number(self, run: Run) -> int:
         found = self._oldest(run)
-        step = found[0] if found else self._close(run)
+        step = found[0] if found else self._closing_step(run)
         return 0 if step is None else step.number
 
     def take(self, run: Run) -> Received | None:
@@ -209,7 +209,7 @@ class _NextSignal(Waitable):
         if name not in run.history.steps:
             run.mailbox.check_replayed([other.name for other in self._kinds])
         if run.steps.use(name, WAIT, is_checked=True) is None:
-            # Signals that are unreadable for any other reason have already been skipped.
+            # A missing encryption key halts the run. Other unreadable signals were skipped.
             if run.codec.lack_of_key(signal, kind.schema):
                 run.mailbox.check(signal, kind, "each")
             run.mailbox.take(signal, name, self.timer)
@@ -234,7 +234,7 @@ class _NextSignal(Waitable):
             run.exchange.pending.add_result(wanted)
 
     def _wanted(self, run: Run, idle_ms: int) -> Timer | StepResult | None:
-        """Returns what to store next: first the idle timer, and once it fires, the close request."""
+        """Returns what to store next: the idle timer, and once it fires, the close request."""
         steps = run.history.steps
         if idle_ms and self.timer not in steps:
             return Timer(self.timer, idle_ms)

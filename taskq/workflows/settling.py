@@ -3,7 +3,7 @@
 An *undo* is a task that the workflow has declared as compensation. A *commit* is an irreversible
 step, which drops the earlier undos. Both are recorded in the workflow's undo log.
 
-From then on, the worker calls `settle` instead of the function whenever the task resumes. So undos
+Once the function has ended, the worker calls `settle` instead whenever the task resumes. So undos
 run even if the workflow's code can no longer be replayed. Each call does one thing: it waits for
 the children to stop, submits one undo, or ends the task with the stored outcome.
 """
@@ -82,7 +82,7 @@ def due_undos(run: Run, steps: Mapping[str, Step]) -> Iterator[Undo]:
 
 
 def failed_undos(run: Run, steps: Mapping[str, Step]) -> list[Step]:
-    """Returns the steps of the undos that have failed for good, in the order in which they ran."""
+    """Returns the steps of the undos that have failed permanently, in the order of running."""
     names = [undo.step_name for undo in reversed(run.undos.log.pending.values())]
     return [
         steps[name] for name in names if name in steps and steps[name].outcome not in _SUCCEEDED

@@ -1,7 +1,7 @@
 """Finds out what a suspended coroutine is waiting for.
 
 An async workflow can be suspended only if none of its asyncio tasks waits for something like a
-socket. asyncio has no interface that tells, so this module inspects frames and private attributes.
+socket. asyncio has no interface for this, so this module inspects frames and private attributes.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> WaitKin
         return WaitKind.OTHER
     module = frames[-1].f_globals.get("__name__")
     name = frames[-1].f_code.co_qualname
-    if module == "asyncio.locks" and name == "Event.wait" and _is_own_event(frames, awaited):
+    if module == "asyncio.locks" and name == "Event.wait" and _is_agent_event(frames, awaited):
         return WaitKind.KNOWN
     if module in ("asyncio.locks", "asyncio.queues") or (module == _ANYIO and name in _LOCK_WAITS):
         return WaitKind.LOCK
@@ -59,12 +59,12 @@ def kind_of_wait(coroutine: Any, awaited: Any, known: Container[Any]) -> WaitKin
     return WaitKind.KNOWN if is_for_tasks or is_for_group else WaitKind.OTHER
 
 
-def _is_own_event(frames: list[FrameType], awaited: Any) -> bool:
+def _is_agent_event(frames: list[FrameType], awaited: Any) -> bool:
     """Returns whether an event is internal to a Pydantic AI agent, whose tasks wake each other.
 
     Pydantic AI awaits some events directly. It wraps others in tasks for `asyncio.wait`.
     """
-    if len(frames) == 1:
+    if len(frames) == 1:  # `Event.wait` runs as a task of its own.
         tasks = [getattr(callback, "__self__", None) for callback, _ in awaited._callbacks or ()]
         return any(_has_callback(task, "_wait.") for task in tasks)
     modules = [frame.f_globals.get("__name__", "") for frame in frames[:-1]]
@@ -76,7 +76,8 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
     """Returns whether a future is in `known`, gathers only such futures, or is a `shield`."""
     if future in known:
         return True
-    if members := getattr(future, "_children", None):  # of `asyncio.gather`
+    members = getattr(future, "_children", None)  # Only the future of a `gather` has this.
+    if members:
         unfinished = [member for member in members if not member.done()]
         return bool(unfinished) and all(_is_among(member, known) for member in unfinished)
     return _has_callback(future, "shield.")
@@ -84,6 +85,7 @@ def _is_among(future: Any, known: Container[Any]) -> bool:
 
 def is_made_by_gather(task: Any) -> bool:
     """Returns whether `asyncio.gather` created this task, so that no other code refers to it."""
+    # `gather` clears this flag on the tasks that it creates.
     return not getattr(task, "_log_destroy_pending", True)
 
 
@@ -137,7 +139,7 @@ def kept_results(coroutine: Any, awaited: Any) -> list[Any]:
     Returns an empty list if the result is not a list, or if the coroutine ignores it.
     """
     frames = frames_of(coroutine)
-    while frames and _is_of_asyncio(frames[-1]):  # In Python 3.11, `wait_for` wraps the future.
+    while frames and _is_asyncio_frame(frames[-1]):  # In Python 3.11, `wait_for` wraps the future.
         inner = frames.pop().f_locals.get("fut")
         if asyncio.isfuture(inner):
             awaited = inner
@@ -154,14 +156,14 @@ def watch_exception(task: asyncio.Task[Any], on_read: Callable[[BaseException], 
     loop = task.get_loop()
 
     def exception() -> BaseException:
-        if not _is_of_asyncio(sys._getframe(1)) and asyncio.current_task(loop):
+        if not _is_asyncio_frame(sys._getframe(1)) and asyncio.current_task(loop):
             on_read(error)
         return error
 
     task.exception = exception  # type: ignore[method-assign]
 
 
-def _is_of_asyncio(frame: FrameType) -> bool:
+def _is_asyncio_frame(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("asyncio.")
 
 
@@ -179,7 +181,7 @@ def handled_by(coroutine: Any) -> BaseException | None:
     return last if isinstance(last, BaseException) else None
 
 
-def is_of_sleep(callback: Any) -> bool:
+def is_sleep_callback(callback: Any) -> bool:
     """Returns whether a timer's callback belongs to `asyncio.sleep`."""
     return getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
 
@@ -191,7 +193,7 @@ def members_of_as_completed(coroutine: Any) -> list[Any]:
     task, or if it was given a generator, which is exhausted by now.
     """
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and (_is_of_asyncio(frame) or _is_task_factory(frame)):
+    while frame is not None and (_is_asyncio_frame(frame) or _is_task_factory(frame)):
         if frame.f_code.co_name == "as_completed":
             members = frame.f_locals.get("fs")
             is_wrapper = getattr(coroutine, "__name__", "") == "_wrap_awaitable"

@@ -90,20 +90,20 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         # The last CancelledError that was raised in the branch.
         self.cancellation: asyncio.CancelledError | None = None
         # The exception to raise in place of the next CancelledError; see `interrupt`.
-        self._instead: BaseException | None = None
+        self._replacement_error: BaseException | None = None
 
         # The remaining attributes serve `undoing.py`. Times are values of its event counter.
         self.made_at = next(conductor.undoing.clock)
         # When the branch last called a step.
         self.called_at = 0
-        # When a task that this branch has created last failed.
+        # The time of the latest failure among the tasks that this branch has created.
         self.failed_at = 0
         # While the branch is in a submit that may have to wait, the shield of that submit.
         self.delayed = Shield.NOTHING
         # The descendants that are running a step other than an undo.
         self.at_work: set[Branch] = set()
         # How many of the tasks that this branch has created are holding back an exception.
-        self.leaving_count = 0
+        self.holding_count = 0
 
     def send(self, value: Any) -> Any:
         self._handlers = []
@@ -116,9 +116,9 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         return self._resume(self.coroutine.send, value)
 
     def throw(self, error: Any, *_: Any) -> Any:
-        if self._instead is not None and not self._conductor.is_stopping:
-            error = self._instead
-            self._instead = None
+        if self._replacement_error is not None and not self._conductor.is_stopping:
+            error = self._replacement_error
+            self._replacement_error = None
         if isinstance(error, asyncio.CancelledError):
             self.cancellation = error
         # Fill `_handlers` now. During a `throw`, `sys.exception()` misses the outer handlers.
@@ -127,10 +127,10 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     def interrupt(self, error: BaseException) -> None:
         """Ends the branch's current wait by raising `error` in it."""
-        self._instead = error
+        self._replacement_error = error
         self.awaited.cancel()
 
-    def _resume(self, send_or_throw: Any, argument: Any) -> Any:
+    def _resume(self, send_or_throw: Callable[[Any], Any], argument: Any) -> Any:
         """Runs the coroutine until it waits again, and returns the future that it awaits.
 
         If the coroutine fails while a sibling is in an undo, the exception is held back. The branch
@@ -160,7 +160,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
     @property
     def heir(self) -> Branch | None:
         """The nearest ancestor that is still running, if this branch has ended. Otherwise None."""
-        for branch in self.line():
+        for branch in self.lineage():
             has_ended = branch.task is not None and branch.task.done()
             if not has_ended:
                 return None if branch is self else branch
@@ -187,12 +187,12 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     def outer_frames(self) -> list[FrameType]:
         """Returns the stack frames of the branch's ancestors."""
-        makers = self.maker.line() if self.maker else ()
+        makers = self.maker.lineage() if self.maker else ()
         return [frame for maker in makers for frame in frames_of(maker.coroutine)]
 
-    def is_beside_cancel(self) -> bool:
+    def has_cancelled_sibling(self) -> bool:
         """Returns whether CancelRequested has ended a sibling, and is on its way to the maker."""
-        return self._conductor.undoing.is_beside_cancel(self)
+        return self._conductor.undoing.has_cancelled_sibling(self)
 
     def got_cancel(self) -> None:
         """Records that CancelRequested is raised here. That counts like the failure of a task."""
@@ -204,7 +204,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         is_undo = self.step in self._conductor.run.cancel.undos
         makers = []
         if self.maker is not None and not is_undo:
-            makers = list(self.maker.line())
+            makers = list(self.maker.lineage())
         for maker in makers:
             maker.at_work.add(self)
         try:
@@ -215,7 +215,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
 
     def timers(self) -> list[Timer]:
         """Returns the pending timers of this branch and its ancestors."""
-        return [timer for branch in self.line() for timer in branch.own_timers]
+        return [timer for branch in self.lineage() for timer in branch.own_timers]
 
     def watch_cancellations(self, task: asyncio.Task[Any]) -> Callable[[], None]:
         """Makes `task.cancel()` call `on_cancel`. Returns a function that restores the task."""
@@ -254,7 +254,7 @@ class Branch(Caller, Coroutine[Any, Any, Any]):
         predates_failure = self.maker is not None and self.made_at < self.maker.failed_at
         return predates_failure and (self.has_failed or is_awaited(self.task))
 
-    def line(self) -> Iterator[Branch]:
+    def lineage(self) -> Iterator[Branch]:
         """Yields this branch, its maker, and so on up to the main branch."""
         branch: Branch | None = self
         while branch is not None:

@@ -6,6 +6,9 @@ cannot depend on how long a turn takes.
 
 While the run replays stored results, its timers are paused. The clock instead jumps forward to each
 timer that fired in an earlier run.
+
+The real event loop knows only one timer for the run. That is the *alarm*, which is set for the
+earliest of the run's timers.
 """
 
 from __future__ import annotations
@@ -83,7 +86,6 @@ class Clock:
         self.timers: dict[Timer, None] = {}
         # Entries of (due, order, timer). Outdated entries are skipped when they reach the top.
         self._heap: list[tuple[float, int, Timer]] = []
-        # The alarm is a timer of the real loop, set for the earliest of the run's timers.
         self._alarm: asyncio.TimerHandle | None = None
         self._alarm_due = 0.0
 

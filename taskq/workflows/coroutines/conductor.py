@@ -142,10 +142,10 @@ class Conductor:
         # Whether a request to the cluster is in progress.
         self.is_asking = False
         # The callers of `answers`. They continue when the run has no more requests to send.
-        self._exchanging: list[Waiter] = []
+        self._reply_waiters: list[Waiter] = []
 
         # Whether a call of `_advance` is scheduled.
-        self._is_looking = False
+        self._is_scheduled = False
         # Set once the run is over and all branches were cancelled.
         self._unwound = asyncio.Event()
 
@@ -364,7 +364,7 @@ class Conductor:
         must_store = exchange.wants_flush and exchange.pending
         if self.is_asking or exchange.wants_read or exchange.is_announcing or must_store:
             waiter = self.loop.create_future()
-            self._exchanging.append(waiter)
+            self._reply_waiters.append(waiter)
             self.poke()
             await waiter
         else:
@@ -394,11 +394,11 @@ class Conductor:
 
     def poke(self) -> None:
         """Schedules `_advance` for the next iteration of the loop, because something changed."""
-        if not self._is_looking:
-            self._is_looking = True
-            self.loop.call_soon(self._look, context=self._context)
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self.loop.call_soon(self._advance, context=self._context)
 
-    def _look(self) -> None:
+    def _advance(self) -> None:
         """Continues the current turn. If the turn is over, takes the next action."""
         turns = self.turns
         turns.is_inside = True
@@ -406,8 +406,8 @@ class Conductor:
             try:
                 is_over = self._run_turn()
             finally:
-                self._is_looking = False
-            if is_over and self._go_on():
+                self._is_scheduled = False
+            if is_over and self._take_next_action():
                 self.poke()
         finally:
             turns.is_inside = False
@@ -424,18 +424,18 @@ class Conductor:
         self.ticks.clock.start()
         return True
 
-    def _go_on(self) -> bool:
+    def _take_next_action(self) -> bool:
         """Takes the most urgent action between two turns. Returns whether there is more to do.
 
         In order of urgency, it sends a request, resumes the callers of `answers`, unwinds a halted
         run, or delivers an input.
         """
         run = self.run
-        if self.is_asking or self._ask():
+        if self.is_asking or self._send_request():
             return self.inputs.tick_before_reply()
-        if self._exchanging:
-            waiters = self._exchanging
-            self._exchanging = []
+        if self._reply_waiters:
+            waiters = self._reply_waiters
+            self._reply_waiters = []
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
@@ -447,13 +447,15 @@ class Conductor:
         if self.waiters and run.exchange.is_behind:
             run.exchange.wants_read = True  # an unread result may come before those that are known
             return True
-        if self.waiters.end_untils() or self.inputs.hand_out():
+        if self.waiters.end_untils() or self.inputs.deliver_next():
             return True
         if self.waiters:
-            return self._block()
-        return not self.is_working and self._wait_in_place()
+            return self._handle_blocked()
+        if self.is_working:
+            return False
+        return self._wait_in_place()
 
-    def _block(self) -> bool:
+    def _handle_blocked(self) -> bool:
         """Handles a run in which no wait can end now. Returns whether there is more to do.
 
         Releases a branch that waits for other branches, if that may help. Otherwise suspends the
@@ -468,17 +470,20 @@ class Conductor:
         ]
         waitables = [waitable for waitable in waitables if not isinstance(waitable, Until)]
         kinds = set() if self.is_working else set(self.kinds_of_waits().values())
+        # The run is idle if only a result or a lock could make any branch continue.
         is_idle = bool(kinds) and WaitKind.OTHER not in kinds and not self.ticks.next_stored()
         if is_idle and untils and self._release_one(untils, awaits_results=bool(waitables)):
             return True
-        # A lingering run waits in a long read. That must not delay the requests of a branch which a
-        # lock or a timer has resumed.
+        # A busy workflow may linger: it waits in a long read instead of being suspended. That read
+        # blocks other requests, so no lock or timer may be able to resume a branch meanwhile.
         needs_result = is_idle and WaitKind.LOCK not in kinds and not self.ticks.pending
         if needs_result and try_to_linger(run, waitables):
             self.lookout.stop()
             return True
         # Another run may hold a lock for a moment, which is not worth a suspension.
-        if is_idle and (WaitKind.LOCK not in kinds or self.lookout.has_looked):
+        if is_idle and (WaitKind.LOCK not in kinds or self.lookout.has_polled):
+            # If no branch has reached the stored place of a cancellation, it may now be raised
+            # elsewhere. The run then continues instead of being suspended.
             if not run.cancel.forget_point():
                 self._warn_of_timers()
                 run.suspend(waitables, has_locks=WaitKind.LOCK in kinds)
@@ -488,7 +493,7 @@ class Conductor:
         return self._wait_in_place()
 
     def _release_one(self, untils: list[Until], *, awaits_results: bool) -> bool:
-        """Ends the first of these waits that need not continue. Returns whether there was one."""
+        """Ends the first of these waits that no undo requires. Returns whether there was one."""
         # A branch waits for an undo for as long as that takes. But if no branch awaits a result,
         # they are all waiting for each other.
         branches = self.branches.values()
@@ -503,7 +508,7 @@ class Conductor:
     def _wait_in_place(self) -> bool:
         """Lets the run wait in its worker. Returns whether there are steps to store meanwhile."""
         exchange = self.run.exchange
-        self.lookout.look_later()
+        self.lookout.schedule_poll()
         self.run.send_values(unless_repeated=True)
         if not (self.waiters or self.lookout.has_waited_long):
             return False
@@ -572,7 +577,7 @@ class Conductor:
 
     # --- requests ---------------------------------------------------------------------------------
 
-    def _ask(self) -> bool:
+    def _send_request(self) -> bool:
         """Sends the run's next request, and returns whether there was one."""
         command = self.run.exchange.request()
         if command is None:
@@ -581,7 +586,7 @@ class Conductor:
 
         def done(reply: Any) -> None:
             with contextlib.suppress(RuntimeError):  # the loop was closed
-                self.loop.call_soon_threadsafe(self._answered, command, reply)
+                self.loop.call_soon_threadsafe(self._on_reply, command, reply)
 
         try:
             self.run.host.send(command, done)
@@ -589,7 +594,7 @@ class Conductor:
             done(error)
         return True
 
-    def _answered(self, command: Any, reply: Any) -> None:
+    def _on_reply(self, command: Any, reply: Any) -> None:
         self.is_asking = False
         self.run.exchange.answered(command, reply)
         self.poke()

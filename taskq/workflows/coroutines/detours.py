@@ -66,9 +66,9 @@ class Detour:
         # Whether a place is reserved that the turn has not passed yet.
         self._has_place = False
         # Set if the work has ended, and the branch is waiting for that place.
-        self._place: _CancelledWaiter | None = None
+        self._place_waiter: _CancelledWaiter | None = None
         # The timer that ends the grace period, and its deadline.
-        self._grace: asyncio.TimerHandle | None = None
+        self._grace_timer: asyncio.TimerHandle | None = None
         self._grace_end = 0.0
 
     # --- doing the work ---------------------------------------------------------------------------
@@ -91,7 +91,7 @@ class Detour:
 
     async def _outside_turns(self, work: Awaitable[T]) -> T:
         token = current_turns.set(None)
-        self._branch.on_cancel = self._keep_place
+        self._branch.on_cancel = self._reserve_place
         try:
             return await work
         finally:
@@ -116,9 +116,9 @@ class Detour:
             await real_sleep_async(0)  # The cancellation was external, so begin a new turn.
 
     async def _wait_for_place(self) -> None:
-        self._place = _CancelledWaiter(self._conductor.turns)
+        self._place_waiter = _CancelledWaiter(self._conductor.turns)
         self._end_grace()
-        await self._place
+        await self._place_waiter
 
     async def _wait_for_stop(self) -> None:
         """Waits for the tick that records a late stop, after the grace period."""
@@ -132,7 +132,7 @@ class Detour:
 
     # --- the turn that cancels it -----------------------------------------------------------------
 
-    def _keep_place(self) -> None:
+    def _reserve_place(self) -> None:
         """Reserves a place in the current turn. Called when the branch's task is cancelled."""
         conductor = self._conductor
         if conductor.turns.is_current and not (self._has_place or conductor.is_stopping):
@@ -145,22 +145,22 @@ class Detour:
         """Pauses the turn for the rest of the grace period, unless the work has already ended."""
         conductor = self._conductor
         turns = self._conductor.turns
-        if self._place is None:
+        if self._place_waiter is None:
             secs = max(self._grace_end - turns.hooks.time(), 0)
-            self._grace = conductor.ticks.clock.call_later(secs, self._end_grace)
+            self._grace_timer = conductor.ticks.clock.call_later(secs, self._end_grace)
             turns.hold()
         turns.call_next(self._pass_place)
 
     def _end_grace(self) -> None:
-        if self._grace is not None:
-            self._grace.cancel()
-            self._grace = None
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
+            self._grace_timer = None
             self._conductor.turns.release()
 
     def _pass_place(self) -> None:
         """Resumes the branch if its work has ended in time. Otherwise records a mark."""
-        place = self._place
-        self._place = None
+        place = self._place_waiter
+        self._place_waiter = None
         self._has_place = False
         if place is None:
             self._mark_outlasted()
@@ -231,14 +231,14 @@ class HookDetour(Detour):
         try:
             value = await self.perform(hooks)
         except Exception:
-            await self._return()
+            await self._rejoin_turns()
             raise
         finally:
             self._is_running = False
-        await self._return()
+        await self._rejoin_turns()
         return value
 
-    async def _return(self) -> None:
+    async def _rejoin_turns(self) -> None:
         if self._has_left:
             await self._wait_for_return()
         elif not self._conductor.turns.is_inside:

@@ -34,11 +34,11 @@ class Inputs:
         self._ticks = conductor.ticks
         # The results up to this number were there when the run began.
         self.replay_end = 0
-        # Where an earlier run cancelled a step that this run has not cancelled yet. Results from
-        # these numbers on are held back until it does; see `interruptions.py`.
+        # An interruption is the code's own cancellation of a step. These are the numbers of stored
+        # interruptions that this run has yet to repeat. They hold back all later results.
         self.awaited_interruptions: list[int] = []
 
-    def hand_out(self) -> bool:
+    def deliver_next(self) -> bool:
         """Begins a turn with the next input. Returns whether there was one."""
         self._conductor.undoing.settle()
         ready = self._waiters.first()
@@ -49,8 +49,8 @@ class Inputs:
             number = stored_tick.place.after + 1
         else:
             stored_tick = None
-        if self.awaited_interruptions and not 0 < number < min(self.awaited_interruptions):
-            # Hold back results and timers. The end of a thread may cause the awaited interruption.
+        if self.awaited_interruptions and self._is_held_back(number):
+            # Only the end of a thread is delivered, because it may cause the interruption.
             if isinstance(self._ticks.next_new(), Timer):
                 return False
             return self.tick_if_due()
@@ -67,6 +67,10 @@ class Inputs:
             return True
         self._end_wait(ready.waiter, number)
         return True
+
+    def _is_held_back(self, number: int) -> bool:
+        """Returns whether an awaited interruption must come before the input with this number."""
+        return number == 0 or number >= min(self.awaited_interruptions)
 
     # --- results and the cancellation -------------------------------------------------------------
 
@@ -107,7 +111,7 @@ class Inputs:
         conductor = self._conductor
         clock = self._ticks.clock
         if isinstance(source, Timer):
-            # An earlier result may be meant for a branch that is still waiting, as for a socket.
+            # An earlier result may be meant for a branch that is still waiting for I/O.
             is_early = conductor.position < place.after and conductor.waits_outside()
             if is_early and source.due > clock.elapsed:
                 return False

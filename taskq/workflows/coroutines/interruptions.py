@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 from functools import partial
-from itertools import islice
 from operator import attrgetter
 from typing import NamedTuple, NoReturn
 
@@ -54,7 +53,7 @@ class _Place(InOrder):
 
 
 async def repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
-    """Fires likely timers until the workflow's code cancels the step, and raises that error.
+    """Fires likely timers until the workflow's code cancels the step with CancelledError.
 
     Raises TimeoutError if no timer is left to try.
     """
@@ -88,7 +87,7 @@ async def repeat_interruption(conductor: Conductor, name: str) -> NoReturn:
 
 
 async def _hold_back(conductor: Conductor, number: int) -> None:
-    """Sleeps briefly, and keeps results from `number` on from being delivered meanwhile."""
+    """Sleeps briefly, and meanwhile holds back the result `number` and all later results."""
     conductor.inputs.awaited_interruptions.append(number)
     try:
         await _sleep(conductor, POLL_SECS_MIN)
@@ -150,7 +149,7 @@ def _likeness(timer: Timer, mark: TimerMark) -> _Likeness:
     A partial match counts, because the code may compute the length, and a deploy may change the
     length or the position.
     """
-    depth = len(list(timer.branch.line()))
+    depth = len(list(timer.branch.lineage()))
     nesting = list(timer.branch.own_timers).index(timer)
     return _Likeness(
         has_same_length=abs(timer.length * 1000 - mark.length_ms) <= _TOLERANCE_MS,

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 # The interval between polls doubles from the minimum to the maximum.
 POLL_SECS_MIN = 0.02
 POLL_SECS_MAX = 1.0
-# After this time, a warning reports a wait outside of steps that prevents the suspension.
+# A warning is logged once waits outside of steps have prevented the suspension for this long.
 HELD_UP_SECS = 5.0
 
 _log = logging.getLogger("taskq.worker")
@@ -39,30 +39,30 @@ class Lookout:
         self._conductor = conductor
         self._run = conductor.run
         self._timer: asyncio.TimerHandle | None = None
-        self._secs = POLL_SECS_MIN
+        self._interval_secs = POLL_SECS_MIN
         # For how long waits outside of steps have prevented the suspension.
         self._held_up_secs = 0.0
 
     @property
-    def has_looked(self) -> bool:
+    def has_polled(self) -> bool:
         """Whether there has been a poll since the run last made progress."""
-        return self._secs > POLL_SECS_MIN
+        return self._interval_secs > POLL_SECS_MIN
 
     @property
     def has_waited_long(self) -> bool:
         """Whether the run has made no progress for about a second."""
-        return self._secs == POLL_SECS_MAX
+        return self._interval_secs == POLL_SECS_MAX
 
     def reset(self) -> None:
         """Returns to the shortest interval, because the run has made progress."""
-        self._secs = POLL_SECS_MIN
+        self._interval_secs = POLL_SECS_MIN
 
-    def look_later(self) -> None:
+    def schedule_poll(self) -> None:
         """Schedules the next poll, unless one is already scheduled."""
         if self._timer is None:
             clock = self._conductor.ticks.clock
-            secs = self._secs
-            self._timer = clock.call_later(secs, partial(self._look, secs))
+            secs = self._interval_secs
+            self._timer = clock.call_later(secs, partial(self._poll, secs))
 
     def stop(self) -> None:
         """Cancels the next poll."""
@@ -70,10 +70,10 @@ class Lookout:
             self._timer.cancel()
             self._timer = None
 
-    def _look(self, secs: float) -> None:
+    def _poll(self, secs: float) -> None:
         """Requests a read of new results if the run needs one. `secs` is the elapsed interval."""
         self._timer = None
-        self._secs = min(2 * self._secs, POLL_SECS_MAX)
+        self._interval_secs = min(2 * self._interval_secs, POLL_SECS_MAX)
         conductor = self._conductor
         run = self._run
         if not run.is_halted:
@@ -121,7 +121,7 @@ class Lookout:
     def cancel_at_lock(self, main: Branch) -> bool:
         """Raises the cancellation in a branch that waits for a lock, an event or a queue.
 
-        This applies only if all waits in taskq are waits for signals that cannot be cancelled.
+        This applies only if each branch that waits in taskq is in a shielded wait for a signal.
         Returns whether the cancellation was raised.
         """
         conductor = self._conductor

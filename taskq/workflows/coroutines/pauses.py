@@ -45,7 +45,7 @@ class Pauses:
         # The number of the last note at which a branch has continued.
         self.position = 0
 
-    async def _go_on(self, name: str) -> None:
+    async def _wait_for_note(self, name: str) -> None:
         """Waits until all results before the step's note are delivered, if the step has a note."""
         conductor = self._conductor
         exchange = self._run.exchange
@@ -62,7 +62,7 @@ class Pauses:
         self._new.discard(name)
         self.position = max(self.position, number)
 
-    def _note(self, name: str) -> None:
+    def _store_note(self, name: str) -> None:
         """Stores the note for a pause, unless the note or its step already exists."""
         is_sent = note_of(name, _PAUSED) in self._run.exchange.numbers
         if not (is_sent or name in self._new or self._is_stored(name)):
@@ -87,20 +87,21 @@ class Pauses:
             run.steps.keep_interruptions(name)
         try:
             if self._is_stored(name):
-                await self._go_on(name)
+                await self._wait_for_note(name)
             elif await undoing.give_way(is_shielded=bool(branch.delayed)):
-                self._note(name)
+                self._store_note(name)
                 # A cancelled workflow may raise CancelRequested instead of creating the children.
                 # So it must reach the note first.
                 if run.cancel.number:
-                    await self._go_on(name)
+                    await self._wait_for_note(name)
             was_cancelled_meanwhile = branch.delayed and run.cancel.is_raised and not was_raised
             if is_new and was_cancelled_meanwhile and not undoing.is_delayed(branch):
-                # The submit now counts as a fallback, which waits for the cancellation's undo.
+                # After a cancellation, this submit no longer counts as an undo. Like any other
+                # work, it has to wait for the undos that the cancellation starts.
                 await undoing.give_way(is_shielded=False)
         except asyncio.CancelledError as error:
             if undoing.is_from_code(error):
-                self._note(name)
+                self._store_note(name)
                 if undoing.is_delayed(branch):
                     return error
             elif is_new and run.is_last and undoing.is_delayed(branch):
@@ -133,7 +134,7 @@ class Pauses:
             # The children are sent together with the note. A cancellation then stops them even if
             # the run has not received it yet.
             if name in self._new:
-                await self._go_on(name)
+                await self._wait_for_note(name)
         finally:
             branch.delayed = Shield.NOTHING
         return result

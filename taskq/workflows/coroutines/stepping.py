@@ -159,7 +159,7 @@ async def _begin(conductor: Conductor, name: str, *, is_shielded: bool) -> None:
             if is_undo or not is_shielded:
                 await conductor.undoing.give_way(is_shielded=is_undo)
             if is_undo and name not in cancel.undos:
-                # The workflow was cancelled meanwhile, and the step now counts as a fallback.
+                # The workflow was cancelled meanwhile, and the step no longer counts as an undo.
                 await conductor.undoing.give_way(is_shielded=False)
         run.steps.keep_interruptions()
         run.prepare_step()
@@ -195,12 +195,12 @@ async def _call_function(conductor: Conductor, attempts: Attempts, call: _Call) 
         else:
             work = partial(function, *args, **kwargs)
             if limit_ms:
-                work = partial(_within, limit_ms, work)
+                work = partial(_call_with_limit, limit_ms, work)
             value = await _in_thread(conductor, attempts, work)
         attempts.value = await awaited_within(value, limit_ms)
 
 
-def _within(limit_ms: int, call: Callable[[], Any]) -> Any:
+def _call_with_limit(limit_ms: int, call: Callable[[], Any]) -> Any:
     # The interruption must be created in the thread that it will stop.
     return call_within(limit_ms, call, ThreadInterruption())
 
@@ -234,12 +234,14 @@ async def _in_thread(conductor: Conductor, attempts: Attempts, call: Callable[[]
         await asyncio.wait([ended])
     except asyncio.CancelledError as error:
         if not (conductor.is_stopping or isinstance(error, SoftTimeout)):
-            _linger(conductor, attempts, ended)
+            _track_cancelled_thread(conductor, attempts, ended)
         raise
     return ended.result().unwrap()
 
 
-def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[CallOutcome]) -> None:
+def _track_cancelled_thread(
+    conductor: Conductor, attempts: Attempts, ended: asyncio.Future[CallOutcome]
+) -> None:
     """Keeps track of a thread that is still running after the code has cancelled its step.
 
     The thread cannot be stopped, and the code continues at once, as it will in a replay. Undos in
@@ -252,6 +254,7 @@ def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[Call
     undoing.lingering[attempts.name] = current_branch.get()
 
     def end(_: object = None) -> None:
+        """Stops tracking the thread. Called when it ends, and when the time is up."""
         timer.cancel()
         with working, suppress(Suspended):
             branch = undoing.lingering.pop(attempts.name, None)  # None in the second call.
@@ -262,8 +265,9 @@ def _linger(conductor: Conductor, attempts: Attempts, ended: asyncio.Future[Call
                 return
             attempts.value, error = ended.result()
             is_done = error is None and not inspect.isawaitable(attempts.value)
-            # Store finished work, so that a retry of the run does not repeat it. The exception is a
-            # test that replays after each step, in which the step must time out again.
+            # Store finished work, so that a retry of the run does not repeat it. A test that
+            # replays
+            # after each step does not store it, because the step must time out again there.
             if is_done and not conductor.run.host.replays:
                 attempts.store()
 

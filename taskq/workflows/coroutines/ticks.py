@@ -21,7 +21,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NamedTuple
 
-from taskq.workflows.coroutines.awaiting import is_of_sleep
+from taskq.workflows.coroutines.awaiting import is_sleep_callback
 from taskq.workflows.coroutines.branches import current_branch
 from taskq.workflows.coroutines.clock import Clock, Source, Timer
 from taskq.workflows.coroutines.turns import Turns, current_turns
@@ -80,7 +80,7 @@ class Ticks:
         # How often each branch has read the clock in this turn since the last new timer.
         self._clock_reads: Counter[object] = Counter()
         # These methods replace those of the event loop during a turn. A step or another thread may
-        # also call them then, and is passed on to the real loop.
+        # call them during that time. Such calls are passed on to the real loop.
         self.loop_methods: dict[str, Callable[..., Any]] = {
             "time": self._time,
             "call_at": self._call_at,
@@ -118,7 +118,7 @@ class Ticks:
             call_later = partial(self._hooks.call_later, length, callback, *args, context=context)
             return Context().run(call_later)
         handle = _TimerHandle(when, callback, args, self._turns.loop, context)
-        kind = "sleep" if is_of_sleep(callback) else "timer"
+        kind = "sleep" if is_sleep_callback(callback) else "timer"
         timer = Timer(branch, next(self._order), handle, kind, when=when, length=length)
         handle.on_cancel = partial(self._remove, timer)
         future = None
@@ -189,9 +189,9 @@ class Ticks:
     # --- names ------------------------------------------------------------------------------------
 
     def name_timeouts(self, place: str) -> None:
-        """Names the new timeouts around the step or wait `place` after it, innermost first."""
+        """Names the new timeouts that enclose the step or wait `place`, innermost first."""
         if self._new:
-            for branch in current_branch.get().line():
+            for branch in current_branch.get().lineage():
                 for timer in reversed(branch.own_timers):
                     if not (timer.name or timer.is_sleep):
                         timer.name = self._numbered(f"{place}/timeout")

@@ -40,8 +40,9 @@ class UncaughtTimeouts:
     def interrupted(self, branch: Branch, error: asyncio.CancelledError) -> None:
         """Records that the workflow's code has cancelled the step of one of its asyncio tasks."""
         self._steps[error].append(branch.step)
-        for maker in branch.line():
-            # A task group cancels its tasks with new exceptions, so record its own exception too.
+        for maker in branch.lineage():
+            # A cancelled task group passes new exceptions to its tasks. So the exceptions of all
+            # cancelled ancestors are linked to this step, too.
             if maker.cancellation is not None and self._conductor.task_of(maker).cancelling():
                 self._steps[maker.cancellation].append(branch.step)
 
@@ -51,7 +52,7 @@ class UncaughtTimeouts:
         In that case, the exception also gets a note with the command that repeats the step.
         """
         run = self._run
-        if not (self._steps and run.is_last) or run.is_direct or run.context.is_cancelled:
+        if not self._steps or not run.is_last or run.is_direct or run.context.is_cancelled:
             return
         causing_steps = {
             name for cause in explicit_causes(error) for name in self._steps_behind(cause)

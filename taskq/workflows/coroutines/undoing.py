@@ -75,14 +75,14 @@ class Undoing:
         self._overtaken: set[str] = set()
         # The conditions that end the waits of rule 3, keyed by the arguments of `_has_no_undo`.
         # They are cached so that the members of a large `gather` share one condition.
-        self._conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
+        self._hold_conditions: dict[tuple[Branch, bool], Callable[[], bool]] = {}
         # The cached conditions that end the waits of rule 2.
-        self._pauses: dict[Makers, Callable[[], bool]] = {}
+        self._pause_conditions: dict[Makers, Callable[[], bool]] = {}
         # For each step of an undo, the time at which rule 2 stops waiting for it.
-        self._limits: dict[str, float] = {}
+        self._pause_deadlines: dict[str, float] = {}
         # If the cancellation has ended a branch since the last result: that branch's maker, and the
         # value of `clock` at that moment.
-        self._cancel_leaves: tuple[Branch | None, int] | None = None
+        self._propagating_cancel: tuple[Branch | None, int] | None = None
         # The last task outside of task groups that has ended with the cancellation.
         self._cancelled_task: asyncio.Task[Any] | None = None
         self._was_cancelled_task_awaited = False
@@ -133,7 +133,7 @@ class Undoing:
         return self._awaits_prompt_child(branch) or self.undoes(branch)
 
     def _awaits_prompt_child(self, branch: Branch) -> bool:
-        """Returns whether a branch awaits a shielded child that is not delayed or a workflow."""
+        """Returns whether a branch awaits a shielded child that is an undelayed, plain task."""
         waitable = self._conductor.waitable_of(branch)
         if waitable is None:
             return False
@@ -145,19 +145,19 @@ class Undoing:
     def failed(self, error: BaseException) -> None:
         """Records that the current branch is ending with an exception."""
         if self._run.cancel.is_in(error):
-            self._cancel_leaves = current_branch.get().maker, next(self.clock)
+            self._propagating_cancel = current_branch.get().maker, next(self.clock)
             task = asyncio.current_task()
             if not is_in_group(task):  # A task group always passes the exception on.
                 self._cancelled_task = task
                 self._was_cancelled_task_awaited = is_awaited(task)
 
-    def is_beside_cancel(self, branch: Branch) -> bool:
+    def has_cancelled_sibling(self, branch: Branch) -> bool:
         """Returns whether the cancellation has ended a sibling, and is on its way to the maker."""
-        if self._cancel_leaves is None:
+        if self._propagating_cancel is None:
             return False
-        maker, order = self._cancel_leaves
+        maker, order = self._propagating_cancel
         return any(
-            ancestor.maker is maker and ancestor.made_at < order for ancestor in branch.line()
+            ancestor.maker is maker and ancestor.made_at < order for ancestor in branch.lineage()
         )
 
     def ended(self, task: asyncio.Task[Any]) -> None:
@@ -175,7 +175,7 @@ class Undoing:
 
     def settle(self) -> None:
         """Records that all branches are waiting, so no exception is propagating any more."""
-        self._cancel_leaves = None
+        self._propagating_cancel = None
 
     # --- before a step or child -------------------------------------------------------------------
 
@@ -187,12 +187,12 @@ class Undoing:
         branch = current_branch.get()
         if is_shielded:
             has_waited = await self._await_steps(branch)
-            self._limits[branch.step] = self._run.host.clock() + self.wait_secs()
+            self._pause_deadlines[branch.step] = self._run.host.clock() + self.wait_secs()
             return has_waited
         makers = _failed_makers(branch)
-        if self._may_go_on(makers) or self._is_awaited(branch):
+        if self._may_continue(makers) or self._is_awaited(branch):
             return False
-        is_over = self._pauses.setdefault(makers, partial(self._may_go_on, makers))
+        is_over = self._pause_conditions.setdefault(makers, partial(self._may_continue, makers))
         branch.called_at = sys.maxsize  # No undo may wait for this step, even after a new failure.
         await self._conductor.wait(Until(is_over))
         if branch.step:
@@ -201,14 +201,14 @@ class Undoing:
             await self.give_way(is_shielded=False)
         return True
 
-    def _may_go_on(self, makers: Makers) -> bool:
+    def _may_continue(self, makers: Makers) -> bool:
         """Returns whether the branches that rule 2 has paused for these makers may continue."""
-        if not any(maker.leaving_count or maker.is_handling() for maker in makers):
+        if not any(maker.holding_count or maker.is_handling() for maker in makers):
             return True
         run = self._run
         branches = self._conductor.branches.values()
         now = run.host.clock()
-        if any(now >= self._limits.get(name, math.inf) for name in run.steps.running):
+        if any(now >= self._pause_deadlines.get(name, math.inf) for name in run.steps.running):
             return True
         steps = (branch.step for branch in branches if branch.stepping is not Stepping.BACKING_OFF)
         return not run.cancel.is_raised and run.cancel.undos.isdisjoint(steps)
@@ -221,13 +221,13 @@ class Undoing:
         """
         if self._run.cancel.is_raised or not branch.step:
             return branch.stepping is Stepping.BEGUN
-        makers = itertools.islice(branch.line(), 1, None)
+        makers = itertools.islice(branch.lineage(), 1, None)
         was_called_before_failure = any(branch.called_at < maker.failed_at for maker in makers)
         return was_called_before_failure or branch.stepping is not Stepping.NOT_BEGUN
 
     async def _await_steps(self, undo: Branch) -> bool:
         """Applies rule 1 to the branch `undo`. Returns whether that branch had to wait."""
-        handlers = {branch for branch in undo.line() if branch.shield or branch.is_handling()}
+        handlers = {branch for branch in undo.lineage() if branch.shield or branch.is_handling()}
         handlers.add(undo)
         cancelled = self._cancelled_steps(handlers)
         failed_handlers = {branch for branch in handlers if branch.failed_at}
@@ -270,12 +270,12 @@ class Undoing:
         """Returns the steps that the undos of these handlers wait for, each with its branch."""
 
         def is_affected_member(branch: Branch) -> bool:
-            return branch.maker in handlers and self._is_interrupted(branch)
+            return branch.maker in handlers and self._is_affected(branch)
 
         steps = []
         for branch in self._conductor.branches.values():
             is_in_step = self._is_awaited(branch) and branch.step not in self._run.cancel.undos
-            if is_in_step and any(map(is_affected_member, branch.line())):
+            if is_in_step and any(map(is_affected_member, branch.lineage())):
                 steps.append((branch, branch.step))
         return steps
 
@@ -284,7 +284,7 @@ class Undoing:
 
         A watchdog is a background task that begins with a sleep.
         """
-        ancestors = set(undo.line())
+        ancestors = set(undo.lineage())
         deadlines = [timer for timer in undo.timers() if not timer.is_sleep]
         for timer in self._conductor.ticks.clock.timers:
             owner = timer.branch
@@ -296,7 +296,7 @@ class Undoing:
     def _cancelled_steps(self, handlers: set[Branch]) -> set[str]:
         """Returns the cancelled steps that still run in these branches or their descendants."""
         in_threads = {
-            name for name, branch in self.lingering.items() if handlers & set(branch.line())
+            name for name, branch in self.lingering.items() if handlers & set(branch.lineage())
         }
         in_coroutines: set[str] = set()
         for handler in handlers:
@@ -306,7 +306,7 @@ class Undoing:
     def _is_running(self, name: str) -> bool:
         return name in self.lingering or name in self._run.steps.running
 
-    def _is_interrupted(self, branch: Branch) -> bool:
+    def _is_affected(self, branch: Branch) -> bool:
         """Returns whether the failure affects a branch.
 
         An error affects the other members of a `gather`. The cancellation affects all branches.
@@ -356,10 +356,10 @@ class Undoing:
             return None
         is_inside_shield = branch.shield == Shield.ALL
         key = maker, is_inside_shield
-        is_over = self._conditions.setdefault(key, partial(self._has_no_undo, *key))
+        is_over = self._hold_conditions.setdefault(key, partial(self._has_no_undo, *key))
         if is_over() and not self._may_cut_off_shield(branch):
             return None
-        return self._leave(maker, error, is_over)
+        return self._raise_later(maker, error, is_over)
 
     def _may_cut_off_shield(self, branch: Branch) -> bool:
         """Returns whether a sibling in the branch's task group has not started yet.
@@ -377,26 +377,28 @@ class Undoing:
         # The newest branch is the most likely to be still undoing.
         branches = reversed(self._conductor.branches.values())
         return not any(
-            self.undoes(branch, is_inside_shield) and maker in branch.line() for branch in branches
+            self.undoes(branch, is_inside_shield) and maker in branch.lineage()
+            for branch in branches
         )
 
-    async def _leave(
+    async def _raise_later(
         self, maker: Branch, error: Exception, is_over: Callable[[], bool]
     ) -> NoReturn:
         """Holds back an exception until `is_over` returns true, and then raises it."""
         cancel = self._run.cancel
         is_cancel = cancel.is_in(error)
-        maker.leaving_count += 1
+        maker.holding_count += 1
         if is_cancel:
             cancel.held_count += 1
         try:
             await self._conductor.wait(Until(is_over, is_firm=True))
         except asyncio.CancelledError:
-            # The workflow's code cannot cancel a branch that has, from its view, already failed.
+            # Only taskq may cancel this wait. For the workflow's code, the branch has already
+            # failed.
             if self._conductor.is_stopping:
                 raise
         finally:
-            maker.leaving_count -= 1
+            maker.holding_count -= 1
             if is_cancel:
                 cancel.held_count -= 1
         raise error
@@ -417,7 +419,7 @@ class Undoing:
 
         def is_over() -> bool:
             undoers = filter(self.undoes, conductor.branches.values())
-            return all(members.isdisjoint(other.line()) for other in undoers)
+            return all(members.isdisjoint(other.lineage()) for other in undoers)
 
         if members and not is_over():
             await conductor.wait(Until(is_over, is_firm=True))
@@ -429,7 +431,7 @@ def _failed_makers(branch: Branch) -> Makers:
     The rule applies only to tasks that `gather` has created. Code that has created a task itself
     can cancel it, or may still want its result.
     """
-    members = [member for member in branch.line() if member.has_failed_sibling]
+    members = [member for member in branch.lineage() if member.has_failed_sibling]
     if not any(is_made_by_gather(member.task) for member in members):
         return ()
     return tuple(member.maker for member in members if member.maker)

@@ -4,7 +4,8 @@ Compensation reverses earlier work, so a cancellation must not interrupt it.
 `docs/except-blocks-reference.md` has the rules.
 
 Do not change or extend these rules. Released programs depend on each of them, and no set of rules
-can be right for all programs. A program that they do not fit should use `taskq.undo` instead. The
-same holds for `coroutines/undoing.py` and `coroutines/pauses.py`, which apply the rules to asyncio
-tasks.
+can be right for all programs. A program that they do not fit should use `taskq.undo` instead.
+
+`coroutines/undoing.py` and `coroutines/pauses.py` apply the rules to asyncio tasks. Their behaviour
+must not change either.
 """

@@ -44,7 +44,7 @@ class Statement(NamedTuple):
 
 
 def statements_around(frame: FrameType, offset: int) -> Iterator[Statement]:
-    """Yields the statements that enclose an instruction, innermost first. Skips taskq's own code."""
+    """Yields the statements that enclose an instruction, innermost first. Skips taskq's code."""
     if frame.f_globals.get("__name__", "").startswith("taskq."):
         return
     table = _table_of(frame.f_code)
@@ -92,6 +92,7 @@ class _Table:
         # The instructions of each `await` whose result is ignored.
         self.discarding: set[int] = set()
         self._scan(instructions)
+        self._opnames.clear()  # The table is cached, and no longer needs these.
 
     def _scan(self, instructions: list[dis.Instruction]) -> None:
         """Finds the `except` clauses and the `await` expressions."""

@@ -58,7 +58,7 @@ class Caller:
         return None
 
     def has_unread_error(self) -> bool:
-        """Returns whether the asyncio task has ended with an exception that nobody has retrieved."""
+        """Returns whether the task has ended with an exception that nobody has retrieved."""
         return False
 
     def is_handling(self) -> bool:
@@ -69,7 +69,7 @@ class Caller:
         """Returns the stack frames of the caller's ancestors."""
         return []
 
-    def is_beside_cancel(self) -> bool:
+    def has_cancelled_sibling(self) -> bool:
         """Returns whether CancelRequested has ended a sibling, but has not reached their maker."""
         return False
 

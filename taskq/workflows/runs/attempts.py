@@ -1,8 +1,10 @@
-"""The attempts of a step: its options, one call of its function, and what follows a failure.
+"""Manages the attempts of a workflow's step: its options, each call of its function, and retries.
 
-A step that fails while nothing else goes on fails the run, and the cluster retries the task. That
-cannot serve a step beside other asyncio tasks, or one with options of its own. Such a step gets a
-timer for each retry, and its timers count its attempts.
+A step is retried in one of two ways. Normally its error fails the current *run*, the call of the
+workflow's function. The cluster then retries the whole task, which skips its stored steps.
+
+That does not work for a step with its own retry options, or one that runs alongside other asyncio
+tasks. Such a step stores a timer for each retry, and the stored timers count its failures.
 """
 
 from __future__ import annotations
@@ -44,8 +46,11 @@ Errors = type[BaseException] | Sequence[type[BaseException]]
 
 @keywords
 class StepKeywords:
-    """The same function, for steps with options of their own. An option that is left out is that
-    of the workflow. Raises TypeError or ValueError, naming the option."""
+    """Returns the same function, for steps with options of their own.
+
+    An option that is left out has the workflow's value. Raises TypeError or ValueError for an
+    invalid option.
+    """
 
     max_retries: int | None = option("How many times the step is retried.", default=None)
     backoff: Duration | None = option(OPTIONS["backoff"].meaning, default=None)
@@ -57,7 +62,8 @@ class StepKeywords:
     give_up_on: Errors | None = option("These exceptions are never retried.", default=None)
 
 
-def _count(value: Any, name: str) -> int:
+def _check_count(value: Any, name: str) -> int:
+    """Returns the value of the option `name` if it is a non-negative integer. Raises otherwise."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{name}: must be an integer, not {type(value).__name__}")
     if value < 0:
@@ -66,7 +72,7 @@ def _count(value: Any, name: str) -> int:
 
 
 _CONVERSIONS: dict[str, Callable[[Any, str], Any]] = {
-    "max_retries": _count,
+    "max_retries": _check_count,
     "backoff": OPTIONS["backoff"].convert,
     "backoff_max": duration_ms,
     "timeout": duration_ms,
@@ -76,7 +82,7 @@ _CONVERSIONS: dict[str, Callable[[Any, str], Any]] = {
 
 
 class StepOptions(NamedTuple):
-    """The options of a step, with times in milliseconds. None: that of the workflow."""
+    """The options of a step. Times are in milliseconds, and None means the workflow's value."""
 
     max_retries: int | None = None
     backoff: int | None = None
@@ -84,37 +90,43 @@ class StepOptions(NamedTuple):
     timeout: int | None = None
     retry_on: Exceptions | None = None
     give_up_on: Exceptions | None = None
-    is_send: bool = False  # the step sends a signal (`refused_sends.py`)
+    is_send: bool = False  # Whether the step sends a signal; see `refused_sends.py`.
 
-    def changed(self, **given: Any) -> StepOptions:
-        """With these keywords of `StepKeywords`. Raises TypeError or ValueError."""
-        for name, value in given.items():
+    def changed(self, **changes: Any) -> StepOptions:
+        """Returns a copy with these `StepKeywords` applied. Raises TypeError or ValueError."""
+        for name, value in changes.items():
             if name not in _CONVERSIONS:
                 raise unexpected("options", name)
-            given[name] = None if value is None else _CONVERSIONS[name](value, name)
-        return self._replace(**given)
+            changes[name] = None if value is None else _CONVERSIONS[name](value, name)
+        return self._replace(**changes)
 
     @property
     def has_own_retries(self) -> bool:
-        """Whether the retries of the task cannot stand for those of the step."""
-        return not (self.max_retries is self.backoff is self.backoff_max is None)
+        """Whether any retry option is set, so that the task's retries cannot be used."""
+        return (
+            self.max_retries is not None or self.backoff is not None or self.backoff_max is not None
+        )
 
 
+# The default options for an ordinary step, and for a step that sends a signal.
 OF_WORKFLOW = StepOptions()
 OF_SEND = StepOptions(is_send=True)
 
 
 class Attempts:
-    """The attempts of a step that is not stored. As a context manager it stands around one call of
-    the step's function, and keeps its exception. A driver uses it so:
+    """The attempts of a step that has no stored result yet.
+
+    As a context manager, it wraps one call of the step's function, and catches its error:
 
         with attempts:
             attempts.check_lost_runs()
             attempts.value = function()
-        attempts.store()      # then the driver sends what is pending
-        attempts.stored()     # unless there is a `backoff` to wait for before the next attempt
+        attempts.store()      # Then the caller sends the pending steps to the cluster.
+        attempts.stored()     # If `backoff` is set, wait for it and try again instead.
 
-    `is_strict`: the caller has named the result's type, so even a plain one is enforced.
+    - `schema`: how the result is serialized.
+    - `is_shielded`: whether the step is protected from the workflow's cancellation.
+    - `is_strict`: whether the code has passed `returns=`, so even a type like `int` is enforced.
     """
 
     def __init__(
@@ -126,60 +138,76 @@ class Attempts:
         is_shielded: bool,
         is_strict: bool = False,
     ) -> None:
-        self._run, self.name, self.options = run, name, options
-        self._schema, self._is_strict = schema, is_strict
+        self._run = run
+        self.name = name
+        self.options = options
+        self._schema = schema
+        self._is_strict = is_strict
         self.is_shielded = is_shielded
-        self._called = time.monotonic()
+        self._called_at = time.monotonic()
+        # The outcome of the latest attempt.
         self.value: Any = None
         self.error: BaseException | None = None
-        # A cancellation concerns the step unless it is shielded, or was called after that.
+        # A step that begins after CancelRequested was raised is not cancelled again.
         self._can_be_cancelled = not (is_shielded or run.cancel.is_raised)
         self._has_seen_cancel = False
-        # The failures that have a timer, and the wait for the last of these.
+        # How many failures have started a retry timer, including those of earlier runs.
         self._failure_count = 0
+        # The wait before the next attempt, if there is one.
         self.backoff: Backoff | None = None
-        history = run.history
-        while history.steps and (timer := history.steps.get(self._next_timer())):
-            self._failure_count += 1
-            self.backoff = Backoff(name, is_shielded, timer.name, timer.due_wall_ms)
+        if run.history.steps:
+            while timer := run.history.steps.get(self._next_timer()):
+                self._failure_count += 1
+                self.backoff = Backoff(name, is_shielded, timer.name, timer.due_wall_ms)
 
     def _next_timer(self) -> str:
+        """Returns the name of the timer that the next failure would start."""
         return retry_timer(self.name, self._run.history.generation, self._failure_count + 1)
 
     # --- one attempt ------------------------------------------------------------------------------
 
     def __enter__(self) -> Attempts:
         run = self._run
-        run.steps.check_way(self.name)
-        self.error = self.backoff = None
+        run.steps.check_path(self.name)
+        self.error = None
+        self.backoff = None
         running = RunningStep(self.name, run.history.generation, run, self)
         run.steps.start(running)
         if self.is_shielded and run.cancel.is_deferred:
             run.cancel.log_deferral(f"its step {self.name!r}")
         if run.state.output is not None:
             begin_again(run.context, self.name)
-        self._tokens = current_workflow.set(None), current_step.set(running)
-        self._observed = stepping(run.context, self.name).__enter__()
-        self._began, self._process = time.monotonic(), os.getpid()
+        self._workflow_token = current_workflow.set(None)
+        self._step_token = current_step.set(running)
+        self._telemetry = stepping(run.context, self.name).__enter__()
+        self._began = time.monotonic()
+        self._process_id = os.getpid()
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: TracebackType | None) -> bool:
         self._duration_ms = round((time.monotonic() - self._began) * 1000)
         del self._run.steps.running[self.name]
-        self._observed.__exit__(None, error, None)
-        current_workflow.reset(self._tokens[0])
-        current_step.reset(self._tokens[1])
-        if error is None or not self._is_own(error):
+        self._telemetry.__exit__(None, error, None)
+        current_workflow.reset(self._workflow_token)
+        current_step.reset(self._step_token)
+        if error is None or not self._is_step_failure(error):
             return False
-        self.error, exchange = error, self._run.exchange
+        self.error = error
+        exchange = self._run.exchange
         if self._wants_retry(error):
-            # A result that is stored gives the task its retries back, and a read tells its options.
+            # Find out whether a retry is left. Storing pending results resets the task's retry
+            # count, and a read returns the task's retry options.
             exchange.wants_flush = True
-            exchange.wants_read = exchange.wants_read or exchange.page is None
+            if exchange.page is None:
+                exchange.wants_read = True
         return True
 
     def check_lost_runs(self) -> None:
-        """Fails the first step of a spare run, because that step has ended all runs before."""
+        """Raises RunLost for the first new step if crashes or timeouts have used up all retries.
+
+        A workflow with pending compensation gets one spare run in that case. The step that ended
+        the earlier runs fails without being called, so that the compensation can begin.
+        """
         run = self._run
         page = run.exchange.page
         if page is not None and page.fatal_error and not run.steps.has_blamed_step:
@@ -187,54 +215,68 @@ class Attempts:
             raise run.final(RunLost(page.fatal_error))
 
     def sees_cancel(self) -> bool:
-        """Whether the step's function should stop, because its workflow was cancelled."""
+        """Returns whether the step's function should stop, because its workflow was cancelled."""
         self._has_seen_cancel = self._can_be_cancelled and self._run.cancel_watch.is_requested()
         return self._has_seen_cancel
 
     def interrupt(self, how: Interrupted) -> None:
-        """The workflow's own code has cancelled the step."""
-        self._run.steps.interrupt(self.name, round((time.monotonic() - self._called) * 1000), how)
+        """Records that the workflow's own code has cancelled the step, such as by a timeout."""
+        elapsed_ms = round((time.monotonic() - self._called_at) * 1000)
+        self._run.steps.interrupt(self.name, elapsed_ms, how)
 
-    def _is_own(self, error: BaseException) -> bool:
-        """Whether the function has failed. Other exceptions stop the run, or a forked process."""
+    def _is_step_failure(self, error: BaseException) -> bool:
+        """Returns whether an exception is a failure of the step's function.
+
+        Other exceptions are meant to stop the run, or a process that the step has forked.
+        """
         if isinstance(error, asyncio.CancelledError) and self._run.conductor is not None:
             task = asyncio.current_task()
             return task is not None and not task.cancelling()
         if isinstance(error, SystemExit):
-            return os.getpid() == self._process and not self._run.is_direct
+            return os.getpid() == self._process_id and not self._run.is_direct
         return isinstance(error, Exception)
 
     # --- retries ----------------------------------------------------------------------------------
 
     def _wants_retry(self, error: BaseException) -> bool:
-        run, own = self._run, self.options
+        """Returns whether this kind of error is retried, provided that a retry is left."""
+        run = self._run
+        options = self.options
         rules = run.definition.rules
-        if own.retry_on is not None:
-            rules = rules._replace(retry_on=own.retry_on)
-        if own.give_up_on is not None:
-            rules = rules._replace(give_up_on=own.give_up_on)
+        if options.retry_on is not None:
+            rules = rules._replace(retry_on=options.retry_on)
+        if options.give_up_on is not None:
+            rules = rules._replace(give_up_on=options.give_up_on)
         return not (run.is_direct or run.is_final(error)) and rules.retries(error)
 
     def will_retry(self, error: BaseException) -> bool:
-        """Whether the step runs again if this attempt ends with that exception."""
+        """Returns whether the step runs again if this attempt ends with `error`."""
         is_free = isinstance(error, Retry) and not error.counts
         return self._wants_retry(error) and (is_free or self.retries_left != 0)
 
     @property
     def retries_left(self) -> int | None:
         """How often the step would be retried if it failed now; None if that is not known."""
-        run, most = self._run, self.options.max_retries
+        run = self._run
+        max_retries = self.options.max_retries
         if not self._has_timers():
             return run.context.retries_left
-        if most is None:
+        if max_retries is None:
             page = run.exchange.page
-            most = page.max_retries if page and page.level else run.context.retries_left
-        return None if most is None else max(most - self._failure_count, 0)
+            # An older node reports neither its feature level nor the task's options.
+            max_retries = page.max_retries if page and page.level else run.context.retries_left
+        if max_retries is None:
+            return None
+        return max(max_retries - self._failure_count, 0)
 
     def _has_timers(self) -> bool:
-        """Timers are steps. Unless the step needs them for its options, they take only the first
-        half of those that a task may have."""
-        run, page = self._run, self._run.exchange.page
+        """Returns whether the step is retried with timers, and not by failing the run.
+
+        Timers count towards a task's limit of steps. Once half of that limit is used, only steps
+        with their own retry options get timers.
+        """
+        run = self._run
+        page = self._run.exchange.page
         if self.options.has_own_retries:
             return True
         if page is None or len(run.history.steps) >= STEP_COUNT_MAX // 2:
@@ -242,27 +284,32 @@ class Attempts:
         return self._failure_count > 0 or (not run.is_alone and page.level >= STEP_BACKOFF)
 
     def _retry(self, error: BaseException) -> None:
+        """Arranges the next attempt, either by failing the run or by starting a timer."""
         run = self._run
-        if (note := step_origin(self.name)) not in getattr(error, "__notes__", ()):
+        note = step_origin(self.name)
+        if note not in getattr(error, "__notes__", ()):
             error.add_note(note)
         if not self._has_timers() or (isinstance(error, Retry) and not error.counts):
-            # A timer tells `patched` that the step has begun. A result would give it retries back.
-            trace = retry_timer(self.name, run.history.generation, 0)
-            has_room = len(run.history.steps) < STEP_COUNT_MAX // 2
-            is_begun = run.exchange.has_begun or self.is_shielded  # so a cancel lets it go on
-            if is_begun and has_room and trace not in run.history.steps:
-                run.exchange.pending.add_timer(Timer(trace))
+            # Leave a marker, which tells `taskq.patched` that the step has begun. It is a timer,
+            # because storing a result would reset the task's retry count.
+            marker = retry_timer(self.name, run.history.generation, retry=0)
+            has_capacity = len(run.history.steps) < STEP_COUNT_MAX // 2
+            # A task that has stored nothing can be cancelled outright. The marker prevents that for
+            # a shielded step.
+            needs_marker = run.exchange.has_begun or self.is_shielded
+            if needs_marker and has_capacity and marker not in run.history.steps:
+                run.exchange.pending.add_timer(Timer(marker))
             run.fail(error)
             return
         timer, delay_ms = self._start_timer(error)
         run.steps.failures.append(error)
         page = run.exchange.page
-        self.backoff = Backoff(
-            self.name, self.is_shielded, timer, delay_ms + (page.wall_ms if page else 0)
-        )
+        now_ms = page.wall_ms if page else 0
+        self.backoff = Backoff(self.name, self.is_shielded, timer, now_ms + delay_ms)
         text = "Task %s %s: its step %r has failed, and is retried in %s: %s"
-        about = self.name, duration_text(delay_ms / 1000), first_line(describe(error))
-        _log.warning(text, run.context.name, run.context.id, *about)
+        delay = duration_text(delay_ms / 1000)
+        reason = first_line(describe(error))
+        _log.warning(text, run.context.name, run.context.id, self.name, delay, reason)
 
     def _start_timer(self, error: BaseException) -> tuple[str, int]:
         """Counts a failure, and returns the name and the delay of the timer for its retry."""
@@ -276,28 +323,36 @@ class Attempts:
     def _delay_ms(self, error: BaseException) -> int:
         if isinstance(error, Retry) and error.after_ms is not None:
             return error.after_ms
-        page, own = self._run.exchange.page, self.options
-        first, most = BACKOFF_MS_DEFAULT, BACKOFF_MAX_MS_DEFAULT
+        page = self._run.exchange.page
+        options = self.options
+        first_ms = BACKOFF_MS_DEFAULT
+        max_ms = BACKOFF_MAX_MS_DEFAULT
         if page is not None and page.level:
-            first, most = page.backoff_ms, page.backoff_max_ms
-        first = first if own.backoff is None else own.backoff
-        most = most if own.backoff_max is None else own.backoff_max
-        lot = crc32(self._run.state.task_id + self._next_timer().encode())
-        return backoff_delay_ms(first, most, self._failure_count + 1, lot)
+            first_ms = page.backoff_ms
+            max_ms = page.backoff_max_ms
+        if options.backoff is not None:
+            first_ms = options.backoff
+        if options.backoff_max is not None:
+            max_ms = options.backoff_max
+        jitter_seed = crc32(self._run.state.task_id + self._next_timer().encode())
+        return backoff_delay_ms(first_ms, max_ms, self._failure_count + 1, jitter_seed)
 
     # --- the result -------------------------------------------------------------------------------
 
     def store(self) -> None:
-        """Makes the outcome of the attempt pending, or arranges a retry."""
-        run, error = self._run, self.error
+        """Adds the outcome of the attempt to the run's next request, or arranges a retry."""
+        run = self._run
+        error = self.error
         if error is not None and self._has_seen_cancel and not run.cancel.is_raised:
             # The step has stopped as it was asked to. The next run, which follows at once, raises
             # the cancellation in its place.
             if not run.is_halted:
+                # The cancellation has already raised the count `told` to at least 1.
                 run.halt(run.exchange.wait()._replace(told=1))
             return
         if error is not None and self.will_retry(error):
-            if run.phase is not RunPhase.CONCLUDED:  # else the function has ended without this step
+            # If the workflow's function has already ended, nobody needs this step any more.
+            if run.phase is not RunPhase.CONCLUDED:
                 self._retry(error)
             return
         if error is None:
@@ -307,15 +362,27 @@ class Attempts:
         result = result._replace(duration_ms=self._duration_ms)
         run.exchange.step_results[self.name] = result
         run.exchange.store(result)
-        if error is not None and run.redrive.repeats_failures:  # the function has ended meanwhile
+        if error is not None and run.redrive.repeats_failures:
+            # The workflow has failed meanwhile, and a redrive must repeat this step too.
             run.exchange.pending.add_drop(self.name)
         run.exchange.wants_flush = True
 
     def stored(self) -> Step:
-        """The step as a later run will read it."""
+        """Returns the step as a later run will read it. Its result must have been sent."""
         run = self._run
         if run.host.replays:
             run.start_again()
-        name, kind, value, error_type, error, *_ = run.exchange.step_results.pop(self.name)
-        number, outcome = run.exchange.numbers[name], "failed" if error_type else OK
-        return Step(name, kind, number, number, outcome, 0, 0, value, 0, error_type, error)
+        result = run.exchange.step_results.pop(self.name)
+        number = run.exchange.numbers[result.name]
+        outcome = "failed" if result.error_type else OK
+        return Step(
+            result.name,
+            result.kind,
+            made=number,
+            number=number,
+            outcome=outcome,
+            made_wall_ms=0,
+            value=result.value,
+            error_type=result.error_type,
+            error=result.error,
+        )

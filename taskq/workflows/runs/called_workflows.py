@@ -1,6 +1,8 @@
-"""Calls a workflow from the code of another one, so that both share the caller's run.
+"""Calls a workflow's function from inside another workflow, so that both share the caller's steps.
 
-A commit in the called workflow drops only its own undos, as it would if that were a child.
+`taskq.commit()` drops the *undos*, or compensation tasks, that were declared before it. A commit in
+the called workflow must drop only that workflow's undos, as it would in a separate task. So this
+module keeps track of which undos belong to the callers.
 """
 
 from __future__ import annotations
@@ -15,14 +17,14 @@ if TYPE_CHECKING:
 
 Result = TypeVar("Result")
 
-# The serials of the undos that were declared before the present workflow was called.
+# The serial numbers of the undos that were declared before the current workflow was called.
 undos_of_callers: ContextVar[frozenset[int]] = ContextVar(
     "taskq_undos_of_callers", default=frozenset()
 )
 
 
 def call_in_workflow(run: Run, function: Callable[[], Result]) -> Result:
-    """Returns what the function of a called workflow returns, which may be a coroutine."""
+    """Calls the function of a nested workflow, and returns its result, which may be a coroutine."""
     serials = frozenset(run.undos.declared)
     if not serials:
         return function()
@@ -37,6 +39,7 @@ def call_in_workflow(run: Run, function: Callable[[], Result]) -> Result:
 
 
 async def _await_called(coroutine: Coroutine[Any, Any, Any], serials: frozenset[int]) -> Any:
+    """Awaits a nested async workflow while `undos_of_callers` is set to `serials`."""
     outer = undos_of_callers.get()
     undos_of_callers.set(serials)
     try:

@@ -1,14 +1,16 @@
-"""The request to cancel a workflow, and where a run raises it.
+"""Decides where a cancelled workflow receives the exception CancelRequested.
 
-The request has a number among the task's results. It is raised at the first place that no earlier
-result ends: a wait, or the beginning of a step or child. Two rules move it.
+The cluster numbers a workflow's results in order, and gives the cancellation a number too. A
+*place* is a wait, or the beginning of a step or child. The cancellation is raised at the first
+place that has no result with a lower number. Two rules modify that:
 
-- It passes over places that are *shielded*, so that it never skips an undo. An `except` block is
-  shielded unless the code has said where the cancel goes from there; see `inferred/shields.py`.
-- If an asyncio task of the run ends with it, and no other code gets that exception, it is *lost*,
-  and raised again.
+- The cancellation passes over *shielded* places, so that it never skips an *undo*, which is work
+  that compensates for earlier work. Most `except` blocks are shielded (`inferred/shields.py`).
+- The exception may end one of the workflow's asyncio tasks, its *branches*, without any other code
+  retrieving it. The cancellation is then *lost*, and is raised again.
 
-Each place is stored before anything follows from it, and later runs raise it there.
+Each place where it is raised is stored as a *cancel point* before anything else happens. Later runs
+of the workflow's function raise it at the same places.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from taskq import levels
 from taskq.errors import TaskCancelled
@@ -34,73 +36,99 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("taskq.worker")
 
-# The places that are no step.
+# The names of the places that do not belong to a step.
 RESTART: Final = "(restart)"
 OUTSIDE: Final = "(outside a step)"
 
-# A lost cancel comes after all results, and before new steps begin.
+# The number of a lost cancellation: after all results, and before new steps begin.
 _AGAIN: Final = LAST - 1
+# The flags of code that can await.
 _AWAITS: Final = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
-# How often a run looks for children that its cancel has not stopped yet, if none of them ends.
+# The interval at which a workflow checks whether its cancelled children have stopped.
 _STOPPING_MS: Final = 1_000
 
 
+class _Dropped(NamedTuple):
+    """A cancellation that has ended a branch, with the traceback that it had at that moment."""
+
+    error: BaseException
+    traceback: TracebackType | None
+
+    def is_retrieved(self) -> bool:
+        """Returns whether another branch has received the exception since.
+
+        That adds a coroutine's frame to the traceback. A callback that only logs it does not.
+        """
+        entry = self.error.__traceback__
+        while entry is not None and entry is not self.traceback:
+            if entry.tb_frame.f_code.co_flags & _AWAITS:
+                return True
+            entry = entry.tb_next
+        return False
+
+
 class Cancel:
-    """Decides for each place of a run whether the cancel is raised there."""
+    """Decides for each place in one run whether the cancellation is raised there."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._history = run, run.history
-        # The number of the request; 0 without one.
+        self._run = run
+        self._history = run.history
+        # The number of the cancellation. 0 if the workflow has not been cancelled.
         self.number = 0
-        # Whether a stored place may yet be reached by another asyncio task than the caller's.
+        # Whether the next cancel point may still be reached by a branch other than the caller.
         self.awaits_point = False
-        # Returns the code that is running. A conductor replaces it, to return the caller's branch.
+        # Returns the code that is running. In an async workflow, it returns the current branch.
         plain = Caller()
         self.caller: Callable[[], Caller] = lambda: plain
-        # What the run's caller is handling, which shields nothing.
-        self._outer = sys.exception()
-        # The steps and children that may undo something, and those of them that are EXPOSED.
+        # The exception that was already being handled when the run began. It shields nothing.
+        self._outer_error = sys.exception()
+
+        # The names of the steps and children that may be undos.
         self.undos: set[str] = set()
+        # The names in `undos` that are not shielded.
         self._exposed: set[str] = set()
-        # The shielded children that are PROMPT. A wait for them is shielded anywhere.
+        # The shielded children that are neither delayed nor workflows. Any wait for them is
+        # shielded too.
         self.prompt: set[str] = set()
+
+        # The exceptions that this run has raised, in order.
         self._raised: list[CancelRequested] = []
-        # The ids of those of which one must reach the main task.
-        self._followed: set[int] = set()
-        # The exception that has ended an asyncio task, with its traceback at that moment.
-        self._dropped: tuple[BaseException, TracebackType | None] | None = None
-        # The same for earlier tasks that code has waited for, by the ids of their exceptions.
-        self._returned: dict[int, tuple[BaseException, TracebackType | None]] = {}
-        # Whether code has waited for that task. If not, the function may still complete its work.
-        self._has_cut_work = False
-        # How many branches hold it back, because another one undoes.
+        # The ids of the exceptions that are being tracked. One of them must reach the main task.
+        self._tracked_ids: set[int] = set()
+        # The cancellation that has most recently ended a branch.
+        self._dropped: _Dropped | None = None
+        # Whether code was waiting for that branch. If not, the workflow may still complete.
+        self._was_dropped_awaited = False
+        # The cancellations that have ended awaited branches, by the ids of their exceptions.
+        self._dropped_while_awaited: dict[int, _Dropped] = {}
+        # How many branches are holding the exception back until another branch's undo has ended.
         self.held_count = 0
 
     @property
     def is_raised(self) -> bool:
-        """Whether this run has raised it."""
+        """Whether this run has raised CancelRequested."""
         return bool(self._raised)
 
     # --- shields ----------------------------------------------------------------------------------
 
     def shield(self) -> Shield:
-        """The shield of the caller."""
+        """Returns the grade of shielding that applies to the caller."""
         caller = self.caller()
         if caller.shield >= Shield.UNDO:
             return caller.shield
         error = sys.exception()
-        if (error is not None and error is not self._outer) or caller.is_handling():
+        if (error is not None and error is not self._outer_error) or caller.is_handling():
             return max(caller.shield, shield_of_handler(caller, CancelRequested))
         return caller.shield
 
     def handled_error(self) -> BaseException | None:
         """Returns the exception in whose `except` or `finally` block the caller is."""
         error = sys.exception()
-        return None if error is self._outer else error
+        return None if error is self._outer_error else error
 
     @contextmanager
     def shielded(self) -> Iterator[None]:
-        """Shields the caller, and the asyncio tasks that it makes meanwhile."""
+        """Shields the caller during a block, and also the asyncio tasks that it creates there."""
         caller = self.caller()
         before = caller.shield
         try:
@@ -110,13 +138,19 @@ class Cancel:
             caller.shield = before
 
     def spares(self, name: str) -> bool:
-        """Whether the step `name`, which the caller begins or replays, is shielded."""
+        """Returns whether the caller's step `name` is shielded, and records if it is an undo."""
         shield = self.shield()
-        return bool(shield) and self._note_undo(name, is_shielded=shield >= Shield.STEPS)
+        if not shield:
+            return False
+        return self._note_undo(name, is_shielded=shield >= Shield.STEPS)
 
     def spares_children(self, name: str, children: Iterable[tuple[str, bool]]) -> bool:
-        """The same if it makes children. For each: its task, and whether it is delayed."""
-        if not (shield := self.shield()):
+        """Does the same as `spares` for a step that submits children.
+
+        `children` has a pair for each child: its task name, and whether it is delayed.
+        """
+        shield = self.shield()
+        if not shield:
             return False
         is_workflow = self._run.definition.is_workflow
         is_prompt = not any(is_delayed or is_workflow(task) for task, is_delayed in children)
@@ -125,13 +159,15 @@ class Cancel:
         return self._note_undo(name, is_shielded=self.covers_children([name]))
 
     def covers_children(self, names: Iterable[str]) -> bool:
-        """Whether these children are shielded, and the caller's wait for them. An older cluster
-        cancels every child that is made before the cancel is raised, so that must not wait."""
+        """Returns whether these children, and the caller's wait for them, are shielded."""
+        # An older cluster cancels every child that is submitted before the cancellation is raised.
+        # There, the cancellation must not be deferred.
         if self.due_number and self._run.lacks(levels.SHIELDED_CHILDREN):
             return False
         return self.prompt.issuperset(names) or self.shield() >= Shield.UNDO
 
     def _note_undo(self, name: str, *, is_shielded: bool) -> bool:
+        """Records a step in a handler or shield as a possible undo. Returns `is_shielded`."""
         if is_shielded or not self._raised:
             self.undos.add(name)
             if not is_shielded:
@@ -140,7 +176,7 @@ class Cancel:
 
     @property
     def is_deferred(self) -> bool:
-        """Whether there is a request that has not reached the code, or that branches hold back."""
+        """Whether a cancellation exists, but has not been raised or is being held back."""
         return bool(self.number) and (not self._raised or self.held_count > 0)
 
     def log_deferral(self, work: str) -> None:
@@ -154,154 +190,200 @@ class Cancel:
 
     @property
     def follows_lost_run(self) -> bool:
-        """Whether new steps may have had their effects already, in a run that has lost its worker.
-        They run before the cancel is raised, so that the code knows what to undo. If they lose
-        another worker, the cancel goes first."""
-        page, exchange = self._run.exchange.page, self._run.exchange
+        """Whether the previous run lost its worker, so that new steps may already have run.
+
+        Such steps run again before the cancellation is raised, so that the code knows what to undo.
+        If a second worker is lost, the cancellation goes first.
+        """
+        page = self._run.exchange.page
+        exchange = self._run.exchange
         if page is None or page.lost_runs != 1 or page.retries_left != page.max_retries:
             return False
-        own = (
-            one for one in self._history.steps.values() if one.kind not in (CHILD, TIMER, SIGNAL)
-        )
-        return not (exchange.numbers or any(0 < self.number < one.number for one in own))
+        if exchange.numbers:  # This run has already stored a result.
+            return False
+        for step in self._history.steps.values():
+            is_stored_by_run = step.kind not in (CHILD, TIMER, SIGNAL)
+            if is_stored_by_run and 0 < self.number < step.number:
+                return False
+        return True
 
     # --- places -----------------------------------------------------------------------------------
 
     @property
     def due_number(self) -> int:
-        """The number at which the cancel is raised next; 0 if it is not due."""
-        count, points = len(self._raised), self._history.cancel_points
-        if count < len(points) and self.awaits_point:
-            # From there on, it is ahead of younger results that the code asks for only now.
-            is_there = not count and self._run.steps.position >= points[0].after
-            return self.number if is_there else points[count].after or self.number
-        if not count:
+        """The number at which the cancellation is raised next. 0 if it is not due."""
+        raised_count = len(self._raised)
+        points = self._history.cancel_points
+        if raised_count < len(points) and self.awaits_point:
+            point = points[raised_count]
+            if not raised_count and self._run.steps.position >= point.after:
+                # The replay has caught up with the first cancel point. From here on, the
+                # cancellation precedes all results that arrived after it.
+                return self.number
+            return point.after or self.number
+        if not raised_count:
             return self.number
         return _AGAIN if self.is_lost else 0
 
     @property
     def is_lost(self) -> bool:
-        """Whether no branch has got the exception with which an asyncio task has ended, or that of
-        another member of its `gather`."""
+        """Whether the cancellation has ended a branch, and no other branch has received it.
+
+        If it has ended several members of a `gather`, receiving it from one of them is enough.
+        """
         if self._dropped is None:
             return False
-        return not any(_is_taken(*one) for one in (self._dropped, *self._returned.values()))
+        candidates = [self._dropped, *self._dropped_while_awaited.values()]
+        return not any(dropped.is_retrieved() for dropped in candidates)
 
     def ends(self, place: str, number: int, *, is_shielded: bool) -> bool:
-        """Whether the cancel is raised at a place whose own result has this number, or with 0 has
-        none yet."""
+        """Returns whether the cancellation is raised at a place.
+
+        `number` is the number of the place's own result, or 0 if it has none yet.
+        """
         due_number = self.due_number
         if not due_number:
             return False
-        if (point := self._point()) == place:
+        point = self._next_point()
+        if point == place:
             return True
         if is_shielded or (point is not None and self.awaits_point):
             return False
         return not number or number > due_number
 
     def check(self, name: str, *, is_shielded: bool = False) -> None:
-        """Before a step or child begins: raises CancelRequested if that is due. Branches make
-        children without waiting for their turn. So while the cancel is on its way from one branch
-        to the code that undoes, the others get it, too: their children would not be cancelled."""
+        """Raises CancelRequested if the cancellation is due before the step or child `name`.
+
+        The exception may already be on its way from a sibling branch to its handler. It is then
+        raised here too, as an *echo*. Otherwise this branch could submit a child in the meantime,
+        and that child would not be cancelled.
+        """
         if self.number:
             caller = self.caller()
-            is_echo = caller.is_beside_cancel()
-            is_new_echo = is_echo and not is_shielded and self._point() is None
-            if is_new_echo or self.ends(name, 0, is_shielded=is_shielded):
+            is_echo = caller.has_cancelled_sibling()
+            is_new_echo = is_echo and not is_shielded and self._next_point() is None
+            if is_new_echo or self.ends(name, number=0, is_shielded=is_shielded):
                 caller.got_cancel()
                 raise self.raised(name, name, is_echo=is_echo)
 
     def check_restart(self) -> None:
-        """A restart keeps a request that has not been raised. But it would forget a lost one, and
-        one that has passed over shields might do so for ever."""
+        """Raises CancelRequested if the cancellation must not be carried over a restart.
+
+        A restart keeps a cancellation that has not been raised yet, but it would forget a lost one.
+        And a cancellation that shields have deferred could be deferred after every restart.
+        """
         if self._raised or (self.undos and self.shield() is not Shield.ALL):
             self.check(RESTART)
 
     def ends_outside(self) -> bool:
-        """Whether the cancel is raised where the code waits outside a step. That is never a wait
-        which an earlier run has passed."""
-        steps, points, count = self._run.steps, self._history.cancel_points, len(self._raised)
-        if not self.due_number or self._point() is None:
-            return bool(self.due_number) and not steps.is_replaying
-        is_ahead = any(one.made < points[count].number for one in steps.unreached())
-        return self._point() == OUTSIDE and not is_ahead
+        """Returns whether the cancellation is raised in a wait that taskq does not control.
+
+        It is never raised in a wait that an earlier run has passed.
+        """
+        steps = self._run.steps
+        if not self.due_number:
+            return False
+        if self._next_point() is None:
+            return not steps.is_replaying
+        point = self._history.cancel_points[len(self._raised)]
+        has_earlier_steps = any(step.made < point.number for step in steps.unreached())
+        return point.place == OUTSIDE and not has_earlier_steps
 
     def forget_point(self) -> bool:
-        """No asyncio task has come to the stored place, so the code has changed. Returns whether
-        another place may take it."""
-        is_missed = self.awaits_point and self._point() is not None
+        """Stops waiting for the next cancel point, and returns whether the run was waiting.
+
+        Called when no branch has reached that point, which means that the code has changed. The
+        cancellation may then be raised at another place.
+        """
+        is_missed = self.awaits_point and self._next_point() is not None
         if is_missed:
             self.awaits_point = False
         return is_missed
 
-    def _point(self) -> str | None:
-        """Where an earlier run has raised the cancel that is next."""
-        count, points = len(self._raised), self._history.cancel_points
+    def _next_point(self) -> str | None:
+        """Returns the place of the next stored cancel point, or None if there is none."""
+        count = len(self._raised)
+        points = self._history.cancel_points
         return points[count].place if count < len(points) else None
 
     # --- raising ----------------------------------------------------------------------------------
 
     def raised(self, name: str, place: str, *, is_echo: bool = False) -> CancelRequested:
-        """The exception for a place of the step `name`. Raises Suspended if children must stop
-        first."""
-        run, count = self._run, len(self._raised)
-        if self._point() is None:
+        """Records the cancellation at a place of the step `name`, and returns the exception.
+
+        Raises Suspended if the workflow's children must stop first.
+        """
+        run = self._run
+        count = len(self._raised)
+        if self._next_point() is None:
             if not count:
                 self._await_children()
             run.steps.keep_interruptions()
-            # A replay may come to the place sooner, because its steps take no time.
-            point = note_of(
-                name, f"cancel {count + 1} after {max(run.steps.position, self.number)}"
-            )
+            # A replay may reach the place sooner, because its steps take no time. So the name also
+            # says which result came before.
+            after = max(run.steps.position, self.number)
+            point = note_of(name, f"cancel {count + 1} after {after}")
             run.exchange.store(StepResult(point, CANCEL_POINT, json.dumps(place).encode()))
-        self._raised.append(error := CancelRequested(f"task {run.context.id} was cancelled"))
+        error = CancelRequested(f"task {run.context.id} was cancelled")
+        self._raised.append(error)
         if not count:
             self.undos -= self._exposed
         if not is_echo:
-            self._followed, self._dropped = {id(error)}, None
+            self._tracked_ids = {id(error)}
+            self._dropped = None
         return error
 
     def _await_children(self) -> None:
-        """An undo must not overtake a child that still runs. If the run does not know whether one
-        does, the task wakes at once."""
-        run, exchange = self._run, self._run.exchange
+        """Suspends the run while cancelled children are running, so that no undo overtakes them.
+
+        If the run does not know whether any are running, the task resumes at once to find out.
+        """
+        run = self._run
+        exchange = self._run.exchange
         stopping = 0 if exchange.page is None else exchange.page.stopping
         if stopping or (exchange.is_behind and run.steps.has_children):
             note = "its cancelled children to stop"
             raise run.halt(exchange.wait(stopping, note=note, pause_ms=_STOPPING_MS))
 
     def is_in(self, error: BaseException) -> bool:
-        """Whether an exception is the cancel that must reach the main task, or follows from it."""
-        return bool(self._raised) and any(id(one) in self._followed for one in causes(error))
+        """Returns whether an exception is the tracked cancellation, or was caused by it."""
+        return bool(self._raised) and any(id(cause) in self._tracked_ids for cause in causes(error))
 
     def drop(self, error: BaseException, *, is_awaited: bool) -> None:
-        """An asyncio task has ended with the cancel."""
+        """Records that the cancellation has ended a branch, so that it may become lost."""
         points = self._history.cancel_points
         if is_awaited and points and not points[-1].after:
-            return  # version 0.3.0 has given it to the code as a value, and that may be undoing
-        self._has_cut_work = is_awaited
-        self._dropped = error, error.__traceback__
-        self._returned.pop(id(error), None)
+            # Version 0.3.0 stored this point, and gave the exception to the code as a value. The
+            # code may already be undoing its work.
+            return
+        self._was_dropped_awaited = is_awaited
+        self._dropped = _Dropped(error, error.__traceback__)
+        self._dropped_while_awaited.pop(id(error), None)
         if is_awaited:
-            self._returned[id(error)] = self._dropped
+            self._dropped_while_awaited[id(error)] = self._dropped
 
     def give(self, values: Sequence[object]) -> None:
-        """A branch gets these results of other asyncio tasks. If the cancel is among them, the code
-        has it, as if it had caught it."""
-        errors = (one for one in values if isinstance(one, BaseException))
-        found = {
-            id(one) for error in errors for one in causes(error) if type(one) is CancelRequested
-        }
+        """Records that a branch receives these values as the results of other asyncio tasks.
+
+        If the cancellation is among them, it counts as caught, and is not raised again.
+        """
+        found: set[int] = set()
+        for value in values:
+            if isinstance(value, BaseException):
+                found.update(id(cause) for cause in causes(value) if type(cause) is CancelRequested)
         if found:
-            self._followed |= found
+            self._tracked_ids |= found
             self._dropped = None
-            self._returned.clear()
+            self._dropped_while_awaited.clear()
 
     def ends_task(self, error: BaseException | None, failed: Collection[str]) -> bool:
-        """Whether the task ends as cancelled, now that its function has ended with this error
-        of the steps `failed`. If an undo has failed, it dies, so that it can be redriven."""
+        """Returns whether the task ends as cancelled, now that its function has ended.
+
+        `error` is the function's exception, and `failed` names the steps that caused it. If an undo
+        has failed, the task dies instead, so that it can be redriven.
+        """
         errors = [] if error is None else list(leaves(error))
-        if any(one is raised for one in errors for raised in reversed(self._raised)):
+        if any(leaf is raised for leaf in errors for raised in reversed(self._raised)):
             return True
         if self.is_undo_among(failed) or any(map(self._is_error_of_handler, errors)):
             return False
@@ -309,40 +391,33 @@ class Cancel:
             return not _has_missed_handler(error)
         if not self.due_number:
             return False
-        if error is None:  # new code may lack the place at which an earlier run began to undo
-            return (self.is_lost and self._has_cut_work) or self._point() is not None
-        # Any other error beside a lost cancel is shown, because the code has undone nothing.
-        is_by_cancel = all(isinstance(one, TaskCancelled) for one in errors)
+        if error is None:
+            # A cancel point may be left over, because a deploy has removed its place.
+            return (self.is_lost and self._was_dropped_awaited) or self._next_point() is not None
+        # After a lost cancellation, the code has undone nothing. So any error other than that of a
+        # cancelled child is reported as a failure.
+        is_by_cancel = all(isinstance(leaf, TaskCancelled) for leaf in errors)
         if is_by_cancel and self.is_lost:
             return True
-        has_waited = is_by_cancel or bool(self.undos - self._exposed)
-        return has_waited and not _has_missed_handler(error)
+        was_deferred = is_by_cancel or bool(self.undos - self._exposed)
+        return was_deferred and not _has_missed_handler(error)
 
     def _is_error_of_handler(self, error: BaseException) -> bool:
-        """Whether an exception has occurred while another was being handled, and not `from` it."""
-        is_during = error.__context__ not in (None, self._outer) and not error.__suppress_context__
-        return is_during and not self._run.is_final(error)
+        """Returns whether an exception was raised inside a handler, and without `raise from`."""
+        is_in_handler = (
+            error.__context__ not in (None, self._outer_error) and not error.__suppress_context__
+        )
+        return is_in_handler and not self._run.is_final(error)
 
     def is_undo_among(self, names: Collection[str]) -> bool:
-        """Whether one of these steps is shielded, or is a part of one."""
+        """Returns whether any of these steps is an undo, or a part of an undo."""
         undos = self.undos
         return any(name in undos or name.rpartition(SEPARATOR)[0] in undos for name in names)
 
 
 def _has_missed_handler(error: BaseException) -> bool:
-    """Whether an exception, or one in its group, has passed an `except CancelRequested`."""
+    """Returns whether an exception or group member has bypassed an `except CancelRequested`."""
     return any(
         has_passed_handler(part, list(leaves(part)), CancelRequested)
         for part in (error, *leaves(error))
     )
-
-
-def _is_taken(error: BaseException, dropped_at: TracebackType | None) -> bool:
-    """Whether a branch has got an exception since it had this traceback. That would have added a
-    coroutine to it; a callback that logs it adds none."""
-    entry = error.__traceback__
-    while entry is not None and entry is not dropped_at:
-        if entry.tb_frame.f_code.co_flags & _AWAITS:
-            return True
-        entry = entry.tb_next
-    return False

@@ -1,7 +1,8 @@
 """Lets a running step find out that its workflow was cancelled.
 
-The cluster does not notify the worker of a workflow, so a step that reads `is_cancelled` polls.
-These requests bypass the run's `Exchange`, because the step may be in any thread.
+The cluster does not notify a workflow's worker, so reading `is_cancelled` inside a step polls the
+cluster. The step may be in any thread. These requests therefore bypass `Exchange`, which handles
+the workflow's other requests.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from taskq.workflows.runs.host import Draining
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# The least time between two requests, and the longest that a thread waits for a reply.
+# The minimum interval between requests. It also limits how long a thread waits for a reply.
 POLL_SECS = 0.5
 
 
@@ -29,18 +30,22 @@ class CancelWatch:
         self._is_requested = False
         # When the next request may be sent, by the host's clock.
         self._next_poll = -math.inf
+        # Whether a reply has shown that the cluster keeps steps for this task.
         self._has_begun = False
-        # The last page that it has read, so that it reads no step twice.
+        # The reply to the last read. The next read continues from there.
         self._page: StepPage | None = None
 
     def is_requested(self) -> bool:
-        """Whether the workflow is known to be cancelled. It never blocks an event loop."""
+        """Returns whether the workflow is known to be cancelled, and polls if that is due.
+
+        In an event loop, it does not wait for the reply. A later call then sees the answer.
+        """
         run = self._run
         if run.cancel.number or self._is_requested:
             return True
         if run.is_direct or run.host.clock() < self._next_poll:
             return False
-        self._next_poll = math.inf
+        self._next_poll = math.inf  # Send no other request until this one is answered.
         bell = Bell()
 
         def done(reply: Any) -> None:
@@ -56,7 +61,8 @@ class CancelWatch:
         run = self._run
         task_id = run.state.task_id
         if not (self._has_begun or run.exchange.has_begun):
-            # A cancellation becomes a step only once the task has begun its steps.
+            # The cluster records a cancellation as a step only if the task has begun its steps. An
+            # empty `PutSteps` begins them.
             return PutSteps(task_id, run.context.token)
         known = self._page or run.history
         return LoadSteps(task_id, run.context.token, known.last, known.generation, known.origin)

@@ -1,8 +1,9 @@
-"""Digests of arguments, which tell apart the calls that share a step name.
+"""Describes the arguments of a workflow's step, to tell apart calls that share a step name.
 
-The arguments of a step may be any objects, and equal ones must have the same digest in every
-process. So only plain data counts: a database connection or an HTTP client is left out. Every
-replay computes these digests, so they cover only the beginning of a large value.
+A checksum of the description is stored with the step, and compared when the workflow is replayed.
+Arguments may be any objects, but equal arguments must have the same description in every process.
+So only plain data counts, and an object such as a database connection is described as "?". To keep
+replays fast, only part of a large value is described.
 """
 
 from __future__ import annotations
@@ -21,22 +22,27 @@ from uuid import UUID
 
 from taskq.functions.interruption import SoftTimeout
 
+# How many levels of nested containers are described.
 _DEPTH_MAX = 3
-# Of a list or tuple, so many items count. Of a list of records, such as a chat's history, one does.
+# How many items of a list or tuple are described. For a list of records, such as a chat's history,
+# only the first item is described.
 _ITEM_COUNT_MAX = 10
-# A larger dict or set counts only with its length.
+# A dict or set with more members is described only by its length.
 _MEMBER_COUNT_MAX = 50
-# So many characters count at each end of a text.
+# How many characters are kept at each end of a long text.
 _TEXT_END_SIZE = 500
-_NUMBERS = frozenset({type(None), bool, float})
-_SCALARS = _NUMBERS | {int, str}
-_WITHOUT_HASH_OF_VALUE: tuple[object, ...] = None, object.__hash__
+_DESCRIBED_BY_REPR = frozenset({type(None), bool, float})
+_SCALARS = _DESCRIBED_BY_REPR | {int, str}
+# A class counts as mutable if it is unhashable, or is hashed by identity.
+_MUTABLE_HASHES: tuple[object, ...] = None, object.__hash__
 _PRINTABLE = UUID, Decimal, date, time, timedelta, PurePath
 
 
 def describe_call(function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-    """Returns bytes that are equal for calls with equal arguments, including those that are bound
-    to `function`."""
+    """Returns bytes that are equal for calls with equal arguments.
+
+    Values that are bound to `function`, as by `partial` or a lambda, count as arguments.
+    """
     if isinstance(function, partial):
         keywords = {**function.keywords, **kwargs}
         return describe_call(function.func, [*function.args, *args], keywords)
@@ -50,24 +56,32 @@ class StepCalls:
     """Describes the calls of the steps in one run."""
 
     def __init__(self) -> None:
-        # By id, the objects whose methods were steps, with their descriptions at the first call.
+        # The objects whose methods have been used as steps, by id, with their first descriptions.
+        # Keeping each object prevents the reuse of its id.
         self._owners: dict[int, tuple[object, bytes]] = {}
 
     def describe(self, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """As `describe_call`. If nothing else tells a call of a method from others, its mutable
-        object does. That counts as it was at first, because a replay does not repeat changes."""
+        """Describes a call like `describe_call`, with one addition.
+
+        A method call without arguments is described by its object, even if that is mutable. The
+        object's first description is reused, because a replay does not repeat the changes that
+        steps have made to it.
+        """
         description = describe_call(function, args, kwargs)
         if description or type(function) is not MethodType:
             return description
         owner = function.__self__
         if id(owner) not in self._owners:
             self._owners[id(owner)] = owner, describe_call(None, [owner], {})
-        return self._owners[id(owner)][1]
+        _, description = self._owners[id(owner)]
+        return description
 
 
 def _bound_values(function: object) -> list[Any]:
-    """Returns the `customer` of `lambda: pay(customer)` or `customer.pay`. Mutable values are left
-    out, because the step may change them, which a replay does not repeat."""
+    """Returns the values bound to a function: `user` in `lambda: pay(user)` or in `user.pay`.
+
+    Mutable values are left out. The step may change them, and a replay would not repeat that.
+    """
     values: list[Any] = []
     if type(function) is MethodType:
         values.append(function.__self__)
@@ -76,7 +90,7 @@ def _bound_values(function: object) -> list[Any]:
         for cell in function.__closure__ or ():
             with suppress(ValueError):  # The variable has no value yet.
                 values.append(cell.cell_contents)
-    return [value for value in values if type(value).__hash__ not in _WITHOUT_HASH_OF_VALUE]
+    return [value for value in values if type(value).__hash__ not in _MUTABLE_HASHES]
 
 
 def _describe_argument(value: Any) -> str:
@@ -96,7 +110,7 @@ def _describe(value: Any, depth: int) -> str:
         return _describe_text(value)
     if kind is dict or kind is list:
         return _describe_container(value, depth - 1) if depth else "?"
-    if kind in _NUMBERS:
+    if kind in _DESCRIBED_BY_REPR:
         return repr(value)
     if issubclass(kind, Enum):
         return str(value.name)
@@ -139,8 +153,8 @@ def _describe_container(value: Any, depth: int) -> str:
 def _fields_of(value: Any) -> dict[str, Any]:
     """Returns the fields of a dataclass, or of a model of Pydantic, attrs or msgspec.
 
-    Those with a generated default, such as a random id, may differ in each run, and are left out.
-    So are those that have their plain default, which lets a deploy add such fields.
+    A field with a generated default, such as a random id, may differ in each run, and is left out.
+    A field that still has its constant default is left out too, so that a deploy can add fields.
     """
     defaults = _defaults_of(type(value))
     fields = {name: getattr(value, name, None) for name in defaults}
@@ -148,16 +162,20 @@ def _fields_of(value: Any) -> dict[str, Any]:
 
 
 def _defaults_of(kind: Any) -> dict[str, Any]:
+    """Returns the default of each field of a class, omitting fields with generated defaults."""
     missing = dataclasses.MISSING
     if dataclasses.is_dataclass(kind):
         fields = dataclasses.fields(kind)
         return {field.name: field.default for field in fields if field.default_factory is missing}
     if hasattr(kind, "__pydantic_validator__"):
-        named = getattr(kind, "model_fields", {}).items()
-        return {name: field.default for name, field in named if field.default_factory is None}
+        model_fields = getattr(kind, "model_fields", {}).items()
+        return {
+            name: field.default for name, field in model_fields if field.default_factory is None
+        }
     if hasattr(kind, "__attrs_attrs__"):
         defaults = {field.name: field.default for field in kind.__attrs_attrs__}
         return {name: item for name, item in defaults.items() if not hasattr(item, "factory")}
+    # For a struct of msgspec, only the required fields count.
     names = getattr(kind, "__struct_fields__", ())
     required_count = len(names) - len(getattr(kind, "__struct_defaults__", ()))
     return dict.fromkeys(names[:required_count], missing)
@@ -166,4 +184,4 @@ def _defaults_of(kind: Any) -> dict[str, Any]:
 def _is_default(value: Any, default: Any) -> bool:
     if type(value) is not type(default):
         return False
-    return _describe(value, 1) == _describe(default, 1)
+    return _describe(value, depth=1) == _describe(default, depth=1)

@@ -1,4 +1,8 @@
-"""How a workflow's function has ended, which is stored while its undos run."""
+"""Stores and reads the outcome of a workflow's function while its undos run.
+
+*Undos* are compensation tasks, which run after the function has ended. The function is not called
+again afterwards. Its outcome is therefore kept in a *note*, a step that users do not see.
+"""
 
 from __future__ import annotations
 
@@ -19,22 +23,22 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 _OUTCOME_NOTE = "(outcome)"
-# How a result is written: as it is, by the workflow's return annotation, or as plain data.
+# The forms of a stored result: raw bytes, converted by the return annotation, or plain data.
 _BYTES = "bytes"
 _TYPED = "typed"
 _PLAIN = "plain"
 
 
 class Ending(NamedTuple):
-    """The end of a function."""
+    """How a workflow's function has ended."""
 
     how: Happened
-    # Its result, its exception, or the command that restarts it. A stored exception is a text.
+    # The result, the exception, or the `Restart` command. An exception is read back as text.
     outcome: Any = None
 
 
 def outcome_note(run: Run, ending: Ending) -> StepResult:
-    """Returns the note that stores an outcome. Raises TypeError or ValueError if none can."""
+    """Returns the note for an outcome. Raises TypeError or ValueError if it cannot be stored."""
     fields: list[Any]
     content = b""
     if ending.how is Happened.RESTARTED:
@@ -48,6 +52,7 @@ def outcome_note(run: Run, ending: Ending) -> StepResult:
         form, content = _write_result(run, ending.outcome)
         fields = [form, content]
     packed = msgpack.packb(fields)
+    # The limit applies to the content. The other fields count only beyond their own allowance.
     size = max(len(content), len(packed) - WRAPPING_SIZE_MAX)
     size_max = clear_size_max(run, size)
     if size > size_max:
@@ -60,7 +65,8 @@ def stored_ending(run: Run, how: Happened) -> Ending:
     """Reads what `outcome_note` has stored in an earlier run."""
     if how is Happened.CANCELLED:
         return Ending(how)
-    fields = msgpack.unpackb(run.steps.value(run.history.steps[_OUTCOME_NOTE], Schema(None)))
+    packed = run.steps.value(run.history.steps[_OUTCOME_NOTE], Schema(codec=None))
+    fields = msgpack.unpackb(packed)
     if how is Happened.RESTARTED:
         return Ending(how, Restart(run.state.task_id, run.context.token, *fields))
     if how is Happened.FAILED:
@@ -69,7 +75,10 @@ def stored_ending(run: Run, how: Happened) -> Ending:
 
 
 def _write_result(run: Run, value: Any) -> tuple[str, bytes]:
-    """Like that of any task, a result that does not fit its annotation is kept as plain data."""
+    """Serializes a result, and returns its form and its bytes.
+
+    As for any task, a result that does not fit its annotation is kept as plain data.
+    """
     if isinstance(value, bytes):
         return _BYTES, value
     codec = run.codec.plain
@@ -88,7 +97,7 @@ def _read_result(run: Run, form: str, packed: bytes) -> Any:
     if form == _BYTES:
         return packed
     schema = _schema(run) if form == _TYPED else Schema(run.codec.plain)
-    return schema.read(packed, None, {})
+    return schema.read(packed, name=None, scalars={})
 
 
 def _schema(run: Run) -> Schema:

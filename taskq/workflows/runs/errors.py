@@ -1,4 +1,4 @@
-"""What is raised in the code of a workflow."""
+"""The exceptions that are raised in a workflow's code, and functions that trace their causes."""
 
 from __future__ import annotations
 
@@ -9,32 +9,34 @@ from taskq.functions.rules import NoRetry
 
 
 class Suspended(BaseException):
-    """Ends the run of a workflow that has to wait, or whose step will be retried. The function
-    runs again later.
+    """Unwinds a workflow's function when the workflow has to wait, or a step will be retried.
 
-    It is no subclass of Exception, and catching it changes nothing. `finally` and `with` do their
-    work each time, so undo things in `except` only. A coroutine gets `asyncio.CancelledError`
-    instead.
+    The function is called again later. This class is not a subclass of Exception, and catching it
+    does not prevent the suspension. `finally` and `with` blocks run at every suspension, so do not
+    put compensation into them. A coroutine receives `asyncio.CancelledError` instead.
     """
 
-    __module__ = "taskq"  # as people import it
+    __module__ = "taskq"  # Tracebacks show the public import path.
 
 
 class CancelRequested(TaskqError):
     """Raised in a workflow that was cancelled, at its next wait or new step that is not shielded.
 
-    The workflow may catch it and make further steps, for example to undo earlier ones. It ends as
-    cancelled if the exception leaves the function.
+    The workflow may catch it and run further steps, for example to compensate for earlier steps.
+    The task ends as cancelled if the exception leaves the workflow's function.
     """
 
     __module__ = "taskq"
 
 
 class StepFailed(TaskqError):
-    """The function of a step raised an exception, and no retry is left or wanted.
+    """Raised in a workflow when a step's function has failed and will not be retried.
 
-    `name` is that of the step, `type` the name of the exception's class, and `text` its message.
-    They are the same in every run.
+    Its attributes are the same in every run:
+
+    - `name`: the name of the step.
+    - `type`: the class name of the function's exception.
+    - `text`: the message of that exception.
     """
 
     __module__ = "taskq"
@@ -46,21 +48,22 @@ class StepFailed(TaskqError):
         self.text = text
 
     def __str__(self) -> str:
-        return f"step {self.name!r} failed with {self.type}" + (self.text and f": {self.text}")
+        summary = f"step {self.name!r} failed with {self.type}"
+        return f"{summary}: {self.text}" if self.text else summary
 
 
 class RunLost(Exception):
-    """The error of a step that has kept killing its process, or exceeding the run's time limit."""
+    """The error of a step that repeatedly killed its process, or exceeded the task's time limit."""
 
     __module__ = "taskq"
 
 
 class RolledBack(NoRetry):
-    """Ends a failed workflow after its undos. Its message is the error text of that failure."""
+    """Ends a failed workflow after its compensation has run. The message is the original error."""
 
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exception, or all that a group holds."""
+    """Yields the exception itself, or for a group all the exceptions that are nested in it."""
     if isinstance(error, BaseExceptionGroup):
         for member in error.exceptions:
             yield from leaves(member)
@@ -69,19 +72,25 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def causes(error: BaseException) -> list[BaseException]:
-    """The leaves of an exception, and those of all exceptions that it was raised from or during."""
+    """Returns an exception, and all exceptions in its chains of `__cause__` and `__context__`.
+
+    Exception groups are replaced by their members.
+    """
     found: dict[int, BaseException] = {}
     todo = [error]
     while todo:
-        if id(one := todo.pop()) not in found:
-            found[id(one)] = one
-            todo += filter(None, (one.__context__, one.__cause__))
-            todo += reversed(one.exceptions) if isinstance(one, BaseExceptionGroup) else ()
-    return [one for one in found.values() if not isinstance(one, BaseExceptionGroup)]
+        cause = todo.pop()
+        if id(cause) in found:
+            continue
+        found[id(cause)] = cause
+        todo += filter(None, (cause.__context__, cause.__cause__))
+        if isinstance(cause, BaseExceptionGroup):
+            todo += reversed(cause.exceptions)
+    return [cause for cause in found.values() if not isinstance(cause, BaseExceptionGroup)]
 
 
 def explicit_causes(error: BaseException) -> Iterator[BaseException]:
-    """An exception, the members of a group, and all that these were explicitly raised `from`."""
+    """Yields an exception, and all exceptions reachable through `__cause__` or group members."""
     seen: set[int] = set()
     todo = [error]
     while todo:

@@ -1,14 +1,19 @@
-"""What a run has to store and to read, and what it learns from the cluster's replies.
+"""Decides which requests a workflow's run sends to the cluster, and processes the replies.
 
-A driver sends `request()` and hands the reply to `answered()`, until nothing is requested. New
-steps are *pending* until a request takes them along.
+A *run* is one call of the workflow's function. It reads stored steps with `LoadSteps`, and stores
+new steps with `PutSteps`. New steps are *pending* until a request includes them. A *note* is a step
+that holds information for later runs, and that users do not see. The cluster's *feature level* says
+which features all its nodes support.
+
+This module does no I/O. Other code sets flags such as `wants_read`. The run's driver then sends
+each `request()` and passes the reply to `answered()`, until `request()` returns None.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from taskq.errors import ErrorCode, NotFound, QueueFull, RequestRefused, StaleToken, Unavailable
 from taskq.functions.context import give_retry_back, state_of
@@ -48,104 +53,117 @@ from taskq.workflows.runs.suspension import Suspension
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# A command is sent once it has this many bytes: far less than an entry or a frame may have.
+# The size at which a batch of steps is full. It is far below the limits of the log and the wire.
 _SIZE_MAX = MIB
-# What a step takes on the wire beside its value or payload, at most, unless it has long headers.
+# A generous estimate of a step's size on the wire, apart from its value, payload and headers.
 _STEP_SIZE = 600
-# So many children fill an entry. Other clients' commands can go between those of a larger fan-out.
+# This many children fill one entry of the Raft log. A larger fan-out takes several commands, so
+# that other clients' commands can run in between.
 _CHILD_COUNT_MAX = ENTRY_WEIGHT // 2
-# Tells the cluster that the task's name is that of a workflow. It becomes no step.
+# Tells the cluster that tasks with this task's name are workflows. It is not stored as a step.
 _ANNOUNCEMENT = StepResult(StepKind.WORKFLOW.value, StepKind.WORKFLOW.value)
-# For so long, a run trusts what it has last heard of a cancel.
+# After this time without a reply, a run checks for a cancellation before its next step.
 _FRESH_SECS = 1.0
 _PASSED = StepKind.PASSED.value
 _AWAITED = StepKind.AWAITED.value
 _DIGESTS = StepKind.DIGESTS.value
-# Results that describe a wait. The machine takes them out before it matches digests to steps.
+# Results of these kinds only describe a suspension. They are not steps, and have no digests.
 _ABOUT_THE_WAIT = frozenset({_PASSED, _AWAITED, StepKind.BACKOFF.value})
 _NOTE = StepKind.NOTE.value
-# A command keeps one place for the digests of its steps.
+# One result of each command is reserved for the digests of its steps' arguments.
 _BATCH_COUNT_MAX = COMMAND_COUNT_MAX - 1
 
 
+class _EventCounts(NamedTuple):
+    """The cluster's counters of the events that can resume a workflow."""
+
+    ended: int = 0  # Children that have ended.
+    told: int = 0  # Signals, timers and cancellations that have arrived.
+
+
 class Exchange:
-    """The requests of one run. Only one is under way at a time."""
+    """The requests of one run. Only one request is in progress at a time."""
 
     def __init__(self, run: Run, *, has_begun: bool) -> None:
         self._run = run
+
+        # The steps that have not been sent yet.
         self.pending = Pending()
+        # Whether the next requests must store all pending steps.
+        self.wants_flush = False
+        # Whether something is pending that must be stored before the next step runs.
+        self.has_urgent = False
+        # Whether the announcement has yet to be sent; see `announce`.
+        self.is_announcing = False
         # The batch of the last `PutSteps`.
         self._sent = StepBatch()
-        # Whether the next request reads the steps. A new task has none, but may need the
-        # cluster's level: that decides whether a restart encrypts a clear task, and whether a wait
-        # may tell how far a kept log has come.
-        is_clear = run.codec.encryption is not None and run.codec.key is None
-        self.wants_read = has_begun or is_clear or run.state.log_level > 0
-        # Undos and repeated names cannot wait for a read. A level never falls, so once a process
-        # has seen theirs, its new tasks skip this one.
-        self.wants_read |= run.host.level < DECLARED_UNDOS and not run.is_direct
-        # How long the next read waits for a result; see `linger.py`.
-        self._linger_ms = 0
-        # Whether such a read was declined, or has brought nothing.
-        self._has_lingered_in_vain = False
-        # For how long the task was suspended before this run.
-        self.suspended_ms = 0
-        # Whether the next requests store all that is pending.
-        self.wants_flush = False
-        # Whether something is pending that must be stored before a step has its effects.
-        self.has_urgent = False
-        # Whether results have come since the last read.
-        self.is_behind = False
-        # Whether the worker is shutting down.
-        self.is_draining = False
-        # Grows whenever a wait may have another winner than before.
-        self.version = 0
-        # By name, the numbers of the results that this run has stored.
-        self.numbers: dict[str, int] = {}
-        # By name, the digests of the arguments of new steps and children.
-        self.digests: dict[str, int] = {}
-        # By name, the results of steps' functions until they are stored and handed to the code. One
-        # for which the task has no space is replaced by an error.
-        self.step_results: dict[str, StepResult] = {}
-        # By the names of sends, why the cluster has refused them for now in this run.
-        self.refusals: dict[str, str] = {}
-        # The names that `note_once` has stored.
-        self._noted: set[str] = set()
-        # Whether the run has stopped without storing all that was pending.
-        self.is_cut_off = False
-        # The first page of the last whole read, without its steps; None before that.
-        self.page: StepPage | None = None
-        # For `StepPage.passed`, once the run is suspended.
-        self.passed = 0
-        # All that can end that suspension; empty if that is not known.
-        self.awaited: Sequence[Awaited] = ()
-        self._pages: list[StepPage] = []  # of the read that is under way
-        self._counts = (0, 0)  # `ended` and `told` at the last read
-        self._may_have_refusals = False  # of children, since that read
-        # Whether the cluster knows the task as a workflow.
+        # Whether the task has begun its steps, so that the cluster treats it as a workflow.
         self.has_begun = has_begun
         # Whether this run has stored anything.
         self._has_stored = False
-        # Whether `announce` has yet to be sent.
-        self.is_announcing = False
-        # Whether the function has ended, and whether nothing more is requested.
-        self._is_concluded = self._is_closed = False
-        # When a reply has last said whether there is a cancel, by the host's clock.
-        self._heard_at = self._run.host.clock()
+        # The names that `note_once` has stored.
+        self._noted: set[str] = set()
+
+        # The numbers that the cluster has given to this run's results, by step name.
+        self.numbers: dict[str, int] = {}
+        # The digests of the arguments of new steps and children, by step name.
+        self.digests: dict[str, int] = {}
+        # The results of step functions, until they are stored and returned to the code. A result
+        # for which the task has no space is replaced by an error.
+        self.step_results: dict[str, StepResult] = {}
+        # For steps that send signals, why the cluster has temporarily refused them in this run.
+        self.refusals: dict[str, str] = {}
+
+        # Whether the run must read its steps.
+        self.wants_read = has_begun or _needs_feature_level(run)
+        # Whether the cluster has results that the run has not read.
+        self.is_behind = False
+        # The first page of the last complete read, without its steps. None before the first read.
+        self.page: StepPage | None = None
+        # The pages of the read that is in progress.
+        self._pages: list[StepPage] = []
+        # The counters at the last complete read.
+        self._counts = _EventCounts()
+        # Whether the cluster may have refused a child since that read.
+        self._may_have_refusals = False
+        # Increases whenever waits must be checked again, as after a read.
+        self.version = 0
+        # When a reply last said whether the workflow is cancelled, by the host's clock.
+        self._last_reply_at = self._run.host.clock()
+
+        # How long the next read lingers, that is, waits at the node for a result (`linger.py`).
+        self._linger_ms = 0
+        # Whether such a read was declined, or has returned nothing.
+        self._has_lingered_in_vain = False
+        # For how long the task was suspended before this run.
+        self.suspended_ms = 0
+
+        # How far the code had come when it was suspended. Later runs get it as `StepPage.passed`.
+        self.passed = 0
+        # All events that can end that suspension. Empty if they are not known.
+        self.awaited: Sequence[Awaited] = ()
+        # Whether the worker is shutting down.
+        self.is_draining = False
+        # Whether the workflow's function has ended.
+        self._is_concluded = False
+        # Whether the run sends no more requests.
+        self._is_closed = False
+        # Whether the run has stopped without storing all pending steps.
+        self.is_cut_off = False
 
     @property
     def is_outdated(self) -> bool:
-        """Whether a cancel may have come while the code has waited outside of steps."""
-        return self.has_begun and self._run.host.clock() - self._heard_at > _FRESH_SECS
+        """Whether the last reply is so old that the run may have missed a cancellation."""
+        return self.has_begun and self._run.host.clock() - self._last_reply_at > _FRESH_SECS
 
     @property
     def has_progress(self) -> bool:
-        """Whether the run has made a step."""
+        """Whether the run has made a new step."""
         return bool(self.pending) or self._has_stored
 
     @property
     def is_last_release(self) -> bool:
-        """Whether the task would die if it were released once more, for other code or keys."""
+        """Whether the task would die if it were released again for lack of code or keys."""
         return self.page is not None and self.page.unknown_releases >= UNKNOWN_RELEASES_MAX - 1
 
     @property
@@ -155,12 +173,12 @@ class Exchange:
 
     @property
     def is_settled(self) -> bool:
-        """Whether all is stored and read."""
+        """Whether the run has stored all its steps, and has nothing left to read."""
         return not (self._is_closed or self.pending or self.wants_read or self._pages)
 
     @property
     def may_linger(self) -> bool:
-        """Whether the node has allowed the run to linger, and nobody has declined since."""
+        """Whether the node allows the run to linger, and no earlier try has been in vain."""
         return self.page is not None and self.page.may_linger and not self._has_lingered_in_vain
 
     def linger(self, wait_ms: int) -> None:
@@ -176,58 +194,66 @@ class Exchange:
             give_retry_back(self._run.context)
 
     def has_note(self, name: str) -> bool:
-        """Whether `note_once` has got this name, in this run or an earlier one."""
+        """Returns whether this run or an earlier run has stored the note with this name."""
         return name in self._noted or name in self._run.history.steps
 
     def note_once(self, name: str) -> None:
-        """Stores a note without a value, unless the task has it."""
+        """Stores a note without a value, unless the task already has it."""
         if not self.has_note(name):
             self._noted.add(name)
             self.store(StepResult(name, _NOTE))
 
     def announce(self) -> None:
-        """Before a step: makes sure that the cluster knows the task's name as that of a workflow.
-        If the first step is lost, a cancel would otherwise end the task without its undo."""
+        """Makes sure, before a step runs, that the cluster knows this task name as a workflow.
+
+        Otherwise, if the worker were lost during the first step, a cancellation would end the task
+        without running its compensation.
+        """
         run = self._run
         is_known = self.has_begun or (run.context.queue, run.context.name) in run.host.announced
         if not (is_known or run.lacks(WORKFLOW_ANNOUNCED)):
             self.is_announcing = True
-            self.wants_read |= self.page is None  # the read tells the feature level
+            if self.page is None:  # A read tells the feature level.
+                self.wants_read = True
 
     def wait_in_place(self) -> None:
-        """The run waits, and keeps its lease. A cancel becomes a result only once the task has
-        begun its steps, so it does that now, if need be with none."""
+        """Makes sure that a run which waits in its worker can learn of a cancellation.
+
+        The cluster records a cancellation as a step only if the task has begun its steps. If
+        necessary, an empty batch begins them.
+        """
         if not (self.has_begun or self.pending):
             self.pending.append(StepBatch())
 
-    def wait(self, children: int = 0, /, **more: Any) -> Wait:
-        """The command that waits until so many more children have ended, or anything is told."""
-        (ended, told), context = self._counts, self._run.context
-        return Wait(
-            state_of(context).task_id,
-            context.token,
-            children and ended + children,
-            told + 1,
-            **more,
-        )
+    def wait(self, children: int = 0, /, **fields: Any) -> Wait:
+        """Returns the command that suspends the task.
+
+        The task resumes at the next signal, timer or cancellation. Unless `children` is 0, it also
+        resumes when that many more children have ended. `fields` are further fields of `Wait`.
+        """
+        context = self._run.context
+        ended = self._counts.ended + children if children else 0
+        told = self._counts.told + 1
+        return Wait(state_of(context).task_id, context.token, ended, told, **fields)
 
     def conclude(self) -> None:
-        """The function has ended. All that is pending is stored now."""
-        self._is_concluded = self.wants_flush = True
+        """Requests that all pending steps are stored, because the function has ended."""
+        self._is_concluded = True
+        self.wants_flush = True
         self.wants_read = self._may_have_refusals and self._run.is_last
 
     def with_last_batch(self, wait: Wait) -> Wait:
-        """The command that ends the run, with the steps that are still pending."""
+        """Returns the suspending command with the last pending steps and their details added."""
         if self.pending:
             last = self.pending.pop()
             wait = wait._replace(results=last.results, children=last.children, timers=last.timers)
-        is_known = self._run.host.level >= PASSED_STEPS
+        supports_passed = self._run.host.level >= PASSED_STEPS
         step_count = len(wait.results) + len(wait.children) + len(wait.timers)
-        if self.passed and is_known and step_count < _BATCH_COUNT_MAX:
+        if self.passed and supports_passed and step_count < _BATCH_COUNT_MAX:
             passed = StepResult(_PASSED, _PASSED, self.passed.to_bytes(8, "big"))
             wait = wait._replace(results=[*wait.results, passed])
-        has_place = step_count + 1 < _BATCH_COUNT_MAX
-        if self.awaited and has_place and self._run.host.level >= WORKFLOW_DEADLOCKS:
+        has_capacity = step_count + 1 < _BATCH_COUNT_MAX
+        if self.awaited and has_capacity and self._run.host.level >= WORKFLOW_DEADLOCKS:
             awaited = StepResult(_AWAITED, _AWAITED, encode_awaited(self.awaited))
             wait = wait._replace(results=[*wait.results, awaited])
         return wait._replace(results=self._with_digests(wait.results, wait.children))
@@ -243,25 +269,27 @@ class Exchange:
         return [*results, StepResult(_DIGESTS, _DIGESTS, packed)]
 
     def close(self) -> None:
-        """Nothing more is requested, and late answers are ignored."""
+        """Stops making requests, and ignores any late replies."""
         self._is_closed = True
 
     # --- requests ---------------------------------------------------------------------------------
 
     def request(self) -> PutSteps | LoadSteps | None:
-        """The next command to send. No other is requested until it is answered."""
+        """Returns the next command to send, or None. Its reply must come before the next call."""
         if self._is_closed:
             return None
-        task_id, token = self._run.state.task_id, self._run.context.token
+        task_id = self._run.state.task_id
+        token = self._run.context.token
         if self._pages:
             page = self._pages[-1]
             return LoadSteps(task_id, token, page.after or 0, page.generation, origin=page.origin)
-        if self.wants_flush and len(self.pending) > self._rides_along():
+        if self.wants_flush and len(self.pending) > self._kept_batch_count():
             batch = self.pending.popleft()
             self._sent = batch
             results = self._with_digests(batch.results, batch.children)
             return PutSteps(task_id, token, results, batch.children, batch.timers, batch.drops)
-        self.has_urgent = self.has_urgent and bool(self.pending)
+        if not self.pending:
+            self.has_urgent = False
         self.wants_flush = False
         if self.wants_read:
             self.wants_read = False
@@ -290,32 +318,33 @@ class Exchange:
             keeps_signals=run.history.keeps_signals,
         )
 
-    def _rides_along(self) -> bool:
-        """Whether the last batch goes with the command that ends the run."""
+    def _kept_batch_count(self) -> int:
+        """Returns 1 if the last batch will be sent with the suspending command, and else 0."""
         wait = self._run.report
-        return (
-            self._is_concluded
-            and isinstance(wait, Wait)
-            and self._run.undos.ending is None
-            and not (wait.cancelled or wait.children or wait.results)
-        )
+        if not self._is_concluded or not isinstance(wait, Wait):
+            return 0
+        if self._run.undos.ending is not None or wait.cancelled or wait.children or wait.results:
+            return 0
+        return 1
 
     def answered(self, command: PutSteps | LoadSteps, reply: Any) -> None:
-        """Takes the reply to a request, or the exception that came instead."""
+        """Processes the reply to a request, or the exception that came instead."""
         if self._is_closed:
             return
         if isinstance(reply, Draining):
-            self.is_draining, reply = True, reply.reply
+            self.is_draining = True
+            reply = reply.reply
         if isinstance(reply, StepsStored):
             assert isinstance(command, PutSteps)
             if command.results != [_ANNOUNCEMENT]:
-                self._stored(command, reply)
+                self._on_stored(command, reply)
         elif isinstance(command, LoadSteps) and command.wait_ms:
             self._end_lingering(reply)
         elif isinstance(reply, StepPage):
             self._add_page(reply)
         elif isinstance(reply, QueueFull) and isinstance(command, PutSteps) and command.children:
-            # The wait offers them again, and so waits for room. If they fit now, it ends at once.
+            # Send the children again with a `Wait`, which suspends the task until their queue has
+            # capacity. If they fit by now, the task resumes at once.
             self.pending.keep_results(self._sent.results)
             self.awaited = ()
             self._run.halt(self.wait(children=command.children, pause_ms=1))
@@ -327,8 +356,11 @@ class Exchange:
             self._run.fail_if_refused()
 
     def _end_lingering(self, reply: Any) -> None:
-        """Takes the new results if the run may act on them. Otherwise they are left to the next
-        run: `Wait` counts from the last read, so it makes the task ready at once."""
+        """Processes the reply to a lingering read.
+
+        New results are used only if the run may continue. Otherwise they are left to the next run.
+        That run starts at once, because `Wait` uses the counters from before those results.
+        """
         may_continue = isinstance(reply, StepPage) and reply.may_linger
         if may_continue and (reply.ended, reply.told) != self._counts:
             self._add_page(reply)
@@ -339,7 +371,10 @@ class Exchange:
             self.is_behind = False
 
     def _can_open_reserve(self, reply: Any) -> bool:
-        """Whether the result of a step was refused because the task has no space left."""
+        """Returns whether a step's result was refused for lack of space, and a reserve is left.
+
+        The *reserve* is extra space that lets a full workflow store an error and compensate.
+        """
         if not isinstance(reply, RequestRefused) or reply.code != ErrorCode.RESULT_TOO_LARGE:
             return False
         if self._run.lacks(STEP_RESERVE) or self.has_note(RESERVE_NOTE):
@@ -347,7 +382,7 @@ class Exchange:
         return any(result.name in self.step_results for result in self._sent.results)
 
     def _open_reserve(self) -> None:
-        """Fails the largest step of the refused batch, and sends that batch again."""
+        """Replaces the largest result of the refused batch by an error, and resends the batch."""
         batch = self._sent
         results = [result for result in batch.results if result.name in self.step_results]
         largest = max(results, key=lambda result: len(result.value or b""))
@@ -358,21 +393,26 @@ class Exchange:
         opening = StepBatch()
         opening.results.append(StepResult(RESERVE_NOTE, _NOTE))
         self._noted.add(RESERVE_NOTE)
-        self.pending.extendleft([batch, opening])
+        self.pending.appendleft(batch)
+        self.pending.appendleft(opening)
         self.wants_flush = True
 
-    def _stored(self, command: PutSteps, reply: StepsStored) -> None:
-        self.has_begun = self._has_stored = True
+    def _on_stored(self, command: PutSteps, reply: StepsStored) -> None:
+        """Processes the reply to a `PutSteps`."""
+        self.has_begun = True
+        self._has_stored = True
         for result, number in zip(command.results, reply.numbers, strict=True):
             if result.kind != _DIGESTS and not is_turn_note(result.kind, result.name):
                 self.numbers[result.name] = number
         self.is_behind = (reply.ended, reply.told) != self._counts
-        self._learn(reply)
-        if command.children and reply.ended != self._counts[0]:
+        self._update_from(reply)
+        if command.children and reply.ended != self._counts.ended:  # A refused child ends at once.
             self._may_have_refusals = True
-            self.wants_read = self.wants_read or self._run.is_last
+            if self._run.is_last:
+                self.wants_read = True
 
     def _add_page(self, page: StepPage) -> None:
+        """Processes one page of a read. After the last page, adds all steps to the history."""
         if page.waited_wall_ms and self.page is None and not self._pages:
             self._run.steps.awaited = Suspension(page.waited_for)
             self.suspended_ms = page.wall_ms - page.waited_wall_ms
@@ -380,31 +420,48 @@ class Exchange:
         self._pages.append(page)
         if page.after is not None:
             return
-        pages, self._pages = self._pages, []
-        self.page = first = pages[0]._replace(steps=[])
+        pages = self._pages
+        self._pages = []
+        first = pages[0]._replace(steps=[])
+        self.page = first
         self._run.host.learn(first)
         if not self._run.history.add(pages):
             self.wants_read = True
             return
         self._may_have_refusals = False
-        self._counts, self.is_behind = (first.ended, first.told), False
+        self._counts = _EventCounts(first.ended, first.told)
+        self.is_behind = False
         self.version += 1
-        self._learn(first)
+        self._update_from(first)
 
-    def _learn(self, reply: StepsStored | StepPage) -> None:
+    def _update_from(self, reply: StepsStored | StepPage) -> None:
         self._run.context.retries_left = reply.retries_left
-        self._run.cancel.number, self._heard_at = reply.cancel, self._run.host.clock()
+        self._run.cancel.number = reply.cancel
+        self._last_reply_at = self._run.host.clock()
 
     def cut_off(self, error: BaseException) -> None:
-        """The run does not know what is stored, and must not go on."""
+        """Fails the run after a failed request, because it no longer knows what is stored."""
         self._is_closed = True
         self.is_cut_off = True
         self.pending.clear()
         if isinstance(error, StaleToken | NotFound):
-            self._run.context.cancel(CANCELLED_REASON)  # no fault of the function
+            self._run.context.cancel(CANCELLED_REASON)  # The lease or the task is gone.
         elif isinstance(error, RequestRefused) and not isinstance(error, Unavailable):
             error = NoRetry(f"The steps of the workflow were refused: {error}")
         self._run.fail(error)
+
+
+def _needs_feature_level(run: Run) -> bool:
+    """Returns whether a task without steps must still read, to learn the feature level."""
+    # The level decides whether a restart may encrypt a task that was submitted unencrypted.
+    if run.codec.encryption is not None and run.codec.key is None:
+        return True
+    # If the task keeps a log, the level decides whether a suspension may store `passed`.
+    if run.state.log_level > 0:
+        return True
+    # `taskq.undo` and repeated step names need the level at once. A level never decreases, so the
+    # read is skipped once the process has seen a sufficient level.
+    return run.host.level < DECLARED_UNDOS and not run.is_direct
 
 
 def without_space(name: str) -> StepResult:
@@ -417,48 +474,53 @@ def without_space(name: str) -> StepResult:
 
 
 class StepBatch:
-    """What fits one command. The machine numbers its results first."""
+    """The steps of one command. The cluster numbers results before children and timers."""
 
     def __init__(self) -> None:
         self.results: list[StepResult] = []
         self.children: list[Child] = []
         self.timers: list[Timer] = []
+        # The names of stored steps to drop.
         self.drops: list[str] = []
-        self.count = self.size = 0
+        # The number of items in all four lists, and their estimated bytes.
+        self.count = 0
+        self.size = 0
 
 
 class Pending(deque[StepBatch]):
-    """The batches in order, so that steps are numbered in the order in which they were made."""
+    """The pending steps, batched so that the cluster numbers them in the order of creation."""
 
     def add_result(self, result: StepResult) -> None:
-        """Adds a result of the run."""
-        is_late = bool(self and (self[-1].children or self[-1].timers))
+        """Adds a result. After a child or timer, it needs a new batch to keep its position."""
+        follows_other_steps = bool(self and (self[-1].children or self[-1].timers))
         size = len(result.value or b"") + len(result.error)
-        self._room(size, is_late).results.append(result)
+        self._batch_for(size, needs_new=follows_other_steps).results.append(result)
 
     def add_child(self, child: Child) -> None:
         """Adds a child."""
         task = child.task
         size = len(task.payload) + sum(map(len, (*task.headers.values(), *task.terms.values())))
         is_full = bool(self) and len(self[-1].children) == _CHILD_COUNT_MAX
-        self._room(size, is_full).children.append(child)
+        self._batch_for(size, needs_new=is_full).children.append(child)
 
     def add_timer(self, timer: Timer) -> None:
         """Adds a timer."""
-        self._room(0).timers.append(timer)
+        self._batch_for(size=0).timers.append(timer)
 
     def add_drop(self, name: str) -> None:
-        """Adds the name of a step that the next run is to make again."""
-        self._room(0, bool(self and not self[-1].drops)).drops.append(name)
+        """Adds the name of a step to drop, so that the next run makes it again."""
+        is_first_drop = bool(self and not self[-1].drops)
+        self._batch_for(size=0, needs_new=is_first_drop).drops.append(name)
 
     def keep_results(self, refused: list[StepResult]) -> None:
-        """Forgets all but the results. Those of a refused command come first."""
+        """Discards everything except results, and puts the `refused` results first."""
         results = refused + [result for batch in self for result in batch.results]
         self.clear()
         for result in results:
             self.add_result(result)
 
-    def _room(self, size: int, needs_new: bool = False) -> StepBatch:
+    def _batch_for(self, size: int, *, needs_new: bool = False) -> StepBatch:
+        """Reserves space for a step with `size` bytes of content, and returns its batch."""
         size += _STEP_SIZE
         is_full = self and (self[-1].count == _BATCH_COUNT_MAX or self[-1].size + size > _SIZE_MAX)
         if needs_new or is_full or not self:

@@ -1,4 +1,12 @@
-"""The stored steps of one task, as far as runs in this process have read them."""
+"""Holds the stored steps of a workflow, as far as this process has read them.
+
+A *run* is one call of the workflow's function. It looks up the results of earlier runs here. A
+worker caches the history between runs, so that each run reads only new steps.
+
+The cluster numbers a workflow's events in order. `Step.made` is the number of a step's creation,
+and `Step.number` is the number of its result, or 0 if it has none yet. The *generation* increases
+when steps are dropped, as by a restart or a redrive.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +31,7 @@ from taskq.messages.undos import UNDO_STATES
 from taskq.workflows.runs.turn_notes import TickPlace, decode_ticks
 from taskq.workflows.runs.undo_log import UndoLog
 
-# The kinds of step, as plain strings: a member of an Enum takes longer to look up.
+# The kinds of step, as plain strings, because a member of an Enum takes longer to look up.
 CHILD: Final = StepKind.CHILD.value
 TIMER: Final = StepKind.TIMER.value
 SIGNAL: Final = StepKind.SIGNAL.value
@@ -34,66 +42,81 @@ ANSWER: Final = StepKind.ANSWER.value
 CLOSE: Final = StepKind.CLOSE.value
 OK: Final = StepOutcome.OK.value
 STEP: Final = "step"
-# Its function has returned something else than its plain annotation says.
+# A step whose function has returned another type than its annotation says.
 UNTYPED_STEP: Final = "untyped step"
-# Its value is the number of its children, and a checksum of their task names.
+# The value of a gather holds the number of its children, and a checksum of their task names.
 GATHER: Final = "gather"
-# The value of these two names their winner, such as {"signal": "approved/click-5"}.
+# The value of these two kinds names the wait's *winner*, the event that has ended it. An example is
+# {"signal": "approved/click-5"}.
 WAIT: Final = "wait"
 FIRST: Final = "first"
-# Says that the workflow's own code has cancelled a step, and gone on.
+# Records that the workflow's own code has cancelled a step, and has continued without it.
 INTERRUPTION: Final = "interruption"
 # The error type of the step that `mark_of` names.
 MARK_ERROR: Final = "TypeError"
-# What a run notes about a step for later runs, under the name `step/(subject)`. It is not shown.
+# A note holds information for later runs, under a name like `step/(subject)`. Users do not see it.
 NOTE: Final = StepKind.NOTE.value
 
+# The suffix of the note that stores an answer of `taskq.patched`.
 PATCHED: Final = f"{SEPARATOR}(patched)"
-# Ends the name of the timer of a wait.
+# The suffix of the timer for a wait's timeout.
 TIMEOUT: Final = f"{SEPARATOR}timeout"
 
-# Later than the number of any result: the place in the order of a step that has not run yet.
+# Greater than the number of any result. It sorts a step that has not run yet after all others.
 LAST: Final = sys.maxsize
 
+# These match the names of a retry's timer, a cancel point, a timer note of version 0.4.0, and the
+# mark of an invalid signal.
 RETRY_TIMER: Final = re.compile(rf"{SEPARATOR}retry \d+\.(\d+)$")
-_AFTER = re.compile(r" after (\d+)\)$")
+_CANCEL_POINT_AFTER = re.compile(r" after (\d+)\)$")
 _LATER_TIMER = re.compile(rf"{SEPARATOR}\(timer (\d+) (\d+)\.(\d+)\)$")
 _MARK = re.compile(rf"{SEPARATOR}invalid \d+$")
-_OF_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
-# Memory of a step beside its value, in bytes.
+# The kinds of step that correspond to a call in the workflow's code.
+_KINDS_IN_CODE = frozenset({STEP, UNTYPED_STEP, CHILD, GATHER, WAIT, FIRST, TIMER})
+# The estimated memory of a step apart from its value, in bytes.
 _STEP_SIZE = 500
-# The same for a timer or thread that has a tick.
+# The estimated memory of an entry in `History.ticks`.
 _TICK_SIZE = 250
 
 
 def mark_of(signal: Step) -> str:
-    """The name of the step which records that a signal could not be read."""
+    """Returns the name of the step that marks a signal as invalid."""
     return f"{signal.name.partition(SEPARATOR)[0]}{SEPARATOR}invalid {signal.number}"
 
 
 def read_of(signal: Step) -> str:
-    """The name of the step by which a loop has taken a signal."""
+    """Returns the name of the step which records that a loop has read a signal."""
     return read_name(signal.name, signal.number)
 
 
 def note_of(name: str, subject: str) -> str:
-    """The name of what is noted about a step."""
+    """Returns the name of a note about the step `name`."""
     return f"{name}{SEPARATOR}({subject})"
 
 
 def retry_timer(name: str, generation: int, retry: int) -> str:
-    """The name of the timer before a retry of a step. A redrive begins a generation, and so gives
-    the step its retries back."""
+    """Returns the name of the timer before a retry of a step.
+
+    A redrive begins a new generation, whose timers have new names. So the step gets all its retries
+    back.
+    """
     return f"{name}{SEPARATOR}retry {generation}.{retry}"
 
 
 def as_in_code(step: Step) -> Step | None:
-    """The step that a call in the workflow's code stands for, if this is one or its retry."""
-    if step.kind == TIMER and (retry := RETRY_TIMER.search(step.name)):
-        return step._replace(name=step.name[: retry.start()], kind=STEP, number=0, outcome="")
-    if step.kind == ANSWER:  # the run itself stores those that fail
+    """Returns a stored step as the workflow's code sees it, or None if it is internal.
+
+    The timer of a retry is returned as the unfinished step that it belongs to.
+    """
+    if step.kind == TIMER:
+        retry = RETRY_TIMER.search(step.name)
+        if retry:
+            return step._replace(name=step.name[: retry.start()], kind=STEP, number=0, outcome="")
+    if step.kind == ANSWER:  # A failed answer records that the code gave none.
         return step if step.outcome == OK else None
-    return step if step.kind in _OF_CODE and not _MARK.search(step.name) else None
+    if step.kind in _KINDS_IN_CODE and not _MARK.search(step.name):
+        return step
+    return None
 
 
 class CancelPoint(NamedTuple):
@@ -102,120 +125,138 @@ class CancelPoint(NamedTuple):
     # The number under which it is stored.
     number: int
     place: str
-    # The number of the last result that the code had got, or of the request; 0 from version 0.3.0.
+    # The number of the last result that the code had received, or that of the cancellation if it is
+    # higher. 0 if version 0.3.0 has stored the point.
     after: int
 
 
 class TimerMark(NamedTuple):
-    """How version 0.4.0 has described a timer; see `coroutines/interruptions.py`."""
+    """Version 0.4.0's description of an asyncio timer; see `coroutines/interruptions.py`."""
 
-    # Its place in its batch.
+    # Its position among the timers that fired together.
     order: int
     length_ms: int
-    # 1 if the main task has set it, 2 if a task that this has made, and so on.
+    # 1 if the main asyncio task set the timer, 2 if a task of the main task did, and so on.
     depth: int
-    # How many timers that task had then.
+    # How many other timers that task had at the time.
     nesting: int
 
 
 class Interrupted(NamedTuple):
     """The value of the note about a step that the workflow's own code has cancelled."""
 
-    # The number of the last result that the code had got.
+    # The number of the last result that the code had received.
     after: int = 0
-    # The new step with which it went on, if that is known.
+    # The name of the code's next new step, if that is known.
     following: str = ""
-    # Only version 0.4.0 has filled in the rest, but it needs the fields to read a note.
-    # The batch of timers that had just fired, and how many timers had before it.
+    # Only version 0.4.0 fills in the remaining fields. They are still written, because that version
+    # needs them to read a note.
+    #
+    # Identifies the batch of timers that had just fired.
     batch: int = 0
+    # How many timers had fired before that batch. -1 in later versions.
     fired_count: int = -1
-    # Those of the batch that were around the step, and a few of the others.
+    # The timers of the batch that enclosed the step.
     timers: Sequence[TimerMark] = ()
+    # Some other timers of the batch.
     others: Sequence[TimerMark] = ()
 
     @property
     def has_ticks(self) -> bool:
-        """Whether the run that has written it has stored its ticks."""
+        """Whether the note comes from a version after 0.4.0, which records all timers."""
         return self.fired_count < 0
 
 
 class History:
-    """All that has happened up to the number `last`, and nothing later."""
+    """The steps of one task up to the number `last`, with indexes for the lookups of a run."""
 
     def __init__(self) -> None:
-        self._clear(0, 0)
-        # By `name/key`, and by name in the order of their arrival.
+        self._clear(origin=0, generation=0)
+        # The signals, by `name/key`.
         self.signals: dict[str, Step] = {}
+        # The signals of each name, in order of arrival.
         self.arrivals: dict[str, list[Step]] = {}
 
     def _clear(self, origin: int, generation: int) -> None:
         """Forgets everything except the signals."""
-        self.origin, self.generation = origin, generation
-        # Whether it has signals, and the cluster can tell which of them a restart has dropped.
+        # If the cluster reports other values for these two, the cached steps are invalid.
+        self.origin = origin
+        self.generation = generation
+        # Whether there are signals that can stay cached over a restart; see `LoadSteps`.
         self.keeps_signals = False
         self.last = 0
+        # The estimated memory of this history, in bytes.
         self.size = 0
-        # By name. Signals have names of their own.
+
+        # The steps by name, without signals.
         self.steps: dict[str, Step] = {}
-        # The names of steps that were dropped because they killed the task.
+        # The names of failed steps that were dropped, so that a redrive repeats them.
         self.dropped: set[str] = set()
-        # For each wait, the kind and name of its winner.
-        self.winners: dict[str, tuple[str, str]] = {}
-        # In order.
+        # A cache of decoded immutable values, by the numbers of their results.
+        self.scalars: dict[int, Any] = {}
+        # The places at which the cancellation was raised, in order.
         self.cancel_points: list[CancelPoint] = []
-        # The notes by which `patched` has answered True.
+        # The notes of the `taskq.patched` calls that returned True.
         self.patches: dict[str, Step] = {}
-        # The notes of steps that the code has cancelled, by the names of those steps.
+
+        # For each finished wait, the kind and the name of its winner.
+        self.winners: dict[str, tuple[str, str]] = {}
+        # The signals that have ended a wait.
+        self.taken: set[str] = set()
+        # The signals of each name that loops have read, in order.
+        self.looped: dict[str, list[Step]] = {}
+
+        # For each step that the code has cancelled, the note that says so.
         self.interruptions: dict[str, Step] = {}
-        # The values of those notes.
+        # The decoded values of those notes.
         self.interrupted: dict[str, Interrupted] = {}
-        # From version 0.4.0, for such a step and by their notes: the timers that fired later, and
-        # how many milliseconds.
+        # For such a step, the timers that fired after its interruption, each with its delay in
+        # milliseconds. The inner keys are names of notes. Only version 0.4.0 wrote these.
         self.later_timers: dict[str, dict[str, tuple[TimerMark, int]]] = {}
-        # The names of the notes about turns, which are not in `steps`.
+        # The names of the notes that order asyncio's events (`turn_notes.py`). Not in `steps`.
         self.turn_notes: set[str] = set()
-        # What those notes say, by the names of timers and threads.
+        # When each asyncio timer fired or thread ended, according to those notes.
         self.ticks: dict[str, TickPlace] = {}
-        # The values of the undo log's entries, by their names and in order.
+
+        # The entries of the undo log, which lists compensation tasks, by name and in order.
         self.undo_entries: dict[str, bytes | None] = {}
-        # Those of the entries that `undo_log` has decoded.
+        # The entries that `undo_log` has decoded so far.
         self._undo_log = UndoLog()
         # How many of the newest undos have succeeded. Later runs do not check those again.
         self.undone_count = 0
-        # Decoded values that cannot be changed, by the numbers of their results.
-        self.scalars: dict[int, Any] = {}
-        # The signals that stored waits have taken.
-        self.taken: set[str] = set()
-        # By name, the signals that loops have taken, in that order.
-        self.looped: dict[str, list[Step]] = {}
 
     def add(self, pages: Sequence[StepPage]) -> bool:
-        """Takes in the pages of one read. Results that came after the first page are left for the
-        next read. Returns False if all steps must be read again, because signals of one name were
-        not dropped in order."""
+        """Adds the pages of one read. Results that arrived during it wait for the next read.
+
+        Returns False if all steps must be read again. That happens if a restart has dropped signals
+        out of order, so that the cached signals are wrong.
+        """
         first = pages[0]
         if (first.origin, first.generation) != (self.origin, self.generation):
             self._clear(first.origin, first.generation)
             self._drop_signals(first)
         self.keeps_signals = first.signal_count > 0
-        self.last, self.size = first.last, first.size + (first.count + 2) * _STEP_SIZE
+        self.last = first.last
+        self.size = first.size + (first.count + 2) * _STEP_SIZE
         steps = [step for page in pages for step in page.steps if not step.dropped]
         self.dropped.update(step.name for page in pages for step in page.steps if step.dropped)
         signals = [step for step in steps if step.kind == SIGNAL and step.number <= first.last]
-        for step in sorted(signals, key=lambda one: one.number):
+        for step in sorted(signals, key=lambda signal: signal.number):
             if step.name not in self.signals:
                 self.signals[step.name] = step
                 self.arrivals.setdefault(step.name.partition(SEPARATOR)[0], []).append(step)
         if first.kept and len(self.signals) != first.signal_count:
-            self._clear(0, 0)
+            self._clear(origin=0, generation=0)
             return False
         for step in steps:
             if is_turn_note(step.kind, step.name):
                 self.turn_notes.add(step.name)
                 self.ticks.update(decode_ticks(step))
             elif step.kind not in (SIGNAL, CANCEL):
-                is_late = step.number > first.last
-                self._add(step._replace(number=0, outcome="") if is_late else step)
+                if step.number > first.last:
+                    self._add(step._replace(number=0, outcome=""))
+                else:
+                    self._add(step)
         self.size += len(self.ticks) * _TICK_SIZE
         return True
 
@@ -226,67 +267,94 @@ class History:
         return self._undo_log
 
     def _drop_signals(self, page: StepPage) -> None:
+        """Forgets the cached signals that a new generation no longer has."""
         if not page.kept:
-            self.signals, self.arrivals = {}, {}
+            self.signals = {}
+            self.arrivals = {}
         for name, number in page.read_to.items():
             arrived = self.arrivals.get(name, [])
-            count = bisect_right(arrived, number, key=lambda one: one.number)
-            for one in arrived[:count]:
-                del self.signals[one.name]
+            count = bisect_right(arrived, number, key=lambda signal: signal.number)
+            for signal in arrived[:count]:
+                del self.signals[signal.name]
             del arrived[:count]
 
     def _add(self, step: Step) -> None:
+        """Adds a step, and updates the index for its kind."""
         self.steps[step.name] = step
         if step.kind == CANCEL_POINT:
-            after = int(found[1]) if (found := _AFTER.search(step.name)) else 0
-            point = CancelPoint(step.made, json.loads(step.value or b'""'), after)
-            if not self.cancel_points or point > self.cancel_points[-1]:  # it may be read twice
-                self.cancel_points.append(point)
-        elif step.kind == NOTE and step.value == b"true" and step.name.endswith(PATCHED):
-            self.patches[step.name] = step
-        elif step.kind == NOTE and (found := _LATER_TIMER.search(step.name)):
-            mark = TimerMark(0, *map(int, found.groups()))
-            later = self.later_timers.setdefault(step.name[: found.start()], {})
-            later[step.name] = mark, json.loads(step.value or b"")
+            self._add_cancel_point(step)
+        elif step.kind == NOTE:
+            self._add_note(step)
         elif step.kind in UNDO_STATES:
             self.undo_entries[step.name] = step.value
         elif step.kind == INTERRUPTION:
-            interrupted = step.name.rpartition(SEPARATOR)[0]
-            self.interruptions[interrupted] = step
-            *fields, timers, others = json.loads(step.value or b"")
-            fields += [[TimerMark(*one) for one in marks] for marks in (timers, others)]
-            self.interrupted[interrupted] = Interrupted(*fields)
+            self._add_interruption(step)
         elif step.kind in (WAIT, FIRST):
-            ((kind, source),) = json.loads(step.value or b"").items()
-            self.winners[step.name] = kind, source
-            if kind == SIGNAL:
-                self.taken.add(source)
-                if (signal := self.signals.get(source)) and step.name == read_of(signal):
-                    self.looped.setdefault(source.partition(SEPARATOR)[0], []).append(signal)
+            self._add_wait(step)
+
+    def _add_cancel_point(self, step: Step) -> None:
+        match = _CANCEL_POINT_AFTER.search(step.name)
+        after = int(match[1]) if match else 0
+        point = CancelPoint(step.made, json.loads(step.value or b'""'), after)
+        if not self.cancel_points or point > self.cancel_points[-1]:  # It may be read twice.
+            self.cancel_points.append(point)
+
+    def _add_note(self, note: Step) -> None:
+        if note.value == b"true" and note.name.endswith(PATCHED):
+            self.patches[note.name] = note
+            return
+        match = _LATER_TIMER.search(note.name)
+        if match:
+            length_ms, depth, nesting = map(int, match.groups())
+            mark = TimerMark(order=0, length_ms=length_ms, depth=depth, nesting=nesting)
+            step_name = note.name[: match.start()]
+            timers = self.later_timers.setdefault(step_name, {})
+            timers[note.name] = mark, json.loads(note.value or b"")
+
+    def _add_interruption(self, note: Step) -> None:
+        step_name = note.name.rpartition(SEPARATOR)[0]
+        self.interruptions[step_name] = note
+        *fields, timers, others = json.loads(note.value or b"")
+        fields.append([TimerMark(*mark) for mark in timers])
+        fields.append([TimerMark(*mark) for mark in others])
+        self.interrupted[step_name] = Interrupted(*fields)
+
+    def _add_wait(self, wait: Step) -> None:
+        ((kind, winner),) = json.loads(wait.value or b"").items()
+        self.winners[wait.name] = kind, winner
+        if kind == SIGNAL:
+            self.taken.add(winner)
+            signal = self.signals.get(winner)
+            if signal and wait.name == read_of(signal):
+                self.looped.setdefault(winner.partition(SEPARATOR)[0], []).append(signal)
 
 
 class Histories:
-    """A worker's cache. A run takes its history out, so that no two runs share one. Any thread may
-    call it."""
+    """A worker's thread-safe cache of histories, which evicts the least recently used.
+
+    A run removes its history from the cache, so that two runs never share a history.
+    """
 
     SIZE_MAX = 16 * 1024 * 1024
 
     def __init__(self) -> None:
-        # The one that was used last is at the end. Each operation on a dict is atomic.
+        # The most recently used history is last. Each operation on a dict is atomic.
         self._by_key: dict[object, History] = {}
+        # The bytes that were added since the last eviction.
         self._added_size = 0
 
     def take(self, key: object) -> History:
-        """What is known of a task; nothing, if it is not in the cache."""
+        """Removes and returns a task's history. Returns an empty history if none is cached."""
         return self._by_key.pop(key, None) or History()
 
     def keep(self, key: object, history: History) -> None:
-        """Gives it back, for the next run of its task."""
+        """Caches a history for the next run of its task."""
         self._by_key[key] = history
         self._added_size += history.size
         if self._added_size > self.SIZE_MAX // 4:
-            self._added_size, room = 0, self.SIZE_MAX
-            for other, one in reversed(self._by_key.copy().items()):
-                room -= one.size
-                if room < 0 and one is not history:
-                    self._by_key.pop(other, None)
+            self._added_size = 0
+            capacity = self.SIZE_MAX
+            for other_key, other in reversed(self._by_key.copy().items()):
+                capacity -= other.size
+                if capacity < 0 and other is not history:
+                    self._by_key.pop(other_key, None)

@@ -1,4 +1,8 @@
-"""What runs, and above all those of workflows, need from the process in which they run."""
+"""The services that a running task needs from its process. Most are used only by workflows.
+
+A workflow's code reaches the cluster, the clock and random ids only through a `Host`. So the same
+code can run in a worker, in tests and in the simulator.
+"""
 
 from __future__ import annotations
 
@@ -23,22 +27,31 @@ from taskq.messages.steps import (
 from taskq.results import ClaimedTask
 from taskq.workflows.runs.history import Histories
 
-# A claim ends the name of a workflow that has begun with one of these.
+# In a claim, the cluster appends one of these to the name of a workflow that has begun its steps.
 RESUMED_SUFFIXES = STEPS_SUFFIX, NEW_STEPS_SUFFIX
-# Is called once, from any thread, with the reply to a command or with a TaskqError.
+# A callback that is called once, from any thread, with the reply to a command or a TaskqError.
 Done = Callable[[Any], None]
+# Sends a command to the cluster.
 Send = Callable[[Any, Done], None]
 
 
 class Draining(NamedTuple):
-    """A reply by which a worker also tells a run that it is shutting down."""
+    """Wraps a reply, to tell the workflow that its worker is shutting down."""
 
     reply: StepsStored
 
 
 class Host:
-    """The way to the cluster, the clock, chance, and the cache of steps. With `replays`, a run
-    ends after each step. Without an `outlet`, what runs write is discarded."""
+    """The services of one process, and what that process knows about its cluster.
+
+    - `send`: sends a command, and passes the reply to a callback.
+    - `now`: returns the date and time for `taskq.now`.
+    - `new_id`: returns the id for a new child task.
+    - `new_uuid`: returns a random UUID for `taskq.uuid`.
+    - `replays`: if true, a workflow starts from the top after each step, which tests its replay.
+    - `outlet`: receives the output that tasks write. Without it, the output is discarded.
+    - `clock`: returns a monotonic time in seconds.
+    """
 
     def __init__(
         self,
@@ -57,26 +70,29 @@ class Host:
         self.replays = replays
         self.outlet = outlet
         self.clock = clock
-        # Whether a run may let the ends of several children share one wake.
+        # Whether a workflow may wait for several children to end before it resumes, to save
+        # replays.
         self.merges_wakes = True
+        # The cache of workflows' stored steps.
         self.histories = Histories()
-        # The cluster's feature level at the last read.
+        # The cluster's feature level at the last read. It says which features all nodes support.
         self.level = 0
-        # Its limits at that read, but at least the size up to which runs leave the check to it.
+        # The cluster's size limits at that read. They are at least `VALUE_SIZE_MAX`, because
+        # smaller values are left for the cluster to check.
         self.result_size_max = VALUE_SIZE_MAX
         self.payload_size_max = VALUE_SIZE_MAX
-        # The queues and names of workflows that this process has told the cluster of.
+        # The (queue, task name) pairs that this process has announced to the cluster as workflows.
         self.announced: set[tuple[str, str]] = set()
 
     def learn(self, page: StepPage) -> None:
-        """Keeps what a page of steps says about the cluster."""
+        """Updates the feature level and the size limits from the reply to a read."""
         self.level = page.level
         self.result_size_max = max(page.result_size_max, VALUE_SIZE_MAX)
         self.payload_size_max = max(page.payload_size_max, VALUE_SIZE_MAX)
 
 
 def ask(host: Host, command: Any) -> Any:
-    """Sends a request, and blocks until it can return the reply, which may be an exception."""
+    """Sends a request, and blocks until it is answered. Returns the reply or the exception."""
     replies: list[Any] = []
     bell = Bell()
 
@@ -91,7 +107,7 @@ def ask(host: Host, command: Any) -> Any:
 
 
 def resumed(task: ClaimedTask, cluster_id: str = "") -> ClaimedTask:
-    """A claimed task under the name of its workflow."""
+    """Returns a claimed task with any of `RESUMED_SUFFIXES` replaced by `RESUMED_HEADER`."""
     if not task.name.endswith(RESUMED_SUFFIXES):
         return task
     headers = {**task.headers, RESUMED_HEADER: cluster_id}

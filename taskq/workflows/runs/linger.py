@@ -1,8 +1,9 @@
 """Lets a busy workflow *linger*: wait briefly for its next signal instead of being suspended.
 
-That saves the replay of all earlier signals. The run stores what a suspension would have stored,
-and sends a read that waits at the node. If the node or the worker declines, or nothing arrives,
-the run ignores the reply and is suspended. `docs/internals/runs.md` has all the rules.
+A suspended workflow starts a new *run* when it resumes, which replays all its earlier signals.
+Lingering avoids that cost. The run stores its pending steps, and sends a read that waits at the
+node. If the node or the worker declines, or nothing arrives, the run ignores the reply and is
+suspended. `docs/internals/runs.md` has all the rules.
 """
 
 from __future__ import annotations
@@ -17,13 +18,15 @@ if TYPE_CHECKING:
 
 # Long enough for a caller to receive an answer and to send its next signal.
 LINGER_MS = 100
-# A replay of fewer signals is short compared with the round trips of an ask.
+# With fewer signals, a replay is fast compared with the round trips for a signal and its answer.
 SIGNAL_COUNT_MIN = 10
 
 
 def try_to_linger(run: Run, waitables: Sequence[Waitable]) -> bool:
-    """Requests a read that waits for the next result. Returns False if the caller has to suspend
-    the run instead."""
+    """Requests a read that waits for the next result, if the run may linger.
+
+    Returns False if the caller has to suspend the run instead.
+    """
     if not _is_busy(run) or not _can_wait_in_worker(run, waitables):
         return False
     run.prepare_waits(waitables)
@@ -35,15 +38,16 @@ def try_to_linger(run: Run, waitables: Sequence[Waitable]) -> bool:
 
 
 def _is_busy(run: Run) -> bool:
-    """Whether a replay is costly, and the next signal is likely to arrive in time."""
+    """Returns whether a replay is costly, and the next signal is likely to arrive in time."""
     has_many_signals = run.mailbox.received_count >= SIGNAL_COUNT_MIN
     return has_many_signals and run.exchange.suspended_ms <= LINGER_MS
 
 
 def _can_wait_in_worker(run: Run, waitables: Sequence[Waitable]) -> bool:
+    """Returns whether the run waits for a signal, and nothing requires a real suspension."""
     if not run.exchange.may_linger or run.cancel.number or run.undos.ending is not None:
         return False
-    # Only a suspension reports failed attempts, and starts a pause.
+    # Failed attempts and the delays before retries reach the cluster only with a suspension.
     if run.steps.failures:
         return False
     if any(waitable.due_wall_ms or waitable.pause_ms for waitable in waitables):

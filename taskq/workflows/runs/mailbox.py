@@ -1,12 +1,16 @@
-"""The signals of a task as one run reads and answers them.
+"""Tracks the signals that one run of a workflow reads and answers.
 
-A signal is *taken* by the step that names it as its winner. For `Signal.wait` the code names that
-step. For `each` it is `signal/(read N)`, after the signal's own number. So a loop counts nothing,
-and finds its signals again after a deploy has changed the loops around it.
+A *signal* is a named value that is sent to a workflow. An *ask* is a signal whose sender waits for
+an answer. A *run* is one call of the workflow's function, which must read the same signals as
+earlier runs did.
 
-A signal that may be asked is *owed* an answer from then on. Once its reader waits for the next one
-of that name, and the asyncio tasks that it has made meanwhile have ended, the run stores that there
-will be none.
+So a wait *takes* a signal by storing a step that refers to it. For `Signal.wait`, the code names
+that step. For a loop with `each`, the name is `signal/(read N)`, where N is the signal's own
+number. Such names stay valid even if a deploy changes the loops.
+
+If a signal's definition declares an answer, the code that reads the signal *owes* that answer. So
+do the asyncio tasks that this code creates. Once the reader waits for the next signal of that name,
+and those tasks have ended, the run stores that there will be no answer.
 """
 
 from __future__ import annotations
@@ -40,14 +44,14 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("taskq.worker")
 
-# By task and name, the signal that the caller has taken last. Its asyncio tasks inherit that.
+# The caller's latest signal for each (task id, signal name). New asyncio tasks inherit the dict.
 _last_taken: ContextVar[dict[tuple[bytes, str], Step]] = ContextVar("taskq_last_taken")
-# The number of the signal that a loop has given the caller last, with the mailbox of that run.
+# A weak reference to a mailbox, and the number of the signal that its loop last gave the caller.
 _round: ContextVar[tuple[object, int]] = ContextVar("taskq_round", default=(None, 0))
 
 
 class SignalKind(NamedTuple):
-    """What a run needs of a `Signal`."""
+    """The parts of a `Signal` definition that a run needs."""
 
     name: str
     schema: Schema
@@ -58,47 +62,52 @@ class Mailbox:
     """Finds the next signal for a wait, and the signal that an answer belongs to."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._history = run, run.history
+        self._run = run
+        self._history = run.history
         # The signals that this run has taken.
         self.taken: set[str] = set()
-        # How many signals its code has got.
+        # How many signals the workflow's code has received in this run.
         self.received_count = 0
-        # The names that a loop of this run has found closed.
+        # The names of the signals that a loop has found closed, so that no more can arrive.
         self.closed: set[str] = set()
-        # How often `numbered` has got each name.
+        # How often `numbered` has been called with each name.
         self._counts: dict[str, int] = {}
-        # By name, how waits of this run read signals.
+        # How this run decodes the signals of each name.
         self._schemas: dict[str, Schema] = {}
-        # By name, how many of `History.arrivals` and of `History.looped` the run is past.
+        # For each name, this run's position in `History.arrivals` and in `History.looped`.
         self._past_arrivals: dict[str, int] = {}
         self._past_looped: dict[str, int] = {}
         # The names for which `check_replayed` has passed.
         self._checked: set[str] = set()
-        # Asks of an earlier run whose numbers other asks have now: each name, with a checksum.
+        # The step names and checksums of stored asks whose numbers now belong to other asks.
         self.displaced_asks: set[tuple[str, str]] = set()
-        # The invalid signals that its loops leave unread.
-        self._left: set[str] = set()
-        # By `name/key`, the signals that are owed an answer, each with the code that may give it.
+        # The invalid signals that this run skips.
+        self._skipped: set[str] = set()
+        # For each unanswered signal, by `name/key`, the callers that may still answer it.
         self._owed: dict[str, set[Caller]] = {}
-        # Asyncio tasks that have failed or were cancelled, each after the signals that it owed.
+        # Pairs of owed signals and the asyncio task that failed or was cancelled while owing them.
         self.failed: list[tuple[list[Step], Caller]] = []
-        # By `name/key`, the owed signals whose readers have not gone on, each with its reader.
+        # The unanswered signals whose readers have not begun their next wait, with those readers.
         self._held: dict[str, tuple[Step, Caller]] = {}
 
     def numbered(self, name: str, separator: str) -> str:
-        """A name for a step that the code does not name. From its second use on it has a number."""
-        count = self._counts[name] = self._counts.get(name, 0) + 1
+        """Returns a unique step name, by appending a count from the second use of `name` on."""
+        count = self._counts.get(name, 0) + 1
+        self._counts[name] = count
         return name if count == 1 else f"{name}{separator}{count}"
 
     def begin_round(self, signal: Step) -> None:
-        """A loop gives the caller this signal."""
+        """Records that a loop begins an iteration with this signal."""
         _round.set((ref(self), signal.number))
 
     def in_round(self, name: str) -> str:
-        """A name for a step that the code does not name, and that a loop may repeat. From its
-        second use on, it has the number of the loop's signal."""
+        """Returns a name for an automatically named step that a signal loop may repeat.
+
+        From its second use on, the name includes the number of the loop's current signal.
+        """
         owner, number = _round.get()
-        if self.numbered(name, " #") == name or owner != ref(self):
+        is_first_use = self.numbered(name, " #") == name
+        if is_first_use or owner != ref(self):
             return name
         return self.numbered(f"{name} after {number}", " #")
 
@@ -111,29 +120,38 @@ class Mailbox:
             raise self._run.final(RuntimeError(text))
 
     def listen(self, kind: SignalKind) -> None:
-        """The caller begins to wait for a signal, and so will not answer its last one."""
+        """Records that the caller waits for a signal, and so will not answer the previous one."""
         self._schemas[kind.name] = kind.schema
         if self._held:
             caller = self._run.cancel.caller()
             for signal, reader in self._held_of(kind.name):
-                if reader is caller or reader.heir is not None:
+                has_reader_ended = reader.heir is not None
+                if reader is caller or has_reader_ended:
                     del self._held[signal.name]
                     self.give_up([signal], reader)
 
     def replayed(self, name: str) -> Step | None:
-        """The next signal that a loop of an earlier run has taken. These come before all others, so
-        a deploy cannot put an old, unread signal between them."""
-        looped, index = self._history.looped.get(name, []), self._past_looped.get(name, 0)
+        """Returns the next signal of this name that a loop took in an earlier run, or None.
+
+        These signals come before all others, so a deploy cannot put an old, unread signal between
+        them.
+        """
+        looped = self._history.looped.get(name, [])
+        index = self._past_looped.get(name, 0)
         while index < len(looped) and looped[index].name in self.taken:
             index += 1
         self._past_looped[name] = index
         return looped[index] if index < len(looped) else None
 
     def check_replayed(self, names: Sequence[str] = ()) -> None:
-        """Before a loop over these signals goes on, or without `names` at the function's end:
-        halts the run if its code has passed over signals that an earlier run has handled. Its state
-        would lack them. Until the end, another branch may still be on its way to them."""
-        steps, history = self._run.steps, self._history
+        """Halts the run if its code has skipped signals that an earlier run has handled.
+
+        The workflow's state would lack their effects. A loop calls this method with its `names`
+        before it reads new signals. The end of the function calls it without names. With several
+        asyncio tasks, only that last call checks, since another task may still read the signals.
+        """
+        steps = self._run.steps
+        history = self._history
         if names and (self._checked.issuperset(names) or not self._run.is_alone):
             return
         self._checked.update(names)
@@ -146,33 +164,43 @@ class Mailbox:
                 return
 
     def oldest(self, kind: SignalKind, *, in_loop: bool = False) -> Step | None:
-        """The unread signal that a wait would take."""
-        unread = self._unread(kind.name)
-        return next((one for one in unread if not self._is_skipped(one, kind, in_loop)), None)
+        """Returns the oldest unread signal that a wait may take, or None."""
+        for signal in self._unread(kind.name):
+            if not self._is_skipped(signal, kind, in_loop):
+                return signal
+        return None
 
     def _unread(self, name: str) -> Iterator[Step]:
-        arrived, past = self._history.arrivals.get(name, []), self._past_arrivals
+        """Yields the unread signals of a name, oldest first."""
+        arrived = self._history.arrivals.get(name, [])
+        past = self._past_arrivals
         for index in range(past.setdefault(name, 0), len(arrived)):
             key = arrived[index].name
-            if not (key in self.taken or key in self._history.taken or key in self._left):
+            if not (key in self.taken or key in self._history.taken or key in self._skipped):
                 yield arrived[index]
             elif index == past[name]:
-                past[name] += 1
+                past[name] += 1  # Later calls start after this signal.
 
     def _is_skipped(self, signal: Step, kind: SignalKind, in_loop: bool) -> bool:
-        """An invalid signal kills a task that waits for it. But an asker gets the error instead.
-        And a loop serves other senders too, so it leaves the signal for code that can read it."""
-        run, schema = self._run, kind.schema
-        if mark_of(signal) in self._history.steps:  # it has killed the task before a redrive
+        """Returns whether a signal is skipped because it cannot be decoded, and records that.
+
+        An invalid signal normally fails the workflow that waits for it. But for an ask, the sender
+        gets the error instead. And a loop must keep serving other senders, so it leaves the signal
+        unread.
+        """
+        run = self._run
+        schema = kind.schema
+        if mark_of(signal) in self._history.steps:  # It failed the workflow before a redrive.
             return bool(run.steps.problem_with(signal, schema))
         if not (signal.asked or in_loop) or run.codec.lack_of_key(signal, schema):
             return False
-        if not (problem := run.steps.problem_with(signal, schema)):
+        problem = run.steps.problem_with(signal, schema)
+        if not problem:
             return False
         if answer_name(signal.name, signal.number) not in self._history.steps:
             text = "Task %s %s passes over the signal %r, which it cannot decode: %s."
             _log.warning(text, run.context.name, run.context.id, signal.name, problem)
-        self._left.add(signal.name)
+        self._skipped.add(signal.name)
         if signal.asked:
             self.take(signal, mark_of(signal))
         self._refuse(signal, f"it cannot decode the signal: {problem}")
@@ -180,15 +208,18 @@ class Mailbox:
 
     def check(self, signal: Step, kind: SignalKind, wait: str) -> None:
         """Halts the run if the signal that the step `wait` is about to take cannot be read."""
-        run, (name, schema, _) = self._run, kind
+        run = self._run
+        name, schema, _ = kind
         run.steps.require_key(signal, schema)
         problem = run.steps.problem_with(signal, schema)
         if not problem:
             return
         if lack := run.codec.lack_of_key(signal, schema):
-            # All at once: each would take all releases, and a redrive of its own.
-            others = [one for one in self._unread(name) if mark_of(one) not in self._history.steps]
-            invalid = [one for one in others if run.codec.lack_of_key(one, schema) == lack]
+            # Mark all signals that need this key. Otherwise each would need a redrive of its own.
+            others = [
+                other for other in self._unread(name) if mark_of(other) not in self._history.steps
+            ]
+            invalid = [other for other in others if run.codec.lack_of_key(other, schema) == lack]
             text = (
                 f"The signal {name!r} {lack}. Add the key to all workers, "
                 f"or a redrive passes over the signals that need it ({len(invalid):,})."
@@ -199,92 +230,119 @@ class Mailbox:
                 f"The signal {signal.name!r} cannot be decoded: {problem}. "
                 f"After a redrive, {wait!r} passes it over."
             )
-        for one in invalid:
-            run.exchange.store(StepResult(mark_of(one), error_type=MARK_ERROR, error=problem))
+        for unreadable in invalid:
+            run.exchange.store(
+                StepResult(mark_of(unreadable), error_type=MARK_ERROR, error=problem)
+            )
         raise run.fail(NoRetry(text))
 
     def take(self, signal: Step, step: str, timer: str = "") -> None:
-        """Stores that a step has taken a signal, and stops its timer. That is not urgent: until it
-        is stored, every run finds the same signal."""
+        """Records that a step has taken a signal, and stops that step's timer.
+
+        The record need not be stored at once, because until then every run picks the same signal.
+        """
         self.taken.add(signal.name)
         value = json.dumps({SIGNAL: signal.name}).encode()
         self._run.exchange.pending.add_result(StepResult(step, WAIT, value, timer=timer))
 
     def read_numbers(self) -> list[int]:
-        """The numbers of the signals that a restart drops."""
-        history, problem_with = self._history, self._run.steps.problem_with
+        """Returns the numbers of the signals that a restart must drop."""
+        history = self._history
+        problem_with = self._run.steps.problem_with
         done = history.taken | self.taken
         if any(step.error_type == MARK_ERROR for step in history.steps.values()):
-            for name, schema in self._schemas.items():  # without marks they would kill again
-                marked = [one for one in self._unread(name) if mark_of(one) in history.steps]
-                done.update(one.name for one in marked if problem_with(one, schema))
+            # A restart forgets which signals are invalid. Drop them, or they would fail the task
+            # again.
+            for name, schema in self._schemas.items():
+                marked = [
+                    signal for signal in self._unread(name) if mark_of(signal) in history.steps
+                ]
+                done.update(signal.name for signal in marked if problem_with(signal, schema))
         return sorted(history.signals[name].number for name in done if name in history.signals)
 
     # --- answering --------------------------------------------------------------------------------
 
     def received(self, signal: Step, kind: SignalKind) -> None:
-        """The caller has got a signal. Unlike `take`, this runs in the caller's asyncio task, and
-        in every run."""
+        """Records that the caller has received a signal, and may owe an answer.
+
+        Unlike `take`, this method is called in every run, and in the caller's own asyncio task.
+        """
         self.received_count += 1
         if kind.has_answer:
             reader = self._run.cancel.caller()
-            self._owed[signal.name], self._held[signal.name] = {reader}, (signal, reader)
-            _last_taken.set({**_last_taken.get({}), (self._run.state.task_id, kind.name): signal})
+            self._owed[signal.name] = {reader}
+            self._held[signal.name] = (signal, reader)
+            key = self._run.state.task_id, kind.name
+            _last_taken.set({**_last_taken.get({}), key: signal})
         elif signal.asked:
             self._refuse(signal, "it has read the signal, but declares no answer for it")
 
     def share(self, branch: Caller) -> list[Step]:
-        """The caller has made an asyncio task. Returns the signals that this may answer, too."""
-        owed = [one for one in _last_taken.get({}).values() if one.name in self._owed]
+        """Lets a new asyncio task answer the signals that its creator owes, and returns them."""
+        owed = [signal for signal in _last_taken.get({}).values() if signal.name in self._owed]
         for signal in owed:
             self._owed[signal.name].add(branch)
         return owed
 
     def give_up(self, signals: list[Step], caller: Caller) -> None:
-        """This code will not answer these signals."""
+        """Records that `caller` will not answer these signals. If nobody can, tells the sender."""
         for signal in signals:
-            if (callers := self._owed.get(signal.name)) is not None:
+            callers = self._owed.get(signal.name)
+            if callers is not None:
                 callers.discard(caller)
                 if not (callers or self._run.is_halted):
                     self._refuse(signal, "it has gone on without answering")
 
     def before_suspension(self) -> None:
-        """The workflow goes on without the asyncio tasks that have failed. Had one killed it, a
-        redrive would still answer."""
+        """Gives up the answers that failed asyncio tasks still owe.
+
+        Only now is it certain that the workflow has survived those failures. If it had died, a
+        redrive could still have answered.
+        """
         while self.failed:
             self.give_up(*self.failed.pop())
 
     def answer(self, name: str, packed: bytes, schema: Schema) -> None:
-        """Answers the caller's last signal of this name, or else the one that an asyncio task has
-        read for the caller. Raises RuntimeError if there is none, and ValueError if the answer is
-        too large."""
-        run, own = self._run, _last_taken.get({}).get((self._run.state.task_id, name))
-        found = [one for one, reader in self._held_of(name) if reader.heir is run.cancel.caller()]
-        if own is not None and own.name in self._owed:
-            found.append(own)
-        if len(found) != 1:
+        """Stores the answer to the caller's latest signal of this name.
+
+        That signal may also have been read by a finished asyncio task that the caller created.
+        Raises RuntimeError unless there is exactly one such signal, and ValueError if the answer is
+        too large.
+        """
+        run = self._run
+        latest = _last_taken.get({}).get((self._run.state.task_id, name))
+        candidates = [
+            signal for signal, reader in self._held_of(name) if reader.heir is run.cancel.caller()
+        ]
+        if latest is not None and latest.name in self._owed:
+            candidates.append(latest)
+        if len(candidates) != 1:
             text = (
                 f"signal {name}: nobody has asked for this answer. Answer each signal once, in the "
                 "code that has read it, and before that waits for the next one"
             )
             raise run.final(RuntimeError(text))
-        step = answer_name(name, found[0].number)
+        step = answer_name(name, candidates[0].number)
         try:
             self._check_answer_size(f"signal {name}: the answer", step, len(packed))
         except ValueError as error:
             run.final(error)
             raise
-        del self._owed[found[0].name]
-        self._held.pop(found[0].name, None)
-        stored = run.steps.use(step, ANSWER, True)
+        del self._owed[candidates[0].name]
+        self._held.pop(candidates[0].name, None)
+        stored = run.steps.use(step, ANSWER, is_checked=True)
         if stored is None:
             run.exchange.store(run.codec.result(step, ANSWER, packed))
         elif stored.outcome == OK and not run.steps.contradiction:
             self._compare_answer(name, stored, packed, schema)
 
     def _check_answer_size(self, title: str, step: str, size: int) -> None:
-        """A replay goes by the stored answer, because the cluster's limit may have changed. If that
-        is small, the code has caught the error for a large one, and must get it again."""
+        """Raises ValueError if an answer is too large.
+
+        The cluster's limit may have changed, so a replay uses the stored answer as its guide. If
+        the stored answer is small, a large answer must have been rejected in the earlier run. The
+        code has caught that error, and must get it again.
+        """
         stored = self._run.history.steps.get(step)
         is_new = stored is None or stored.outcome != OK
         if stored is None or is_new:
@@ -299,10 +357,12 @@ class Mailbox:
             check_space(self._run, title, size)
 
     def _compare_answer(self, name: str, stored: Step, packed: bytes, schema: Schema) -> None:
-        """Warns if a replay answers differently, because its state is then another one, too."""
+        """Warns if a replay gives a different answer, which means that its state differs too."""
         run = self._run
-        given = stored.value if run.codec.key is None else run.steps.value(stored, Schema(None))
-        if given == packed or _are_equal(given, packed, schema):
+        earlier = stored.value
+        if run.codec.key is not None:
+            earlier = run.steps.value(stored, Schema(codec=None))  # Decrypts the bytes.
+        if earlier == packed or _are_equal(earlier, packed, schema):
             return
         run.steps.contradiction = (
             f"Its replay answers the signal {name!r} differently than the workflow has answered "
@@ -312,17 +372,25 @@ class Mailbox:
         warn_once(_log, text, (run.context.id, name))
 
     def _refuse(self, signal: Step, why: str) -> None:
+        """Stores that a signal will not be answered, and why."""
         self._owed.pop(signal.name, None)
-        if (step := answer_name(signal.name, signal.number)) not in self._history.steps:
-            self._run.exchange.store(StepResult(step, ANSWER, None, NotAnswered.__name__, why))
+        step = answer_name(signal.name, signal.number)
+        if step not in self._history.steps:
+            refusal = StepResult(step, ANSWER, error_type=NotAnswered.__name__, error=why)
+            self._run.exchange.store(refusal)
 
     def _held_of(self, name: str) -> list[tuple[Step, Caller]]:
-        return [one for key, one in self._held.items() if key.startswith(name + SEPARATOR)]
+        return [held for key, held in self._held.items() if key.startswith(name + SEPARATOR)]
 
 
 def _are_equal(first: bytes | None, second: bytes, schema: Schema) -> bool:
-    """Equal values may have other bytes: a set has no order, and a class may gain a default."""
+    """Returns whether two encoded values are equal after decoding.
+
+    Their bytes may differ, because a set has no order, and a class may have gained a default.
+    """
     try:
-        return bool(schema.read(first, None, {}) == schema.read(second, None, {}))
+        first_value = schema.read(first, name=None, scalars={})
+        second_value = schema.read(second, name=None, scalars={})
+        return bool(first_value == second_value)
     except Exception:  # noqa: BLE001 - the answer's class may raise anything
         return False

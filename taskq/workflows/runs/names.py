@@ -1,11 +1,14 @@
-"""Gives a step, child, sleep or wait its name. A name that repeats gets a number: `mail #2`.
+"""Gives each step, child, sleep or wait of a workflow a unique name.
 
-A number stands for a place in the order of calls. If that order changed in a replay, a call would
-get the result of another one, and that other one would run twice. So each step is stored with a
-digest of its arguments, which is compared once its name repeats.
+Each *run* calls the workflow's function from the top, and finds stored results by these names. A
+repeated name is numbered in the order of the calls: `mail`, `mail #2`, and so on.
 
-A retry or a redrive may skip an `except` block that an earlier run has entered. The steps of that
-block keep their names, and a call with other arguments outside of it gets the next number.
+If that order changed in a later run, one call would get another call's result, and some work would
+be done twice. So each step is stored with a *digest* of its arguments. If a repeated name has
+another digest than before, the workflow fails.
+
+A retry or a redrive may skip an `except` block that an earlier run entered. The steps of that block
+keep their names. A call with other arguments outside of the block gets the next number.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
 _log = logging.getLogger("taskq.worker")
-# The bit of a stored digest which says that the call was made while an exception was being handled.
+# This bit of a digest is set if the call was made inside an exception handler.
 _IN_HANDLER = 1
 
 
@@ -36,14 +39,14 @@ class StepNames:
         self.calls = StepCalls()
         # How often each name has been given out or asked for.
         self._counts: dict[str, int] = {}
-        # Names that were used once, with other arguments than the stored step has had.
+        # The names whose first use has had other arguments than the stored step.
         self._with_other_arguments: set[str] = set()
 
     def take(self, name: str, arguments: bytes | None = None) -> str:
         """Returns the name under which a call in the workflow's code is stored.
 
-        `arguments` describes a step or child. Raises TypeError or ValueError for an invalid
-        name, and CancelRequested if the call would begin a commit.
+        `arguments` describes the call of a step or child. Raises TypeError or ValueError for an
+        invalid name. Raises CancelRequested if a cancelled workflow would begin a `taskq.commit()`.
         """
         run = self._run
         if run.is_halted:
@@ -62,6 +65,7 @@ class StepNames:
         return numbered
 
     def _number(self, name: str) -> str:
+        """Reserves and returns `name`, or its next free numbered form if it is in use."""
         numbered = name
         while numbered in self._counts:
             self._counts[name] += 1
@@ -78,14 +82,17 @@ class StepNames:
         return digest
 
     def _is_of_skipped_handler(self, name: str, digest: int) -> bool:
-        """Whether the stored step is another call, from an exception handler that the code is not
-        in."""
+        """Returns whether a stored step is another call, from a handler that this run skipped."""
         stored = self._run.history.steps.get(name)
         if stored is None or digest & _IN_HANDLER:
             return False
         return bool(stored.digest & _IN_HANDLER) and _differ(stored.digest, digest)
 
     def _compare(self, name: str, numbered: str, digest: int) -> None:
+        """Compares a call's digest with the stored digest. For a new step, records the digest.
+
+        A difference fails the run only if the name is used more than once.
+        """
         run = self._run
         if name in self._with_other_arguments:
             raise self._arguments_changed(name)
@@ -94,19 +101,25 @@ class StepNames:
             run.exchange.digests[numbered] = digest
         elif _differ(stored.digest, digest):
             second = run.history.steps.get(f"{name} #2")
-            if numbered != name or (second is not None and run.exchange.has_note(REPEATS_NOTE)):
+            has_repeated_before = second is not None and run.exchange.has_note(REPEATS_NOTE)
+            if numbered != name or has_repeated_before:
                 raise self._arguments_changed(numbered)
             self._with_other_arguments.add(name)
-            run.steps.doubt = run.steps.doubt or (
+            doubt = (
                 f"The step {name!r} has other arguments than when it ran. The workflow will die if "
                 "it uses that name again, so give later calls another name."
             )
+            if not run.steps.doubt:
+                run.steps.doubt = doubt
             if stored.made < run.steps.position:
                 self._warn_of_moved_call(name)
 
     def _warn_of_moved_call(self, name: str) -> None:
-        """Reports a call that may get the result of another one. This cannot be an error, because a
-        deploy may also move a step and change its arguments."""
+        """Warns that a call may get the result of another call.
+
+        This cannot be an error, because a deploy may legitimately move a step and change its
+        arguments.
+        """
         text = (
             f"The workflow {self._run.context.name} skips its step {name!r}, which has run at an "
             "earlier place with other arguments. If a deploy has removed that earlier call, give "
@@ -137,5 +150,5 @@ class StepNames:
 
 
 def _differ(stored: int, digest: int) -> bool:
-    """Whether two digests are of other arguments. A step that was stored without one has 0."""
-    return stored != 0 and stored | _IN_HANDLER != digest | _IN_HANDLER
+    """Returns whether two digests come from different arguments. A stored 0 means no digest."""
+    return stored != 0 and (stored | _IN_HANDLER) != (digest | _IN_HANDLER)

@@ -1,7 +1,11 @@
-"""Prepares the redrive of a workflow whose function has raised a stored error.
+"""Prepares the redrive of a workflow that has failed with the stored error of a step or child.
 
-A redrive repeats the failed steps, unless the workflow has already acted on their errors. It then
-would only raise the same error again, and the run stores which step to redrive from instead.
+To *redrive* a dead task is to run it again. The failed steps are normally dropped, so that the
+redrive repeats them. That is unsafe if the workflow has *acted on* their errors, by making further
+steps after it received them. The errors then stay stored, and a plain redrive would only raise them
+again. So the run records from which step the operator should redrive instead.
+
+A `Caller` is the workflow's function or one of its asyncio tasks. Its `maker` has created it.
 """
 
 from __future__ import annotations
@@ -18,24 +22,24 @@ if TYPE_CHECKING:
     from taskq.workflows.inferred.shields import Caller
     from taskq.workflows.runs.run import Run
 
-# In `Redrive._left_at`, a child whose end may have decided a race.
+# In `Redrive._left_at`, marks a child whose end may have decided a race. It counts as acted on.
 _RACED = -1
 
 
 class Redrive:
-    """Knows which failures the code of one run has acted on."""
+    """Tracks which failures the code of one run has acted on."""
 
     def __init__(self, run: Run) -> None:
         self._run = run
-        # The steps whose stored errors the code has got, each with the count of earlier ones.
+        # The names of the steps whose errors the code has received, each with its index.
         self._errors: dict[str, int] = {}
-        # In the same order, the code that has got each of them.
+        # The caller that has received each of those errors, by index.
         self._receivers: list[Caller] = []
-        # How many of those errors a further step may have followed from.
+        # The code has acted on the errors below this index, except for those in `_unread`.
         self._acted_on_count = 0
-        # The places of those among them that have only ended a task which nobody had awaited yet.
+        # The indices of errors that have only ended an asyncio task which nobody has awaited yet.
         self._unread: set[int] = set()
-        # For callers whose submit has paused, how many errors they knew of at the call.
+        # For callers whose submit had to wait, how many errors they knew of before the wait.
         self._counts_at_call: dict[Caller, int] = {}
         # For each child, how many steps the code had made when it first stopped waiting for it.
         self._left_at: dict[str, int] = {}
@@ -45,7 +49,7 @@ class Redrive:
         self.repeats_failures = False
 
     def error_raised(self, name: str) -> None:
-        """The caller gets the stored error of a step, and may pass it on to its makers."""
+        """Records that the caller receives a step's error, which may also reach its makers."""
         receiver = self._run.cancel.caller()
         if name not in self._errors:
             self._errors[name] = len(self._errors)
@@ -57,14 +61,14 @@ class Redrive:
             caller = caller.maker
 
     def has_failed(self, name: str) -> bool:
-        """Whether the code has got the stored error of this step."""
+        """Returns whether the code has received the stored error of this step."""
         return name in self._errors
 
     def known_error_count(self) -> int:
         """Returns how many of the stored errors the caller may react to.
 
-        An asyncio task does not react to the error of its sibling, even if that has released the
-        semaphore for which it was waiting. One that handles an exception may react to any error.
+        An asyncio task does not react to a sibling's error, even if the failure has released a
+        semaphore that it was waiting for. A task in an exception handler may react to any error.
         """
         if not self._errors:
             return 0
@@ -77,17 +81,17 @@ class Redrive:
         return caller.error_count
 
     def step_reached(self) -> None:
-        """The caller has come to a step, which may follow from the errors that it knows of."""
+        """Records that the caller has reached a step, and so has acted on the errors it knows."""
         if self._acted_on_count == len(self._errors) and not self._unread:
             return
         known_count = max(self._acted_on_count, self.known_error_count())
-        places = [*self._unread, *range(self._acted_on_count, known_count)]
-        self._unread = {place for place in places if self._receivers[place].has_unread_error()}
+        indices = [*self._unread, *range(self._acted_on_count, known_count)]
+        self._unread = {index for index in indices if self._receivers[index].has_unread_error()}
         self._acted_on_count = known_count
 
     @contextmanager
     def called_earlier(self, error_count: int) -> Iterator[None]:
-        """Wraps steps that the caller has asked for when it knew of only so many errors."""
+        """Wraps a delayed submit, so that it acts only on the first `error_count` errors."""
         caller = self._run.cancel.caller()
         self._counts_at_call[caller] = error_count
         try:
@@ -96,26 +100,29 @@ class Redrive:
             self._counts_at_call.pop(caller, None)
 
     def is_acted_on(self, name: str) -> bool:
-        """Whether a further step may have followed from the error of this one."""
-        place = self._errors[name]
-        return place < self._acted_on_count and place not in self._unread
+        """Returns whether a later step may depend on the error of the step `name`."""
+        index = self._errors[name]
+        return index < self._acted_on_count and index not in self._unread
 
     def wait_began(self, child: str) -> None:
-        """An asyncio task begins to wait for a child."""
+        """Records that an asyncio task has begun to wait for a child."""
         self._awaited.add(child)
 
     def wait_ended(self, children: Iterable[str]) -> None:
-        """The code has got the outcomes of these children, or has given up its wait."""
+        """Records that the code has received these children's outcomes, or has stopped waiting."""
         for child in children:
             self._left_at.setdefault(child, self._run.step_count)
 
     def raced(self, children: Iterable[str]) -> None:
-        """The code waits for the first of these children and other events."""
+        """Records that the code waits for the first of these children, or for other events."""
         self._left_at.update(dict.fromkeys(children, _RACED))
 
     def prepare(self, repeatable: Sequence[str], failed: Sequence[str]) -> None:
-        """Requests what a redrive needs. The function's exception stems from the errors of the
-        `failed` steps. Those are `repeatable` that no further step has followed."""
+        """Drops the steps that a redrive should repeat, or records where to redrive from.
+
+        - `repeatable`: the failed steps whose errors the code has not acted on.
+        - `failed`: all steps whose errors have led to the function's exception.
+        """
         run = self._run
         for name in repeatable:
             run.exchange.pending.add_drop(name)
@@ -130,8 +137,11 @@ class Redrive:
             run.exchange.store(note)
 
     def _siblings_of(self, fatal: set[str]) -> list[str]:
-        """Returns the other children that may fail, and whose errors the workflow would get next:
-        those that it is awaiting, and those of the same task that it has not come to."""
+        """Returns the other children that a redrive should also repeat if they fail.
+
+        The workflow would receive their errors next. They are the children that it is awaiting, and
+        the children with the same task name as a `fatal` child.
+        """
         run = self._run
         children = [step for step in run.history.steps.values() if step.kind == CHILD]
         fatal_tasks = {child.child_name for child in children if child.name in fatal}

@@ -1,10 +1,12 @@
-"""Sends and asks that are refused for now: at a cap, by a full store, or by a dead receiver.
+"""Keeps a workflow waiting while the cluster temporarily refuses a signal that it sends.
 
-    refused --retries, which are no attempts--> StepFailed --not caught--> sent again until accepted
+A *send* is a step that sends a signal, and an *ask* is a send that awaits an answer. A send can be
+refused because a limit is reached, the store is full, or the receiver is dead. Then:
 
-No run knows in advance whether the code catches the error. So the send fails as any step does. If
-that error then leaves the function, the run stores a note instead of failing. Later runs pass over
-the failed step, and make the step `name/(again)`, which no such refusal ends.
+- The step is retried, but those retries are not reported as failed attempts.
+- After the last retry, the step raises StepFailed, because the code may want to handle that.
+- If the code does not catch the error, the workflow records that, and does not fail. Its later runs
+  skip the failed step, and make the step `name/(again)`, which tries until it is accepted.
 """
 
 from __future__ import annotations
@@ -25,31 +27,36 @@ _REFUSAL_TYPES = frozenset({QueueFull.__name__, RequestRefused.__name__})
 
 def step_of_send(run: Run, name: str) -> str:
     """Returns the name of the step that makes the send `name` in this run."""
-    return name + AGAIN if name + UNCAUGHT_SUFFIX in run.history.steps else name
+    if name + UNCAUGHT_SUFFIX in run.history.steps:
+        return name + AGAIN
+    return name
 
 
 def pass_failed_send(run: Run, name: str) -> str:
-    """The same when the code comes to the send."""
+    """Returns the same name as `step_of_send`, and marks a replaced step as reached."""
     current = step_of_send(run, name)
     if current != name:
-        run.steps.use(name, STEP, True)
+        run.steps.use(name, STEP, is_checked=True)
     return current
 
 
 def is_sent_again(step: str) -> bool:
-    """Whether a step stands in for a send whose refusal the workflow has not caught."""
+    """Returns whether a step replaces a send whose refusal the workflow did not catch."""
     return step.endswith(AGAIN)
 
 
 def is_given_up(run: Run, step: str, ask: Timer) -> bool:
-    """Whether an ask has reached its timeout while it was waiting to be accepted."""
+    """Returns whether an ask has timed out while it was waiting to be accepted."""
     timer = run.history.steps.get(ask.name)
     return is_sent_again(step) and timer is not None and timer.number > 0
 
 
 def wait_instead(run: Run, error: BaseException) -> Wait | None:
-    """If the function has ended with nothing but the errors of refused sends, and has not acted on
-    them, returns the command that makes the workflow wait."""
+    """Returns a command that suspends the workflow instead of failing it, or else None.
+
+    This applies if `error` consists only of refused sends, and the code has made no further steps
+    after them.
+    """
     names = []
     for leaf in leaves(error):
         if not isinstance(leaf, StepFailed) or not _can_send_again(run, leaf):
@@ -57,7 +64,8 @@ def wait_instead(run: Run, error: BaseException) -> Wait | None:
         names.append(leaf.name)
     for name in names:
         run.exchange.note_once(name + UNCAUGHT_SUFFIX)
-    return run.exchange.wait(note=wait_note(names[0], reason_of(run, names[0])), pause_ms=1)
+    note = wait_note(names[0], reason_of(run, names[0]))
+    return run.exchange.wait(note=note, pause_ms=1)
 
 
 def _can_send_again(run: Run, error: StepFailed) -> bool:
@@ -67,11 +75,14 @@ def _can_send_again(run: Run, error: StepFailed) -> bool:
 
 
 def reason_of(run: Run, name: str) -> str:
-    """Returns why the cluster has refused a send for now; empty if it has not."""
+    """Returns why the cluster has temporarily refused a send, or "" if it has not."""
+    latest_reason = run.exchange.refusals.get(name)
+    if latest_reason:
+        return latest_reason
     stored = run.history.steps.get(note_of(name, "refused"))
-    return run.exchange.refusals.get(name) or (stored.error if stored else "")
+    return stored.error if stored else ""
 
 
 def wait_note(name: str, reason: str) -> str:
-    """Returns what a workflow waits for whose send was refused."""
+    """Returns the status text of a workflow that is waiting to repeat a refused send."""
     return f'another try of "{name}", which was refused: {reason}'

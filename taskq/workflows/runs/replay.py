@@ -1,14 +1,18 @@
-"""The steps of a task as one run passes them: the names that it uses, and the values it reads.
+"""Tracks which steps one run of a workflow has reached, and reads their stored values.
 
-A run begins as a *replay*: its steps answer from the history. Nothing marks where that ends, yet
-`patched`, a cancel and the kept log need to know. Three things tell, and each has its own case:
+A *run* is one call of the workflow's function. It begins as a *replay*, in which steps return their
+stored results. The cluster numbers a workflow's events in order: `Step.made` is the number of a
+step's creation, and `Step.number` is the number of its result.
 
-- `Steps.position` is where *this* run is: the number of the latest result that its code has got.
-  While a stored step that was made after that result is still unused, the run is replaying.
-- A wait for a signal or a child stores no step until it ends, so that rule misses it.
-  `Steps.awaited` has the waits at which the task was suspended, until the code has reached them.
-- `StepPage.passed` is where an *earlier* run was when it was suspended, and keeps a replay from
-  logging the same lines again. Only runs with output store it, from feature level 4 on.
+`taskq.patched`, cancellation and logging need to know where the replay ends. Nothing marks that
+place, so it is derived from three things:
+
+- `RunSteps.position` is the number of the latest result that this run's code has received. The run
+  is replaying while a stored step that was created after that result is still unused.
+- A wait for a signal or a child stores no step until it ends, so the first rule misses it.
+  `RunSteps.awaited` holds the waits at which the task was suspended, until the code reaches them.
+- `StepPage.passed` says how far an earlier run had come when it was suspended. It keeps a replay
+  from logging the same lines again. Only runs with output store it, from feature level 4 on.
 """
 
 from __future__ import annotations
@@ -54,7 +58,7 @@ _UNREADABLE = ValueError, TypeError, RecursionError, Mismatch
 
 
 class RunningStep(NamedTuple):
-    """The step whose function runs now."""
+    """A step whose function is running. The task's context exposes its properties."""
 
     name: str
     generation: int
@@ -63,22 +67,22 @@ class RunningStep(NamedTuple):
 
     @property
     def key(self) -> str:
-        """See `TaskContext.step_key`."""
+        """The value of `TaskContext.step_key`, which changes when steps are dropped."""
         return str(uuid5(self.run.context.id, f"{self.generation} {self.name}"))
 
     @property
     def idempotency_key(self) -> str:
-        """See `TaskContext.idempotency_key`."""
+        """A key that is the same in every attempt of this step."""
         return str(self.run.key_of(self.name))
 
     @property
     def is_cancelled(self) -> bool:
-        """See `TaskContext.is_cancelled`."""
+        """Whether the step should stop, because its workflow was cancelled."""
         return self.attempts.sees_cancel()
 
     @property
     def retries_left(self) -> int | None:
-        """None if the leader does not tell."""
+        """How many retries the step has left. None if the cluster does not report that."""
         return self.attempts.retries_left
 
 
@@ -86,46 +90,53 @@ class RunSteps:
     """Finds stored steps by name, and halts the run if its code does not fit them."""
 
     def __init__(self, run: Run) -> None:
-        self._run, self._history = run, run.history
+        self._run = run
+        self._history = run.history
         # The names that the run has used, in order.
         self.used: dict[str, None] = {}
         # The steps whose functions run now.
         self.running: dict[str, RunningStep] = {}
         run.state.steps = self.running
-        # The number of the latest result that the workflow's code has got.
+        # The number of the latest result that the workflow's code has received.
         self.position = 0
         # The waits that suspended the task, if they have no steps and are not reached yet.
         self.awaited = Suspension()
         # Whether the code has made an asyncio task in this run.
         self.has_had_branches = False
-        # The stored steps that may not be reached yet, the latest last; None until it is needed.
+        # A cache of `unreached()` for `is_replaying`. None until it is needed.
         self._ahead: list[Step] | None = None
-        # By the names of their notes, the generated defaults that this run has stored.
+        # The generated defaults, such as random ids, that this run has stored (`results.py`).
         self.defaults: dict[str, dict[str, Any]] = {}
-        # For `taskq check`: why stored results may be those of other calls.
+        # For `taskq check`: a warning that stored results may belong to other calls.
         self.doubt = ""
         # For `taskq check`: how this code contradicts an answer that the workflow has given.
         self.contradiction = ""
         # Whether a step has failed with `StepPage.fatal_error`.
         self.has_blamed_step = False
-        # For tasks that a deploy has moved, the names that their children have kept.
+        # The old names of tasks that a deploy has moved to another module, by their new names.
         self.moved_tasks: dict[str, str] = {}
         # The answers of `patched`.
         self.patches: dict[str, bool] = {}
-        # The errors of attempts whose retries have timers.
+        # The errors of steps that are retried without failing this run.
         self.failures: list[BaseException] = []
-        # Of steps that the code has cancelled. They count only if it goes on.
+        # Notes about interrupted steps, which are steps that the workflow's code has cancelled. The
+        # notes are stored only if the code continues.
         self._interruptions: list[tuple[StepResult, Interrupted | None]] = []
+        # The names of all steps that were interrupted in this run.
         self._interrupted: set[str] = set()
         # The names of the interrupted steps whose notes this run has stored, in that order.
         self._kept_interruptions: list[str] = []
+        # The step names of the children that this run has created.
         self._new_children: list[str] = []
 
     # --- names ------------------------------------------------------------------------------------
 
     def use(self, name: Any, kind: str, is_checked: bool = False) -> Step | None:
-        """Takes a name for a step of this kind. Returns the stored step, if there is one. A name
-        that is made of a valid one `is_checked`."""
+        """Marks a name as used by a step of this kind. Returns the stored step, or None.
+
+        `is_checked` skips the validation of the name. Raises ValueError if the name is used twice,
+        and Suspended if the run has halted.
+        """
         run = self._run
         if run.is_halted:
             raise Suspended
@@ -148,20 +159,19 @@ class RunSteps:
             )
         self.used[name] = None
         run.redrive.step_reached()
-        if stored is None and len(self.used) > STEP_COUNT_MAX:  # before anything has an effect
+        # The cluster also checks this limit, but only after the step has had its effects.
+        if stored is None and len(self.used) > STEP_COUNT_MAX:
             limit = f"a task may have at most {STEP_COUNT_MAX:,} steps, children and signals"
             advice = "Restart the workflow, or split it into children"
             raise run.fail(NoRetry(f"The step {name!r} is one too many: {limit}. {advice}."))
-        if (
-            stored is not None
-            and stored.kind != kind
-            and (stored.kind, kind) != (UNTYPED_STEP, STEP)
-        ):
-            raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
+        if stored is not None and stored.kind != kind:
+            is_compatible = stored.kind == UNTYPED_STEP and kind == STEP
+            if not is_compatible:
+                raise self.changed(name, f"is stored as a {stored.kind}, but is now a {kind}")
         return stored
 
     def start(self, step: RunningStep) -> None:
-        """The function of a step is about to be called."""
+        """Records that the function of a step is about to be called."""
         self.running[step.name] = step
 
     def check_name(self, name: object) -> None:
@@ -174,12 +184,15 @@ class RunSteps:
             raise self._run.final(ValueError(f"name: the name of a step {problem}"))
 
     def changed(self, name: str, problem: str) -> Suspended:
-        """Kills the task, because its code does not fit a stored step."""
+        """Fails the task permanently, because its code does not fit a stored step.
+
+        Returns the exception that the caller must raise.
+        """
         return self._run.fail(NoRetry(f"The step {name!r} {problem}. {_ADVICE}"))
 
     @property
     def has_children(self) -> bool:
-        """Whether a child may be open."""
+        """Whether this run has created a child, or an earlier child is unfinished."""
         return bool(self._new_children) or self.has_open_children
 
     @property
@@ -193,23 +206,32 @@ class RunSteps:
     # --- how far the run has come -----------------------------------------------------------------
 
     def reach(self, number: int) -> None:
-        """The code gets the result with this number."""
+        """Advances `position`, because the code receives the result with this number."""
         if self.position < number < LAST:
             self.position = number
 
     def unreached(self) -> list[Step]:
-        """The stored steps that the run has not used, in the order in which they were made."""
-        steps, found = self._history.steps, {}
+        """Returns the stored steps that the run has not used, in order of creation."""
+        steps = self._history.steps
+        unused = {}
         for stored in steps.values():
-            one = None if stored.name in self.used else as_in_code(stored)
-            if one and one.name not in self.used and (one is stored or one.name not in steps):
-                found[one.name] = one
-        return sorted(found.values(), key=lambda one: one.made)
+            if stored.name in self.used:
+                continue
+            step = as_in_code(stored)
+            if step is None or step.name in self.used:
+                continue
+            # The timer of a retry represents its step only if that step is not stored itself.
+            if step is stored or step.name not in steps:
+                unused[step.name] = step
+        return sorted(unused.values(), key=lambda step: step.made)
 
-    def check_way(self, name: str) -> None:
-        """Before the new step `name` has effects: halts the run if an earlier one has taken another
-        way here, whose steps may do the same work under other names."""
-        for step, (_, following, *_) in self._history.interrupted.items():
+    def check_path(self, name: str) -> None:
+        """Halts the run if an earlier run took another path where the new step `name` is now.
+
+        The steps on that path may have done the same work under other names.
+        """
+        for step, interruption in self._history.interrupted.items():
+            following = interruption.following
             is_missed = following in self._history.steps and following not in self.used
             if is_missed and step in self.used and step not in self._interrupted:
                 text = (
@@ -227,51 +249,67 @@ class RunSteps:
                 raise self.leave_to_other_code(text, "Deploy that patch, and redrive.")
 
     def leave_to_other_code(self, problem: str, advice: str = _ADVICE) -> Suspended:
-        """Gives the task back, because during a deploy another worker may have the code that fits
-        its steps. The last try kills it."""
-        run, context = self._run, self._run.context
+        """Releases the task, because another worker may have code that fits its steps.
+
+        That is common during a deploy. After too many releases, the task fails permanently. Returns
+        the exception that the caller must raise.
+        """
+        run = self._run
+        context = self._run.context
         if run.exchange.is_last_release:
             return run.fail(NoRetry(f"The workflow {problem}. {advice}"))
         _log.warning("Task %s %s is released: it %s.", context.name, context.id, problem)
         return run.release()
 
     def _is_passed_over(self, note: Step) -> bool:
-        """Whether steps behind a patch are not reached. If they are, the code has only dropped the
-        call of `patched`. With branches, the latest result may be that of any other one."""
+        """Returns whether the code has skipped the steps that followed a stored `patched` call.
+
+        If the code has reached them, a deploy has only removed the call. With several asyncio
+        tasks, `position` is ignored, because it may come from any of them.
+        """
         return (self.has_had_branches or note.made > self.position) and self.is_replaying
 
     @property
     def is_replaying(self) -> bool:
-        """Whether an earlier run has passed the place at which the code is. Steps that were made
-        before the code's latest result do not count: a deploy may have removed them."""
+        """Whether an earlier run has already passed the code's current place.
+
+        Unused steps from before `position` do not count, because a deploy may have removed them.
+        """
         if self._ahead is None:
             self._ahead = self.unreached()
         ahead = self._ahead
         while ahead and ahead[-1].name in self.used:
             ahead.pop()
         if self.awaited and self.position in self._run.exchange.numbers.values():
-            self.awaited = Suspension()  # a deploy has removed that wait
+            # The code has received a new result, so a deploy must have removed the old wait.
+            self.awaited = Suspension()
         return bool(self.awaited or (ahead and ahead[-1].made > self.position))
 
     # --- interruptions ----------------------------------------------------------------------------
 
     def interrupt(self, name: str, duration_ms: int, how: Interrupted) -> None:
-        """The workflow's own code has cancelled a step. If the function then fails, the next run
-        may make the step again."""
+        """Records that the workflow's own code has cancelled a step.
+
+        Nothing is stored yet. If the function fails now, the next run may try the step again.
+        """
         if name not in self._interrupted:
             self._interrupted.add(name)
             note = name + INTERRUPTED_SUFFIX
             self.note_if_going_on(StepResult(note, INTERRUPTION, duration_ms=duration_ms), how)
 
     def note_if_going_on(self, note: StepResult, how: Interrupted | None = None) -> None:
-        """Stores a note with the code's next new step or its suspension."""
+        """Queues a note, to be stored at the code's next new step or suspension."""
         self._interruptions.append((note, how))
 
     def keep_interruptions(self, following: str = "") -> None:
-        """The code has gone on without these steps, perhaps with the step `following`. So must
-        every later run, and after the same ticks."""
+        """Stores the queued interruptions and asyncio timers, so that later runs repeat them.
+
+        Called when the code has continued. `following` is the name of its next step, if known.
+        """
         for note, how in self._interruptions:
-            value = json.dumps(how._replace(following=following)).encode() if how else note.value
+            value = note.value
+            if how:
+                value = json.dumps(how._replace(following=following)).encode()
             self._run.exchange.store(note._replace(value=value))
             if note.kind == INTERRUPTION:
                 self._kept_interruptions.append(note.name.removesuffix(INTERRUPTED_SUFFIX))
@@ -279,13 +317,13 @@ class RunSteps:
         self._run.turn_log.store()
 
     def stored_interruptions(self) -> list[str]:
-        """The names of the steps whose interruptions every later run repeats, the oldest first."""
+        """Returns the names of the steps whose interruptions are stored, oldest first."""
         return list(dict.fromkeys([*self._history.interruptions, *self._kept_interruptions]))
 
     # --- values -----------------------------------------------------------------------------------
 
     def value(self, stored: Step, schema: Schema) -> Any:
-        """A copy of the value of a stored step. Halts the run if it cannot be read."""
+        """Returns a copy of a stored step's value. Halts the run if it cannot be read."""
         try:
             return self._run.codec.read(stored, schema, self._history.scalars)
         except DecryptionError as error:
@@ -300,16 +338,23 @@ class RunSteps:
             raise self.changed(stored.name, problem) from None
 
     def require_key(self, stored: Step, schema: Schema) -> None:
-        """Gives the task back if this worker lacks the key of a value. Another one may have it.
-        The last try goes on, and fails with an error that names the key."""
-        run, context = self._run, self._run.context
-        if not run.exchange.is_last_release and (lack := run.codec.lack_of_key(stored, schema)):
+        """Releases the task if this worker lacks a value's encryption key, as another may have it.
+
+        After too many releases, it returns instead. The caller then fails with an error that names
+        the key.
+        """
+        run = self._run
+        context = self._run.context
+        if run.exchange.is_last_release:
+            return
+        lack = run.codec.lack_of_key(stored, schema)
+        if lack:
             text = "Task %s %s is released: its %s %r %s."
             _log.warning(text, context.name, context.id, stored.kind, stored.name, lack)
             raise run.release()
 
     def problem_with(self, signal: Step, schema: Schema) -> str:
-        """Why the value of a signal cannot be read; "" if it can."""
+        """Returns why the value of a signal cannot be read, or "" if it can."""
         try:
             self._run.codec.read(signal, schema, self._history.scalars)
         except DecryptionError as error:

@@ -1,19 +1,24 @@
-"""The result of a step: what is stored when its function ends, and what each run makes of that.
+"""Converts the outcome of a step's function into a stored result, and back into a value or error.
 
-Even the run that has called the function reads the stored result, so that all runs get the same.
-The work is done by then, so a value that does not fit its annotation is stored all the same:
+Every run of a workflow must get the same value. So even the run that has called the function reads
+the stored result.
 
-    the function                               is stored as                and read as
-    returns a value that fits                  a step with that value      a copy of it
-    returns another than a plain annotation    an "untyped step"           plain data
-    returns what its annotation would change   a step with marked data     an error that kills the
-                                                                           task, until corrected
-    returns what needs an annotation           a failed step with a value  TypeError, until then
-    raises, and has no retry left              a failed step with a text   StepFailed
+A *converting* annotation, such as a dataclass, rebuilds an object from stored data. A *plain*
+annotation, such as `int`, only describes that data. A value that does not fit its annotation is
+stored nevertheless, because its work has been done. These are the cases:
 
-Data from another program, or from an earlier version of a class, may lack a field whose default is
-generated, such as a random id. The first run that reads it stores these defaults in a note. Data
-that has all its fields needs none. The same holds for signals, children and arguments.
+- The value fits. Runs get a copy.
+- The value is plain data, but differs from a plain annotation. It is stored as an "untyped step",
+  and runs get a copy.
+- A converting annotation would change the value. The data is stored with a mark. Reading it fails
+  the task until the annotation is corrected.
+- The value needs a converting annotation, and has none. It is stored in a failed step. Runs get a
+  TypeError until the annotation is corrected.
+- The function raises an exception, and no retry is left. Runs get StepFailed.
+
+Data from another program, or from an older version of a class, may lack a field with a *generated
+default*, such as a random id. The first run that reads the data stores such defaults in a *note*,
+which is a hidden step. The same is done for signals, children and the workflow's arguments.
 """
 
 from __future__ import annotations
@@ -56,14 +61,19 @@ from taskq.workflows.runs.values import (
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# Stands in the place of a step's name for the workflow's arguments.
+# Replaces the step name in notes about the workflow's arguments.
 ARGUMENTS = "(arguments)"
 
-# In the stored text of an error, what stands between its message and its traceback.
+# Separates the message from the traceback in the stored text of an error.
 _DETAILS = f"\n{STEP_RAISED}"
 _MESSAGE_SIZE_MAX = ERROR_SIZE_MAX // 4
-# The reserve of a full workflow is for compensation, and takes only results of this size.
+# A full workflow gets a reserve of space for compensation. It accepts results up to this size.
 _RESERVE_VALUE_SIZE_MAX = ERROR_SIZE_MAX
+_TYPE_NAME_SIZE_MAX = 200
+# Replaces the middle of a traceback that is too long.
+_OMISSION = b"\n[...]\n"
+# The bytes that are set aside for that marker.
+_OMISSION_SIZE = 8
 
 _TOO_LATE = (
     "step %r: its annotation fits now, but the workflow has made further steps after the error, "
@@ -74,7 +84,7 @@ _log = logging.getLogger("taskq.worker")
 
 
 def schema_of_step(run: Run, function: object, returns: Any) -> Schema:
-    """How the result of a step's function is written and read. `returns` may be UNSET."""
+    """Returns the schema of a step's result, from `returns` or else from the annotation."""
     if not callable(function):
         text = f"function: must be a function, not {type(function).__name__}; do not call it"
         raise run.final(TypeError(text))
@@ -87,29 +97,35 @@ def schema_of_step(run: Run, function: object, returns: Any) -> Schema:
 
 
 def success_of(run: Run, name: str, value: Any, schema: Schema, *, is_strict: bool) -> StepResult:
-    """What is stored for a step whose function has returned `value`. Raises TypeError if nothing
-    can be."""
+    """Returns the result to store for a step that has returned `value`.
+
+    Raises TypeError if the value cannot be stored in any form.
+    """
     if inspect.iscoroutine(value):
         value.close()
         text = f"step {name!r}: a coroutine needs step_async in an async workflow"
         raise run.final(TypeError(text))
     try:
-        result = run.codec.result(name, *_written(value, schema, is_strict))
+        kind, packed = _serialize(value, schema, is_strict)
+        result = run.codec.result(name, kind, packed)
     except (Mismatch, ValueError, TypeError) as error:
-        result = _misfit(run, name, value, schema, error)
+        result = _misfit_result(run, name, value, schema, error)
     size = len(result.value or b"")
     size_max = step_size_max(run, size)
     if size > size_max:
         text = f"the result has {size:,} bytes, and a step may have {size_max:,}"
-        return StepResult(name, STEP, None, "ValueError", text)
+        return StepResult(name, STEP, error_type="ValueError", error=text)
     if size > _RESERVE_VALUE_SIZE_MAX and run.exchange.has_note(RESERVE_NOTE):
         return without_space(name)
     return result
 
 
-def _written(value: Any, schema: Schema, is_strict: bool) -> tuple[str, bytes]:
-    """The kind of the step, and its bytes. Python does not enforce a plain annotation, so a value
-    that only differs from that is written as if it had none."""
+def _serialize(value: Any, schema: Schema, is_strict: bool) -> tuple[str, bytes]:
+    """Serializes a value, and returns the kind of its step and its bytes.
+
+    Python does not enforce annotations. So a plain annotation that does not fit is ignored, unless
+    `is_strict` is set.
+    """
     try:
         return STEP, schema.write(value)
     except Mismatch as mismatch:
@@ -119,14 +135,16 @@ def _written(value: Any, schema: Schema, is_strict: bool) -> tuple[str, bytes]:
     return UNTYPED_STEP, Schema(schema.codec).write(value)
 
 
-def _misfit(run: Run, name: str, value: Any, schema: Schema, error: Exception) -> StepResult:
-    """A result that does not fit is stored all the same, so that its work is not repeated. If no
-    annotation converts it, the step has failed, but with a value."""
+def _misfit_result(run: Run, name: str, value: Any, schema: Schema, error: Exception) -> StepResult:
+    """Returns the result to store for a value that does not fit its annotation.
+
+    Without a converting annotation, that is a failed step which still holds the value.
+    """
     text = (
         f"step {name!r}: its result{problem_of(error)}. Annotate what the function "
         "returns, or pass the type as returns=..."
     )
-    packed = _written_misfit(value, schema)
+    packed = _serialize_misfit(value, schema)
     if packed is None:
         raise run.final(TypeError(f"{text}, or return plain data such as an id")) from None
     result = run.codec.result(name, STEP, packed)
@@ -136,40 +154,51 @@ def _misfit(run: Run, name: str, value: Any, schema: Schema, error: Exception) -
     return result._replace(error_type=TypeError.__name__, error=text)
 
 
-def _written_misfit(value: Any, schema: Schema) -> bytes | None:
-    """The bytes of such a value; None if it has none. They are refused until the annotation is
-    corrected."""
-    codec, shape = schema.codec, schema.shape
+def _serialize_misfit(value: Any, schema: Schema) -> bytes | None:
+    """Serializes a value that does not fit, so that only a corrected annotation can read it.
+
+    Returns None if the value cannot be serialized.
+    """
+    codec = schema.codec
+    shape = schema.shape
     assert codec is not None, "only children return bytes as they are"
     with suppress(Mismatch, TypeError, ValueError):
         data = whole("", Anything(codec.key_types).write, value)
         if shape.converts:
             data = marked(shape, value, data, is_exact=True)
-        elif MASK in repr(data):  # no annotation would bring the secret back
+        elif MASK in repr(data):  # A secret was masked, and no annotation could restore it.
             return None
-        else:  # a plain annotation may take the data, although it does not name the value
-            data = [shape.title if takes(shape, data) else "", data]
+        else:
+            # The wrong annotation may accept the plain data. Its title is then stored too, so that
+            # `_corrected_value` can tell when the annotation has changed.
+            title = shape.title if takes(shape, data) else ""
+            data = [title, data]
         if not codec.flaw(data, ""):
             return codec.encode(data)
     return None
 
 
 def failure_of(name: str, error: BaseException) -> StepResult:
-    """What is stored for a step that has failed for good."""
-    kind = SoftTimeout if isinstance(error, SoftTimeout) else type(error)  # not a private subclass
-    return StepResult(name, STEP, None, kind.__name__[:200], _stored_text(error))
+    """Returns the result to store for a step that has failed and will not be retried."""
+    # A private subclass of SoftTimeout is stored under the public name.
+    kind = SoftTimeout if isinstance(error, SoftTimeout) else type(error)
+    type_name = kind.__name__[:_TYPE_NAME_SIZE_MAX]
+    return StepResult(name, STEP, error_type=type_name, error=_stored_text(error))
 
 
 def _stored_text(error: BaseException) -> str:
-    """The message and the traceback of a step's exception, short enough to be stored whole."""
+    """Returns the message and the traceback of an exception, shortened to the stored size."""
     try:
         message = str(error)
-    except Exception:  # noqa: BLE001 - `describe` says so
+    except Exception:  # noqa: BLE001 - `describe` reports a broken `__str__`
         message = ""
     head = message.encode("utf-8", "replace")[:_MESSAGE_SIZE_MAX] + _DETAILS.encode()
-    details, room = describe(error).encode(), ERROR_SIZE_MAX - len(head)
-    if len(details) > room:
-        details = details[: room // 2 - 8] + b"\n[...]\n" + details[-room // 2 :]
+    details = describe(error).encode()
+    size_left = ERROR_SIZE_MAX - len(head)
+    if len(details) > size_left:
+        beginning = details[: size_left // 2 - _OMISSION_SIZE]
+        end = details[-size_left // 2 :]
+        details = beginning + _OMISSION + end
     return (head + details).decode("utf-8", "ignore")
 
 
@@ -177,8 +206,11 @@ def _stored_text(error: BaseException) -> str:
 
 
 def step_value(run: Run, stored: Step, schema: Schema, *, is_in_order: bool = True) -> Any:
-    """What `taskq.step` returns or raises for a stored step. Without `is_in_order`, as for
-    `taskq.now`, its number says nothing about how far the run has come."""
+    """Returns the value of a stored step, or raises its error, as `taskq.step` does.
+
+    This also advances the run's position to that step. Steps like `taskq.now` pass
+    `is_in_order=False`, because their numbers do not show how far the run has come.
+    """
     if is_in_order:
         run.steps.reach(stored.number)
     if stored.outcome != OK:
@@ -186,52 +218,63 @@ def step_value(run: Run, stored: Step, schema: Schema, *, is_in_order: bool = Tr
             return _corrected_value(run, stored, schema)
         error = _step_failed(stored.name, stored.error_type, stored.error)
         raise run.final(error, (stored.name,))
-    if stored.kind == STEP and schema.shape.converts:
+    if stored.kind != STEP:  # An untyped step ignores its annotation.
+        return run.steps.value(stored, Schema(schema.codec))
+    if schema.shape.converts:
         return result_value(run, stored, schema)
-    return run.steps.value(stored, schema if stored.kind == STEP else Schema(schema.codec))
+    return run.steps.value(stored, schema)
 
 
 def result_value(run: Run, stored: Step, schema: Schema) -> Any:
-    """The result of a step or child."""
+    """Returns the decoded result of a successful step or child."""
     if not schema.shape.converts:
         return run.steps.value(stored, schema)
-    return _settled(run, stored.name, schema, run.steps.value, stored, schema)
+    return _read_with_defaults(run, stored.name, schema, run.steps.value, stored, schema)
 
 
 def signal_value(run: Run, wait: str, signal: Step, schema: Schema) -> Any:
-    """The value of the signal that has ended the wait of this name."""
-    return _settled(run, wait, schema, run.steps.value, signal, schema)
+    """Returns the decoded value of the signal that has ended the step `wait`."""
+    return _read_with_defaults(run, wait, schema, run.steps.value, signal, schema)
 
 
 def _corrected_value(run: Run, stored: Step, schema: Schema) -> Any:
-    """The result of a step that did not fit a plain annotation, or lacked one. Raises the stored
-    TypeError until that is corrected, and for good if the workflow has acted on that error."""
+    """Returns the value of a step that failed for lack of a fitting annotation.
+
+    Raises the stored TypeError until the annotation is corrected. If the workflow has made further
+    steps after that error, even a corrected annotation raises TypeError.
+    """
     title, data = run.steps.value(stored, Schema(schema.codec))
     shape = schema.shape
-    if not ((shape.converts or shape.title != title) and takes(shape, data)):
+    has_new_annotation = shape.converts or shape.title != title
+    if not (has_new_annotation and takes(shape, data)):
         raise run.final(TypeError(stored.error))
-    if (note := note_of(stored.name, "corrected")) not in run.history.steps:
-        if any(one.made > stored.number for one in run.steps.unreached()):
+    note = note_of(stored.name, "corrected")
+    if note not in run.history.steps:
+        if any(step.made > stored.number for step in run.steps.unreached()):
             raise run.final(TypeError(_TOO_LATE % stored.name))
         run.exchange.store(StepResult(note, NOTE))
-    return _settled(run, stored.name, schema, shape.read, data)
+    return _read_with_defaults(run, stored.name, schema, shape.read, data)
 
 
 def _step_failed(name: str, type_name: str, stored: str) -> StepFailed:
-    """The exception for what `_stored_text` has made."""
-    text, mark, details = stored.partition(_DETAILS)
+    """Returns the StepFailed for an error text that `_stored_text` has produced."""
+    text, _, details = stored.partition(_DETAILS)
     error = StepFailed(name, type_name, text)
     if details:
-        error.add_note(mark[1:] + details)
+        error.add_note(STEP_RAISED + details)
     return error
 
 
 # --- generated defaults ---------------------------------------------------------------------------
 
 
-def _settled(run: Run, owner: str, schema: Schema, read: Callable[..., Any], *args: Any) -> Any:
-    """What `read` returns for the step `owner`, with the defaults of its first read. The value has
-    been accepted, so its dates need not lie in the future any more."""
+def _read_with_defaults(
+    run: Run, owner: str, schema: Schema, read: Callable[..., Any], *args: Any
+) -> Any:
+    """Returns `read(*args)`, with the generated defaults that the step `owner` first had.
+
+    The value was accepted earlier, so checks such as "must be in the future" are skipped.
+    """
     if schema.codec is None or not schema.shape.converts:
         return read(*args)
     name, defaults = stored_defaults(run, owner, schema.codec)
@@ -242,26 +285,33 @@ def _settled(run: Run, owner: str, schema: Schema, read: Callable[..., Any], *ar
 
 
 def stored_defaults(run: Run, owner: str, codec: Codec) -> tuple[str, dict[str, Any]]:
-    """The name for the step's next note, and the defaults in its latest one. A step gets a further
-    note if a deploy has added a field."""
-    name, count = note_of(owner, "defaults"), 1
+    """Returns the name for a step's next note of defaults, and the defaults in its latest note.
+
+    A step gets a further note if a deploy has added a field.
+    """
+    name = note_of(owner, "defaults")
+    count = 1
     defaults: dict[str, Any] = {}
     while (note := run.history.steps.get(name)) is not None:
         count += 1
-        name, defaults = note_of(owner, f"defaults {count}"), run.steps.value(note, Schema(codec))
+        name = note_of(owner, f"defaults {count}")
+        defaults = run.steps.value(note, Schema(codec))
     return name, run.steps.defaults.get(name, defaults)
 
 
 def store_defaults(
     run: Run, name: str, codec: Codec, reading: Reading, stored: dict[str, Any]
 ) -> None:
-    """If the reading has further defaults, stores a note before any further step runs. Warns of
-    those that cannot be stored."""
-    unstable = reading.unstable
+    """Stores the note `name` if `reading` has generated defaults that are not in `stored`.
+
+    The note is stored before any further step runs. Logs a warning if it cannot be stored.
+    """
+    unstable = reading.unstable  # Describes a value whose default cannot be stored, if any.
     if reading.defaults != stored:
-        defaults = run.steps.defaults[name] = reading.defaults
+        defaults = reading.defaults
+        run.steps.defaults[name] = defaults
         packed = b"" if codec.flaw(defaults, "") else codec.encode(defaults)
-        if _count_steps(run) >= STEP_COUNT_MAX // 2:  # the rest is for the code's own
+        if _count_steps(run) >= STEP_COUNT_MAX // 2:  # The other half is for the code's own steps.
             unstable = f"a value after {STEP_COUNT_MAX // 2:,} steps"
         elif 0 < len(packed) <= clear_size_max(run, len(packed)):
             run.exchange.store(run.codec.result(name, NOTE, packed))
@@ -276,5 +326,5 @@ def store_defaults(
 
 
 def _count_steps(run: Run) -> int:
-    """About how many steps the task has. Its history lacks those that the run has not read back."""
+    """Estimates how many steps the task has, including new steps that its history lacks."""
     return max(len(run.history.steps), len(run.steps.used)) + len(run.steps.defaults)

@@ -1,10 +1,17 @@
-"""One run of a workflow: its phase, and how it ends. No I/O and no clock.
+"""Holds the state of one run of a workflow, and decides how the run ends. It does no I/O.
+
+A *run* is one call of the workflow's function, which is called from the top each time its task
+resumes. A run goes through these phases:
 
     GOING --suspend, fail, restart--> HALTED --the function ends--> CONCLUDED
       +-------------------- the function ends ------------------------^
 
-A halted run stays halted, whatever the function catches: it ends with its `report` or `failure`.
-Any other run ends as its function does. `docs/internals/runs.md` explains a run and its parts.
+A run *halts* when taskq decides its outcome before the function has ended. That outcome is a
+`report`, which is a command for the cluster, or a `failure`. The halting methods return a
+`Suspended` exception for their caller to raise. Catching it does not change the outcome.
+
+A *branch* is an asyncio task of the workflow, and an *undo* is a compensation task.
+`docs/internals/runs.md` explains a run and its parts.
 """
 
 from __future__ import annotations
@@ -14,7 +21,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from enum import Enum, auto
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 from uuid import UUID, uuid5
 
 from taskq.client.runtime.current_run import current_workflow
@@ -59,46 +66,46 @@ class KnownTask(Protocol):
     rules: Rules
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Runs its function here."""
+        """Runs the task's function in this process."""
 
 
 class Definition(Protocol):
-    """A workflow of an app. It answers all that a run needs to know of the app."""
+    """A workflow of an app. A run reaches the app only through this interface."""
 
     rules: Rules
 
     def payload(self, codec: Codec, args: Any, kwargs: Any) -> bytes:
-        """The payload for a call. Raises TypeError."""
+        """Returns the payload for a call of the workflow. Raises TypeError for bad arguments."""
 
     def find_task(self, name: str) -> KnownTask | None:
-        """The task of this name, if an app of this process has it."""
+        """Returns the task with this name, or None if no app in this process defines it."""
 
     def is_workflow(self, name: str) -> bool:
-        """Whether an app of this process has a workflow of this name."""
+        """Returns whether an app in this process defines a workflow with this name."""
 
     def async_workflows(self) -> list[Any]:
-        """The functions of the app's workflows that are coroutine functions."""
+        """Returns the functions of the app's async workflows."""
 
     def has_replaced(self, new: str, old: str) -> bool:
-        """Whether the app of the task `new` has no other function under the name `old`."""
+        """Returns whether the app of the task `new` has no other function named `old`."""
 
     def schema_of(self, spec: TaskSpec[Any]) -> Schema:
-        """How the result of a child is read."""
+        """Returns the schema for decoding the result of a child."""
 
 
 class Conducting(Protocol):
-    """What a run knows of the `Conductor` that drives it, if its function is a coroutine."""
+    """The part of `Conductor`, the driver of an async workflow, that a run uses."""
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is one branch."""
+        """Whether the run has at most one branch."""
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether a branch is shielded, or handles an exception."""
+        """Whether any branch is shielded from cancellation, or is handling an exception."""
 
     def working(self) -> AbstractContextManager[None]:
-        """Keeps the run from being suspended meanwhile."""
+        """Returns a context manager that keeps the run from being suspended."""
 
 
 class RunPhase(Enum):
@@ -109,9 +116,22 @@ class RunPhase(Enum):
     CONCLUDED = auto()  # the function has ended; its last steps are being stored
 
 
+class _FinalError(NamedTuple):
+    """An error that a retry would only repeat."""
+
+    error: BaseException  # Keeping the exception prevents the reuse of its id.
+    steps: Sequence[str]  # The steps in which the error is stored, if any.
+
+
 class Run:
-    """The run of the task `context`. `history` is what earlier runs have read; None if the task has
-    no steps. `codec` is that of the task's payload."""
+    """One run of a workflow. It owns and connects the parts that hold the run's state.
+
+    - `context`: the running task.
+    - `definition`: the workflow in its app.
+    - `codec`: the codec of the task's payload.
+    - `host`: the services of the process.
+    - `history`: the steps that earlier runs have read. None if the task has no steps.
+    """
 
     # Whether the function was called directly, so that its children are not in a cluster.
     is_direct = False
@@ -125,9 +145,12 @@ class Run:
         history: History | None,
     ) -> None:
         self.context = context
-        self.state = state = state_of(context)
+        state = state_of(context)
+        self.state = state
         self.definition = definition
         self.host = host
+
+        # The parts of the run. Each is explained in its own module.
         self.codec = StepCodec(codec, definition.rules.encryption, state.key, state.task_id)
         self.history = history or History()
         self.steps = RunSteps(self)
@@ -139,24 +162,28 @@ class Run:
         self.undos = Undos(self)
         self.redrive = Redrive(self)
         self.cancel_watch = CancelWatch(self)
-        # The thread of a plain function, or what drives the run of a coroutine.
+
+        # The id of the thread that runs a plain function. 0 for a coroutine.
         self.thread_id = 0
+        # The driver of a coroutine. None for a plain function.
         self.conductor: Conducting | None = None
-        # Gives the loop on which the worker runs coroutines.
+        # Returns the loop on which the worker runs coroutines.
         self.find_loop: FindLoop = asyncio.get_running_loop
+
         self.phase = RunPhase.GOING
-        # What ends a halted run: the command for the cluster, or else the error of the task.
+        # The outcome of a halted run. At most one of these two is set.
         self.report: Report | None = None
         self.failure: BaseException | None = None
-        # By id, errors that no retry would mend, each with the steps that hold it.
-        self._final: dict[int, tuple[BaseException, Sequence[str]]] = {}
+        # The errors that `final` has marked, by id.
+        self._final: dict[int, _FinalError] = {}
+        # Whether the function has ended with an exception of its own.
         self._has_raised = False
-        # After a release, no wait or restart of this code may count.
+        # Whether `release` was called. No later wait or restart may replace its report.
         self._is_released = False
 
     @property
     def is_alone(self) -> bool:
-        """Whether the workflow's code has no other branch than the caller's."""
+        """Whether the caller is the workflow's only branch."""
         return self.conductor is None or self.conductor.is_alone
 
     @property
@@ -173,11 +200,14 @@ class Run:
 
     @property
     def is_repeating(self) -> bool:
-        """Whether its code is at a place that runs again at each wake: an earlier run has passed
-        it, or it is a `finally` that a suspension unwinds."""
+        """Whether the code is at a place that is executed again each time the task resumes.
+
+        That is so in a replay, and in a `finally` block that a suspension is unwinding.
+        """
         if isinstance(self.report, Wait | Nack) or self.steps.is_replaying:
             return True
-        # A branch may have gone on from a result without making a step. A cancel is a new step.
+        # An earlier run may have continued after a result without making a step. Any new step,
+        # including a raised cancellation, shows that this run has gone further.
         page = self.exchange.page
         return (
             page is not None
@@ -187,19 +217,21 @@ class Run:
 
     @property
     def step_count(self) -> int:
-        """How many steps its code has reached."""
+        """How many steps the code has reached in this run."""
         return len(self.steps.used)
 
     def key_of(self, name: str) -> UUID:
         """Returns the idempotency key of the step or child with this name."""
         page = self.exchange.page
+        # A new life begins with each restart, and with each redrive from a step.
         life = 1
         if page is not None:
-            life = page.life or 1 + page.generation  # An older node counts every redrive.
+            # An older node does not report the life. Its generation counts every redrive.
+            life = page.life or (1 + page.generation)
         return uuid5(self.state.idempotency_key, f"life {life}: {name}")
 
     def lacks(self, level: int) -> bool:
-        """Whether the run has read that its cluster is below this feature level."""
+        """Returns whether the cluster is known to lack the features of this feature level."""
         page = self.exchange.page
         return page is not None and page.level < level and not self.is_direct
 
@@ -207,14 +239,22 @@ class Run:
 
     @property
     def order(self) -> list[int]:
-        """How far its code has come, for `NewValue.order`. Signals that have waited in a backlog,
-        and the cancel, do not move its position."""
-        events = self.mailbox.received_count + self.cancel.is_raised
+        """How far the code has come. It orders the values that the workflow publishes.
+
+        Signals and the cancellation are counted separately, because they may be older than the
+        latest result, and then do not advance `steps.position`.
+        """
+        events = self.mailbox.received_count
+        if self.cancel.is_raised:
+            events += 1
         return [self.history.generation, self.steps.position, events]
 
     def send_values(self, *, unless_repeated: bool = False) -> None:
-        """Sends the latest values that its code has set. That happens only once a replay is over:
-        before a new step, and when the run waits or ends."""
+        """Sends the latest values that the code has published.
+
+        Called before a new step, and when the run waits or ends, so that a replay does not send
+        outdated values. With `unless_repeated`, nothing is sent while `is_repeating` is true.
+        """
         output = self.state.output
         if output and output.unsent and not (unless_repeated and self.is_repeating):
             output.send_values()
@@ -222,30 +262,35 @@ class Run:
     # --- errors -----------------------------------------------------------------------------------
 
     def final(self, error: Error, names: Sequence[str] = ()) -> Error:
-        """Marks an error that a retry would only repeat. `names` are the steps that store it."""
-        self._final[id(error)] = error, names
+        """Marks an error that a retry would only repeat, and returns it.
+
+        `names` are the steps in which the error is stored.
+        """
+        self._final[id(error)] = _FinalError(error, names)
         if names:
             self.redrive.error_raised(names[0])
         return error
 
     def is_final(self, error: BaseException) -> bool:
-        """Whether an exception, or one in a group, was marked by `final`."""
+        """Returns whether `final` has marked an exception, or any member of a group."""
         return any(id(leaf) in self._final for leaf in leaves(error))
 
     def is_stored(self, error: BaseException) -> bool:
-        """Whether an exception is the stored error of a step, a child or a wait."""
-        return id(error) in self._final and bool(self._final[id(error)][1])
+        """Returns whether an exception is the stored error of a step, a child or a wait."""
+        return id(error) in self._final and bool(self._final[id(error)].steps)
 
     def failed_steps(self, error: BaseException | None) -> list[str]:
-        """The steps whose stored errors have led to an exception."""
-        return [name for names in self._holders_of(error) for name in names]
+        """Returns the names of the steps whose stored errors have led to an exception."""
+        return [name for names in self._steps_by_cause(error) for name in names]
 
-    def _holders_of(self, error: BaseException | None) -> list[Sequence[str]]:
-        behind = [] if error is None else causes(error)
-        return [self._final[id(one)][1] for one in behind if id(one) in self._final]
+    def _steps_by_cause(self, error: BaseException | None) -> list[Sequence[str]]:
+        """Returns the step names of each final error among the causes of an exception."""
+        if error is None:
+            return []
+        return [self._final[id(cause)].steps for cause in causes(error) if id(cause) in self._final]
 
     def will_retry(self, error: BaseException) -> bool:
-        """Inside a step: whether it runs again if its function raises this exception."""
+        """Returns whether the current step is retried if its function raises this exception."""
         step = running_step()
         return step is not None and step.attempts.will_retry(error)
 
@@ -253,12 +298,14 @@ class Run:
 
     @property
     def is_halted(self) -> bool:
-        """Whether the workflow's code may not go on."""
+        """Whether the run has halted or concluded, so that its code must not continue."""
         return self.phase is not _GOING
 
     def suspend(self, waitables: Sequence[Waitable], *, has_locks: bool = False) -> None:
-        """Halts the run until one of these waits may have ended. `has_locks`: a branch waits for a
-        lock or the like."""
+        """Halts the run, and suspends the task until one of these waits may have ended.
+
+        `has_locks` says that a branch is also waiting for a lock, an event or a queue.
+        """
         self.undos.check_swallowed_cancel()
         if self.undos.ending is not None:
             return
@@ -267,7 +314,7 @@ class Run:
             return
         self.exchange.awaited = awaited
         self.prepare_waits(waitables)
-        if self.state.output is not None:  # the next run must not tell the same again
+        if self.state.output is not None:  # The next run must not repeat this run's output.
             self.exchange.passed = self.steps.position + 1
         self.halt(wait_for(self, waitables, has_locks=has_locks))
         self._log_deferral(waitables)
@@ -280,8 +327,11 @@ class Run:
             waitable.arm(self)
 
     def fail_if_deadlocked(self, awaited: Sequence[Awaited]) -> bool:
-        """Halts a run that would wait for these events, if the cluster has chosen its workflow to
-        end a deadlock. Returns whether it has. The code cannot catch that failure."""
+        """Fails the run if the cluster has chosen this workflow to break a deadlock.
+
+        `awaited` lists the events that the run is about to wait for. Returns whether the run has
+        failed. The workflow's code cannot catch that failure.
+        """
         page = self.exchange.page
         if page is None or not page.fatal_cycle or self.exchange.has_progress:
             return False
@@ -301,25 +351,33 @@ class Run:
             self.cancel.log_deferral(f"its wait for {joined_notes(notes)}")
 
     def start_again(self) -> None:
-        """Halts the run; the task is ready at once."""
+        """Halts the run, and makes the task ready again at once."""
         self.halt(Nack(self.state.task_id, self.context.token))
 
     def release(self) -> Suspended:
-        """Halts the run, and leaves the task to a worker that has other code or keys. The cluster
-        counts such releases; see `Exchange.is_last_release`."""
-        self.halt(Nack(self.state.task_id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, True))
+        """Halts the run, and leaves the task to a worker with other code or encryption keys.
+
+        The cluster limits the number of such releases; see `Exchange.is_last_release`.
+        """
+        task_id = self.state.task_id
+        self.halt(Nack(task_id, self.context.token, UNKNOWN_DELAY_MS_DEFAULT, unknown_task=True))
         self._is_released = True
         return Suspended()
 
     def prepare_step(self) -> None:
-        """Requests all that must be stored or known before a step has its effects. If the worker is
-        shutting down, the task goes back instead: later it might have to interrupt the step."""
+        """Requests everything that must be stored or read before a step has side effects.
+
+        If the worker is shutting down, the task is released instead, because the worker might have
+        to interrupt the step.
+        """
         exchange = self.exchange
         self.undos.check_swallowed_cancel()
         if exchange.is_draining and not self.is_halted:
             self.start_again()
-        exchange.wants_flush |= exchange.has_urgent
-        exchange.wants_read |= exchange.is_outdated
+        if exchange.has_urgent:
+            exchange.wants_flush = True
+        if exchange.is_outdated:
+            exchange.wants_read = True
         exchange.announce()
         self.send_values()
 
@@ -337,30 +395,34 @@ class Run:
         """Halts the run with an error that the workflow's code does not see."""
         if self.phase is _GOING:
             self.phase = RunPhase.HALTED
-        self.report, self.failure = None, self.failure or error
+        self.report = None
+        self.failure = self.failure or error
         return Suspended()
 
     # --- the end ----------------------------------------------------------------------------------
 
     def conclude(self, error: BaseException | None) -> None:
-        """The function has ended, with this exception or without. What is left to store is
-        requested."""
-        is_replay = not (self.is_halted or self.undos.log.ending)
-        if error is None and self.history.looped and is_replay:
-            self.mailbox.check_replayed()
+        """Decides the outcome after the function has ended, and requests the last writes.
+
+        `error` is the function's exception, or None if it has returned.
+        """
+        has_ended_itself = not (self.is_halted or self.undos.log.ending)
+        if error is None and self.history.looped and has_ended_itself:
+            self.mailbox.check_replayed()  # This may halt the run.
         is_decided = self.is_halted or self.undos.log.ending
         self.phase = RunPhase.CONCLUDED
         self.exchange.conclude()
         if not is_decided:
-            self._judge(error)
+            self._decide_outcome(error)
         self.fail_if_refused()
 
-    def _judge(self, error: BaseException | None) -> None:
+    def _decide_outcome(self, error: BaseException | None) -> None:
+        """Decides whether a run that has not halted is cancelled, suspended or left to end."""
         self._has_raised = error is not None
         errors = [] if error is None else list(leaves(error))
-        if isinstance(error, BaseExceptionGroup):  # its own text names no step
+        if isinstance(error, BaseExceptionGroup):  # A group's own message names no step.
             error.add_note(f"(the first is {first_line(describe(errors[0]))})")
-        if not all(isinstance(one, Exception) for one in errors):
+        if not all(isinstance(leaf, Exception) for leaf in errors):
             self.exchange.close()  # the run was stopped, and must end soon
             self.exchange.is_cut_off = True
             return
@@ -374,20 +436,23 @@ class Run:
 
     def _prepare_redrive(self, error: BaseException) -> None:
         repeatable: list[str] = []
-        for names in self._holders_of(error):
+        for names in self._steps_by_cause(error):
             if names and not self.redrive.is_acted_on(names[0]):
                 repeatable += names
         self.redrive.prepare(list(dict.fromkeys(repeatable)), self.failed_steps(error))
 
     @property
     def is_last(self) -> bool:
-        """Whether the function has come to its end, or to a restart."""
+        """Whether the function has returned, raised its own error, or restarted the workflow."""
         is_over = self.report is None or isinstance(self.report, Restart)
         return self.phase is RunPhase.CONCLUDED and is_over and self.failure is None
 
     def outcome(self, value: Any, error: BaseException | None) -> Any:
-        """After the last request: returns or raises what the hooks around the run get. The function
-        has ended with this value or error."""
+        """Returns or raises the outcome that the hooks around the run receive.
+
+        Called after the last request, with the function's return value or exception. Raises the
+        run's `failure` if it has one, and Suspended for any report other than a cancellation.
+        """
         if self.is_last:
             for step in self._unseen_refusals():
                 text = "Task %s %s: its child %r was refused, and will not run: %s"
@@ -404,43 +469,54 @@ class Run:
         return value
 
     def _unseen_refusals(self) -> list[Step]:
-        """The refused children that the function has submitted, and whose errors it has not got."""
-        raised = {name for _, names in self._final.values() for name in names}
+        """Returns the refused children whose errors the workflow's code has not received."""
+        raised = {name for final in self._final.values() for name in final.steps}
         refused = [step for step in self.history.steps.values() if step.outcome == _REFUSED]
-        return [one for one in refused if one.name in self.steps.used and one.name not in raised]
+        return [
+            step for step in refused if step.name in self.steps.used and step.name not in raised
+        ]
 
     def fail_if_refused(self) -> None:
-        """Once all is stored and read: such a child kills the task as an uncaught error does,
-        unless another task has its key or id, and so does its work."""
+        """Fails a finished workflow if a child was refused and the code has not noticed.
+
+        This is checked only after all steps are stored and read. A child that was refused as a
+        duplicate does not count, because another task does its work.
+        """
         if not self.is_last or self._has_raised or not self.exchange.is_settled:
             return
         lost = [
-            one for one in self._unseen_refusals() if one.error_type != ErrorCode.ALREADY_EXISTS
+            step for step in self._unseen_refusals() if step.error_type != ErrorCode.ALREADY_EXISTS
         ]
         for step in lost:
             self.exchange.pending.add_drop(step.name)
         if lost:
             self.exchange.wants_flush = True
-            more = f" and {len(lost) - 1:,} more were" if len(lost) > 1 else " was"
-            why = f"{lost[0].error} [{lost[0].error_type}]"
-            self.fail(NoRetry(f"The child {lost[0].name!r}{more} refused: {why}"))
+            first = lost[0]
+            if len(lost) > 1:
+                subject = f"The child {first.name!r} and {len(lost) - 1:,} more were"
+            else:
+                subject = f"The child {first.name!r} was"
+            self.fail(NoRetry(f"{subject} refused: {first.error} [{first.error_type}]"))
 
 
 _GOING = RunPhase.GOING  # a member of an Enum takes longer to look up
 
 
 def running_workflow() -> Run | None:
-    """The run whose code is the caller. None inside its steps, and outside of workflows."""
+    """Returns the current run. Returns None inside a step's function, and outside of workflows."""
     return current_workflow.get(None)  # type: ignore[return-value]  # only runs are put there
 
 
 def running_step() -> RunningStep | None:
-    """The step whose function is the caller."""
+    """Returns the step whose function is currently running, or None."""
     return current_step.get(None)  # type: ignore[return-value]
 
 
 def workflow_run(caller: str) -> Run:
-    """The run whose code calls `caller`. Raises RuntimeError outside of such code."""
+    """Returns the current run.
+
+    Inside a step or outside of a workflow, raises a RuntimeError that names the function `caller`.
+    """
     run = running_workflow()
     if run is not None:
         return run

@@ -1,4 +1,9 @@
-"""The attempts of a step that sends a signal. `refused_sends.py` explains how they differ."""
+"""Retries a workflow's step that sends a signal, if the cluster refuses it temporarily.
+
+Such a refusal is not a failure of the workflow. The send is first retried with timers, up to the
+usual number of retries. If the code does not catch the resulting error, the step `name/(again)`
+takes over, and tries without a limit (`refused_sends.py`).
+"""
 
 from __future__ import annotations
 
@@ -16,68 +21,78 @@ from taskq.workflows.runs.waits import Backoff
 
 _log = logging.getLogger("taskq.worker")
 
-# The pause before the next try is a quarter of the time since the first refusal, within these.
+# The bounds of the pause between unlimited tries. Within them, the pause is a quarter of the time
+# since the first refusal.
 _PAUSE_MS_MIN = 500
 _PAUSE_MS_MAX = 30_000
 
 
 class SendAttempts(Attempts):
-    """Attempts for which a refusal that may pass is no failure of the task."""
+    """The attempts of a send. Takes the same arguments as `Attempts`."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._send = self.name.removesuffix(AGAIN)
-        self._is_patient = self._send != self.name
-        if self.backoff is not None and reason_of(self._run, self._send):
-            self.backoff = _NextTry(self, self._send, self.backoff.timer)
+        # The name of the original step.
+        self._send_name = self.name.removesuffix(AGAIN)
+        # Whether this is the step `name/(again)`.
+        self._is_unlimited = self._send_name != self.name
+        if self.backoff is not None and reason_of(self._run, self._send_name):
+            self.backoff = _NextTry(self, self._send_name, self.backoff.timer)
 
     def _is_refused_for_now(self, error: BaseException | None) -> bool:
+        """Returns whether an error is a temporary refusal that the workflow should wait out."""
         run = self._run
         if not isinstance(error, RequestRefused) or run.is_direct or run.lacks(levels.SENDS_WAIT):
             return False
         if isinstance(error, run.definition.rules.give_up_on):
             return False
-        is_dead = error.code == ErrorCode.WRONG_STATE and error.retry_after > 0
-        return isinstance(error, QueueFull) or (is_dead and not self._is_child())
+        is_receiver_dead = error.code == ErrorCode.WRONG_STATE and error.retry_after > 0
+        return isinstance(error, QueueFull) or (is_receiver_dead and not self._is_child())
 
     def _is_child(self) -> bool:
-        """Whether the workflow has a parent. Only an operator can end the wait for a dead receiver,
-        and a parent may be written to handle the failure of its child instead."""
+        """Returns whether the workflow has a parent.
+
+        A child does not wait for a dead receiver. Only an operator could end that wait, and the
+        parent may be written to handle the child's failure instead.
+        """
         page = self._run.exchange.page
-        return bool(self._run.state.key_header if page is None else page.parent)
+        if page is None:
+            return bool(self._run.state.key_header)  # Parents give this header to their children.
+        return bool(page.parent)
 
     def store(self) -> None:
-        """See `Attempts`."""
+        """Records the reason of a temporary refusal, and then stores the outcome or retries."""
         if isinstance(self.error, RequestRefused) and self._is_refused_for_now(self.error):
             self._note_refusal(self.error.message)
         super().store()
 
     def _note_refusal(self, reason: str) -> None:
         run = self._run
-        if not reason_of(run, self._send):
-            run.exchange.store(StepResult(note_of(self._send, "refused"), NOTE, error=reason))
+        if not reason_of(run, self._send_name):
+            run.exchange.store(StepResult(note_of(self._send_name, "refused"), NOTE, error=reason))
             text = "Task %s %s: its step %r was refused for now: %s"
-            _log.warning(text, run.context.name, run.context.id, self._send, reason)
-        run.exchange.refusals[self._send] = reason
+            _log.warning(text, run.context.name, run.context.id, self._send_name, reason)
+        run.exchange.refusals[self._send_name] = reason
 
     def will_retry(self, error: BaseException) -> bool:
-        """See `Attempts`."""
-        is_waiting = self._is_patient and self._is_refused_for_now(error)
+        """Returns whether the send is tried again if this attempt ends with `error`."""
+        is_waiting = self._is_unlimited and self._is_refused_for_now(error)
         return is_waiting or super().will_retry(error)
 
     def _has_timers(self) -> bool:
         return self._retries_freely(self.error) or super()._has_timers()
 
     def _retries_freely(self, error: BaseException | None) -> bool:
-        has_room = len(self._run.history.steps) < STEP_COUNT_MAX // 2
-        return has_room and self._is_refused_for_now(error)
+        """Returns whether an error is retried with a timer, without reporting a failed attempt."""
+        has_capacity = len(self._run.history.steps) < STEP_COUNT_MAX // 2
+        return has_capacity and self._is_refused_for_now(error)
 
     def _retry(self, error: BaseException) -> None:
-        if self._is_patient and self._is_refused_for_now(error):
-            self.backoff = _AfterPause(self, self._send, self._run)
+        if self._is_unlimited and self._is_refused_for_now(error):
+            self.backoff = _AfterPause(self, self._send_name, self._run)
         elif self._retries_freely(error):
             timer, _ = self._start_timer(error)
-            self.backoff = _NextTry(self, self._send, timer)
+            self.backoff = _NextTry(self, self._send_name, timer)
         else:
             super()._retry(error)
 
@@ -85,31 +100,39 @@ class SendAttempts(Attempts):
 class _NextTry(Backoff):
     """Waits for the timer before the retry of a refused send. The task is suspended meanwhile."""
 
-    __slots__ = ("_send",)
+    __slots__ = ("_send_name",)
 
     def __init__(self, attempts: Attempts, send: str, timer: str) -> None:
-        super().__init__(attempts.name, attempts.is_shielded, timer, 0)
-        self._send = send
+        super().__init__(attempts.name, attempts.is_shielded, timer, due_wall_ms=0)
+        self._send_name = send
 
     def note(self, run: Run) -> str:
-        return wait_note(self._send, reason_of(run, self._send))
+        return wait_note(self._send_name, reason_of(run, self._send_name))
 
 
 class _AfterPause(_NextTry):
-    """The same without a timer, which would be a step, so the wait may last for ever. Every new run
-    tries the send again."""
+    """Waits before the next of an unlimited number of tries.
+
+    Timers count towards the task's limit of steps, so this wait has none. The task is suspended for
+    `pause_ms` instead, and tries the send again whenever it resumes.
+    """
 
     __slots__ = ("_due", "pause_ms")
 
     def __init__(self, attempts: Attempts, send: str, run: Run) -> None:
-        super().__init__(attempts, send, "")
+        super().__init__(attempts, send, timer="")
         self.place = attempts.name
-        first = run.history.steps.get(note_of(send, "refused"))
+        first_refusal = run.history.steps.get(note_of(send, "refused"))
         page = run.exchange.page
-        waited_ms = page.wall_ms - first.ended_wall_ms if page and first else 0
+        waited_ms = 0
+        if page and first_refusal:
+            waited_ms = page.wall_ms - first_refusal.ended_wall_ms
         self.pause_ms = min(max(waited_ms // 4, _PAUSE_MS_MIN), _PAUSE_MS_MAX)
         self._due = run.host.clock() + self.pause_ms / 1000
 
     def number(self, run: Run) -> int:
-        """A run that keeps its worker for other branches continues as with a new step."""
+        """Returns 0 during the pause. Afterwards returns `LAST`, which lets a new step begin.
+
+        This matters only if other asyncio tasks keep the workflow from being suspended.
+        """
         return LAST if run.host.clock() >= self._due else 0

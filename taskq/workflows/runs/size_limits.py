@@ -1,7 +1,8 @@
-"""The cluster's size limits, as a run needs them before it stores or sends a value.
+"""Checks a workflow's values against the cluster's size limits before they are stored or sent.
 
-Every read of steps tells them to the process (`Host.learn`). They are asked for again only before a
-value is rejected, so a limit that an operator has raised counts at once, without a new worker.
+The process learns the limits with every read of steps (`Host.learn`). If a value exceeds a known
+limit, the limits are read again before the value is rejected. So a limit that an operator has
+raised takes effect at once, without restarting the worker.
 """
 
 from __future__ import annotations
@@ -19,13 +20,16 @@ from taskq.workflows.runs.host import Host, ask
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# For a smaller value, it is not worth a request to learn whether the workflow has space for it.
+# `check_space` needs a request to the cluster, which is not worthwhile for smaller values.
 _SPACE_CHECK_SIZE_MIN = 64 * KIB
 
 
 def too_large(text: str) -> ValueError:
-    """Returns the error for a value that does not fit. By its cause, it counts as a failure of the
-    workflow and not as a bug, so the undos run."""
+    """Returns the error for a value that is too large.
+
+    Its cause is NoRetry. The error therefore counts as a failure of the workflow and not as a bug,
+    and the workflow's compensation runs.
+    """
     error = ValueError(text)
     error.__cause__ = NoRetry("A value exceeds a size limit of the cluster.")
     return error
@@ -34,17 +38,19 @@ def too_large(text: str) -> ValueError:
 def check_space(run: Run, title: str, size: int) -> None:
     """Raises ValueError if the workflow's steps have no space left for `size` more bytes.
 
-    This is for values that the code does not wait for, such as answers. A refusal of those would
-    come too late for the code to catch it."""
+    Some values, such as answers to signals, are stored after the code has continued. The cluster's
+    refusal would then come too late for the code to catch. `title` names the value in the error.
+    """
     if size < _SPACE_CHECK_SIZE_MIN or run.is_direct:
         return
     history = run.history
+    # Asking for the steps after the highest possible number returns only the totals.
     no_steps = LoadSteps(
         run.state.task_id, run.context.token, U63, history.generation, history.origin
     )
     reply = ask(run.host, no_steps)
     if not isinstance(reply, StepPage):
-        return  # the run's next request meets the same problem
+        return  # The run's next request will report the same problem.
     pending_size = sum(batch.size for batch in run.exchange.pending)
     if reply.size + pending_size + size > STEPS_SIZE_MAX:
         raise too_large(
@@ -54,28 +60,30 @@ def check_space(run: Run, title: str, size: int) -> None:
 
 
 def step_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a step or signal of `size` bytes, including its encryption."""
+    """Returns the limit for a stored step or signal. Reads it again if `size` exceeds it."""
     if size > run.host.result_size_max:
         read_limits(run.host, run.context)
     return run.host.result_size_max
 
 
 def clear_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a value of `size` bytes that the run has yet to encrypt."""
+    """Returns the limit for a value before encryption. Reads it again if `size` exceeds it."""
     overhead = 0 if run.codec.key is None else sealed.OVERHEAD
     return step_size_max(run, size + overhead) - overhead
 
 
 def payload_size_max(run: Run, size: int) -> int:
-    """Returns the limit for a payload of `size` bytes."""
+    """Returns the limit for a payload. Reads it again if `size` exceeds it."""
     if size > run.host.payload_size_max:
         read_limits(run.host, run.context)
     return run.host.payload_size_max
 
 
 def read_limits(host: Host, task: TaskContext) -> object:
-    """Asks the cluster for its limits and its feature level. Blocks until it can return the reply,
-    which may be an exception."""
+    """Asks the cluster for its limits and its feature level, and updates the host.
+
+    Blocks until the request is answered. Returns the reply or the exception.
+    """
     reply = ask(host, LoadSteps(state_of(task).task_id, task.token))
     if isinstance(reply, StepPage):
         host.learn(reply)

@@ -1,8 +1,11 @@
-"""The waits at which a workflow was last suspended, until its replay has reached them again.
+"""Recognizes the waits at which a workflow was last suspended, when its replay reaches them.
 
-A wait for a signal or a child stores no step until it ends. Its only trace is the note of the
-suspension, which released workers have written as words. That note is parsed once, and waits are
-then compared by the signals and children that they name, which a deploy may extend or reorder.
+A resumed workflow *replays* its function from the top. The replay lasts at least until the code
+reaches those waits again. But a wait for a signal or a child stores no step until it ends. Its only
+trace is the *note* of the suspension, a text such as 'the signal "approved"'.
+
+The note is parsed once. Waits are then matched by the signals and children that they name, so a
+deploy may add or reorder signals.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from taskq.text.wait_notes import StoredWait, first_of_note, parse_waits
 
 
 class Subjects(NamedTuple):
-    """What one wait is for."""
+    """The signals and children that one wait is waiting for."""
 
     signals: Sequence[str] = ()
     children: Sequence[str] = ()
@@ -34,11 +37,11 @@ class Subjects(NamedTuple):
 
 
 class Suspension:
-    """The waits in a note that the code has not reached yet. It is false once none is left."""
+    """The waits in a note that the code has not reached yet. The object is false if it is empty."""
 
     def __init__(self, note: str = "") -> None:
         self._waits = parse_waits(note) if note else []
-        # The children that they name.
+        # The step names of the children that the note mentions.
         self.children = {wait.child for wait in self._waits}
 
     def __bool__(self) -> bool:
@@ -48,5 +51,5 @@ class Suspension:
         return " and ".join(wait.note for wait in self._waits)
 
     def reach(self, subjects: Subjects) -> None:
-        """The code begins a wait."""
+        """Removes the stored waits that match a wait which the code is beginning."""
         self._waits = [wait for wait in self._waits if not subjects.matches(wait)]

@@ -1,4 +1,9 @@
-"""Collects what one run has to store about its turns, until its code acts on that."""
+"""Buffers the order of asyncio's events in an async workflow, and stores it for replays.
+
+A *tick* records that timers have fired, or that a call in a thread has ended. A *mark* records that
+a cancelled step or a submit hook did not finish at once. Both are stored in *notes*, which are
+hidden steps (`turn_notes.py`).
+"""
 
 from __future__ import annotations
 
@@ -13,48 +18,54 @@ from taskq.workflows.runs.turn_notes import TICKS, Tick, encode_ticks, turn_note
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# An older cluster counts the notes as steps. There, a task gets only so many.
+# An older cluster counts these notes towards a task's limit of steps, so their number is limited.
 COUNTED_NOTE_COUNT_MAX = STEP_COUNT_MAX // 20
 
 _log = logging.getLogger("taskq.worker")
 
 
 class TurnLog:
-    """What is not stored yet is lost if the run fails. A retry may then be in time."""
+    """The ticks and marks that one run has not stored yet.
+
+    They are stored when the code makes a new step or is suspended. If the run fails first, they are
+    discarded on purpose, so that a retry is not forced to repeat a timeout.
+    """
 
     def __init__(self, run: Run) -> None:
         self._run = run
         self.ticks: list[Tick] = []
-        # The names of the notes that have no value.
+        # The names of the marks. A mark is a note without a value.
         self.marks: list[str] = []
+        # The names of the notes that this run has stored.
         self._stored: set[str] = set()
+        # The serial number in the name of the latest note of ticks.
         self._last_serial = 0
         self._has_warned = False
 
     def store(self) -> None:
-        """Adds all of it to the run's next request."""
+        """Adds the buffered marks and ticks to the run's next request."""
         if not (self.marks or self.ticks):
             return
         # Marks come first, so that a redrive from their step also drops the ticks that led to them.
         for name in self.marks:
             self._store_note(name, None)
         for value in encode_ticks(self.ticks):
-            # Every note takes a number, so no earlier run has used a serial above `last`.
+            # Each stored note advances `history.last`, so any higher serial number is unused.
             self._last_serial = max(self._last_serial, self._run.history.last) + 1
             self._store_note(turn_note_name(TICKS, str(self._last_serial)), value)
         self.marks.clear()
         self.ticks.clear()
 
     def _store_note(self, name: str, value: bytes | None) -> None:
-        if not self._run.is_direct and self._has_room():
+        if not self._run.is_direct and self._has_capacity():
             self._stored.add(name)
             self._run.exchange.store(StepResult(name, NOTE, value))
 
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
+        """Returns whether another note may be stored. Logs one warning when it may not."""
         run = self._run
-        if run.exchange.page is None:
-            # A read tells the feature level.
-            run.exchange.wants_read |= len(self._stored) >= COUNTED_NOTE_COUNT_MAX // 2
+        if run.exchange.page is None and len(self._stored) >= COUNTED_NOTE_COUNT_MAX // 2:
+            run.exchange.wants_read = True  # A read tells whether the cluster has the limit.
         if not run.lacks(FREE_TURN_NOTES):
             return True
         if len(self._stored | run.history.turn_notes) < COUNTED_NOTE_COUNT_MAX:

@@ -1,6 +1,8 @@
-"""The notes by which a later run repeats the turns of a coroutine (`coroutines/turns.py`).
+"""Encodes the notes with which an async workflow replays asyncio's events in the same order.
 
-Most of them list *ticks*. The others mark a place at which a step or a hook has left its turn.
+A *note* is a hidden step. The cluster numbers the results of steps, but it does not see asyncio's
+timers or threads. So the workflow records each such event as a *tick*, and most of these notes list
+ticks. The other notes have no value, and are explained in `coroutines/detours.py`.
 """
 
 from __future__ import annotations
@@ -12,50 +14,56 @@ from typing import NamedTuple
 
 from taskq.messages.steps import SEPARATOR, TURN_NOTE_PREFIX, Step
 
-# A note is full once its ticks have so many names.
+# A note is full once its ticks contain this many names.
 _NAME_COUNT_MAX = 1_000
 # Stands in place of a step's name in the notes that list ticks.
 TICKS = "(ticks)"
 
 
 class Tick(NamedTuple):
-    """An input of a run that is no result: timers have fired, or a call in a thread has ended."""
+    """An event without a result: timers have fired together, or a call in a thread has ended."""
 
-    # The number of the last result that the code had got.
+    # The number of the last result that the code had received.
     after: int
     # The names of those timers, or of that call.
     names: Sequence[str]
 
 
 class TickPlace(NamedTuple):
-    """When a timer or a thread has had its tick in an earlier run. Places sort in that order."""
+    """When a timer fired or a thread ended in an earlier run. Places sort chronologically."""
 
+    # The number of the last result before the tick.
     after: int
-    # The number of the note, and the tick's index in it.
+    # The number of the note that lists the tick.
     note: int
+    # The index of the tick in that note.
     position: int
     # The index of the timer among those of its tick.
     member: int
 
     def is_in_tick_of(self, other: TickPlace) -> bool:
-        """Whether both belong to one tick."""
+        """Returns whether both places belong to the same tick."""
         return (self.note, self.position) == (other.note, other.position)
 
 
 def turn_note_name(step: str, subject: str) -> str:
-    """The name of a note about the turns of a step."""
+    """Returns the name for one of these notes, such as `charge/(turn outlasts 1)`."""
     return f"{step}{SEPARATOR}{TURN_NOTE_PREFIX}{subject})"
 
 
 def encode_ticks(ticks: Sequence[Tick]) -> Iterator[bytes]:
-    """Yields the values of the notes for these ticks. A heartbeat repeats nearly the same tick
-    thousands of times, so they are compressed."""
-    start = name_count = 0
+    """Yields the values of the notes for these ticks.
+
+    They are compressed, because a heartbeat loop repeats nearly the same tick thousands of times.
+    """
+    start = 0
+    name_count = 0
     for end, tick in enumerate(ticks, start=1):
         name_count += len(tick.names)
         if name_count >= _NAME_COUNT_MAX or end == len(ticks):
             yield zlib.compress(json.dumps(ticks[start:end]).encode())
-            start, name_count = end, 0
+            start = end
+            name_count = 0
 
 
 def decode_ticks(note: Step) -> Iterator[tuple[str, TickPlace]]:

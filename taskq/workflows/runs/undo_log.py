@@ -1,6 +1,11 @@
-"""The undo log of a workflow: the undos that it has declared, and what has become of them.
+"""Reads and extends the undo log, which records a workflow's compensation.
 
-`taskq/messages/undos.py` has the part of an entry that the machine reads. This module has the rest.
+An *undo* is a task that runs if the workflow fails or is cancelled. An undo with `always` also runs
+after a success. A *commit* is an irreversible step, which drops the earlier undos without `always`.
+
+Each declaration, each commit and the end of the function is an entry in the log. An entry's
+*serial* is its position, counted from 1. The cluster reads only the part of an entry that
+`taskq/messages/undos.py` defines. This module defines the rest.
 """
 
 from __future__ import annotations
@@ -48,10 +53,11 @@ _ENDINGS = SUCCESSES | {Happened.ROLLED_BACK, Happened.FAILED, Happened.CANCELLE
 class Event(NamedTuple):
     """What one entry records. It is stored as a JSON list, so new fields go at the end."""
 
+    # A value of `Happened`.
     happened: str
-    # The task of an undo, or the first step of a commit.
+    # The task name of an undo, or the name of the first step of a commit.
     subject: str = ""
-    # Identifies an undo in every run: a digest of its call, and the count of equal ones.
+    # Identifies an undo in every run. It is a digest of the call, with a count for equal calls.
     key: str = ""
     always: bool = False
     # The serials of the undos that a commit drops.
@@ -62,10 +68,10 @@ class Undo(NamedTuple):
     """A declared undo."""
 
     serial: int
-    name: str  # of its task
+    name: str  # The name of its task.
     always: bool
-    task: bytes  # packed
-    key: str = ""  # see `Event.key`
+    task: bytes  # The serialized task, with its arguments and options.
+    key: str = ""  # The same as `Event.key`.
 
     @property
     def step_name(self) -> str:
@@ -80,8 +86,9 @@ class UndoLog:
         self.length = 0
         # All undos that were ever declared, by their keys.
         self.by_key: dict[str, Undo] = {}
-        # Those that have neither been dropped nor finished, by their serials.
+        # The undos that have neither been dropped nor finished, by their serials.
         self.pending: dict[int, Undo] = {}
+        # How many pending undos have each task name.
         self._pending_names: Counter[str] = Counter()
         # The serials of the commits whose outcome is not known, by the names of their first steps.
         self.open_commits: dict[str, int] = {}
@@ -89,12 +96,16 @@ class UndoLog:
         self.last_commit = 0
         # How the function has ended; empty until then.
         self.ending = ""
+        # Whether all undos that were due have run.
         self.is_finished = False
 
     def read(self, value: bytes | None) -> None:
         """Applies the next stored entry."""
         entry = decode_entry(value)
-        event = Event(*json.loads(entry.event)) if entry.event else Event(Happened.CANCELLED)
+        if entry.event:
+            event = Event(*json.loads(entry.event))
+        else:  # The cluster writes an entry without an event when it cancels a dead workflow.
+            event = Event(Happened.CANCELLED)
         self._apply(event, entry.task)
 
     def copy(self) -> UndoLog:
@@ -113,7 +124,7 @@ class UndoLog:
 
     @property
     def ordinary(self) -> list[Undo]:
-        """The pending undos that a commit would drop."""
+        """The pending undos without `always`, which a commit would drop."""
         return [undo for undo in self.pending.values() if not undo.always]
 
     @property
@@ -126,7 +137,7 @@ class UndoLog:
 
     @property
     def state(self) -> UndoState:
-        """The kind of the last entry."""
+        """The state after the last entry. It is stored as that entry's kind, for the cluster."""
         if self.ending in SUCCESSES:
             return UndoState.CLEANED_UP if self.is_finished else UndoState.CLEANING_UP
         if self.ending:

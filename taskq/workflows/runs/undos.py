@@ -1,7 +1,11 @@
-"""Declared undos while the workflow's function runs: declarations, commits, and its end.
+"""Records the undos and commits of a running workflow, and decides whether its undos are due.
 
-An undo is stored as data, in the undo log. When the function has ended and undos are due, the run
-stores its outcome. The function is then never called again: later runs go to `settling.py`.
+An *undo* is a task that the workflow has declared as compensation. A *commit* is an irreversible
+step, which drops the earlier undos. Both are entries in the *undo log*, identified by their
+*serials*. The log is *in doubt* if a commit has begun and nobody knows whether it succeeded.
+
+A *run* is one call of the workflow's function. If the function ends and undos are due, the run
+stores its outcome. The function is never called again, and `settling.py` runs the undos.
 """
 
 from __future__ import annotations
@@ -46,11 +50,11 @@ class Undos:
 
     def __init__(self, run: Run) -> None:
         self._run = run
-        # The undos that the code has declared in this run and not committed, by their serials.
+        # The serials of the undos that this run's code has declared, and no commit has dropped.
         self.declared: set[int] = set()
-        # The names of their tasks, for `taskq check`.
+        # The task names of all undos that this run's code has declared.
         self.named_tasks: set[str] = set()
-        # How often it has declared each call.
+        # How often the code has declared each call.
         self._call_counts: Counter[str] = Counter()
         # The commit that the code is in, or has yet to enter.
         self.commit: Commit | None = None
@@ -59,7 +63,7 @@ class Undos:
 
     @cached_property
     def log(self) -> UndoLog:
-        """The undo log. It is first used after the run has read its steps."""
+        """This run's copy of the undo log. It must not be used before the steps are read."""
         return self._run.history.undo_log().copy()
 
     @property
@@ -84,8 +88,13 @@ class Undos:
         self._run.exchange.store(self.log.add(event, task=task))
 
     def declare(self, name: str, call: str, pack: Callable[[str], bytes], *, always: bool) -> None:
-        """Declares an undo, unless an earlier run has. `name` is that of its task, and `call` a
-        digest of its arguments. `pack` gets the undo's key, and returns the packed task."""
+        """Adds an undo to the log, unless an earlier run has already declared it.
+
+        - `name`: the name of the undo's task.
+        - `call`: a digest of the task and its arguments.
+        - `pack`: takes the undo's key, and returns the serialized task.
+        - `always`: whether the undo also runs after a success.
+        """
         if always:
             call += " always"
         self._call_counts[call] += 1
@@ -98,8 +107,10 @@ class Undos:
         self.named_tasks.add(name)
 
     def _warn_if_replaced(self, name: str) -> None:
-        """Warns if a replay declares a new undo where an earlier run has declared another one of
-        the same task. Only the code could tell whether the two reverse the same work."""
+        """Warns if a replay declares a stored undo's task with different arguments.
+
+        Both undos will run, because taskq cannot tell whether they reverse the same work.
+        """
         if name in self.named_tasks or not self._run.steps.is_replaying:
             return
         if name in self.log.pending_names:
@@ -111,13 +122,16 @@ class Undos:
             warn_once(_log, text)
 
     def before_step(self, name: str, *, has_effects: bool) -> None:
-        """The code has come to a step, child or wait. Raises CancelRequested."""
+        """Reports a step, child or wait to the current commit. May raise CancelRequested."""
         if self.commit is not None:
             self.commit.before_step(name, has_effects=has_effects)
 
     def check_swallowed_cancel(self) -> None:
-        """Before new work or a wait: checks whether the code has caught the cancellation and then
-        continued. With undos pending, that halts the run. Otherwise it is made known."""
+        """Handles code that has caught CancelRequested, and now begins new work or a wait.
+
+        If undos are pending, the run halts so that they can run. Otherwise the workflow continues,
+        and stores a note that it has ignored its cancellation.
+        """
         run = self._run
         if not run.cancel.is_raised or run.is_halted or run.is_cleaning_up:
             return
@@ -143,12 +157,17 @@ class Undos:
             self._run.fail(error)
 
     def conclude(self, value: object, error: BaseException | None) -> None:
-        """The function has ended with this value or error, and all its steps are stored. If undos
-        are due, the run ends with a command that stores its outcome."""
+        """Makes the run end with a command that stores the function's outcome, if undos are due.
+
+        Called with the function's return value or exception, after its steps are stored.
+        """
         run = self._run
-        if self.log.ending or not (self.ending or self.log.pending or self._awaits_children(error)):
+        if self.log.ending:  # An earlier run has stored the outcome.
             return
-        if run.exchange.is_cut_off or (isinstance(run.report, Wait) and run.report.children):
+        if not (self.ending or self.log.pending or self._awaits_children(error)):
+            return
+        has_unsent_children = isinstance(run.report, Wait) and run.report.children
+        if run.exchange.is_cut_off or has_unsent_children:
             self.ending = None  # Some steps were not stored, so the next run repeats the end.
             return
         self.ending = self.ending or self._ending_after(value, error)
@@ -165,8 +184,10 @@ class Undos:
         run.report = run.exchange.wait(results=[*outcome, entry], note="its undos")
 
     def _awaits_children(self, error: BaseException | None) -> bool:
-        """Whether a workflow without pending undos must stop its children before it ends, because
-        the undos of an ancestor would overtake them."""
+        """Returns whether a workflow without pending undos must stop its children before it ends.
+
+        Otherwise the undos of an ancestor could run while those children are still working.
+        """
         run = self._run
         if isinstance(run.report, Wait) and run.report.cancelled:
             is_awaited = self.log.length > 0 or self.precedes_other_undos
@@ -176,7 +197,11 @@ class Undos:
         return self.precedes_other_undos and self.is_failure(error) and run.steps.has_open_children
 
     def _ending_after(self, value: object, error: BaseException | None) -> Ending | None:
-        """Returns None if no undo is due: the workflow continues, has succeeded, or has a bug."""
+        """Returns the ending to store, or None if no undo is due.
+
+        No undo is due if the workflow continues, has a bug, or has succeeded and has no undo with
+        `always`.
+        """
         run = self._run
         if isinstance(run.report, Restart):
             return Ending(Happened.RESTARTED, run.report)
@@ -202,7 +227,7 @@ class Undos:
         return None
 
     def _after_bug(self, error: BaseException) -> Ending | None:
-        """A bug undoes nothing, unless somebody has cancelled the workflow."""
+        """Returns the ending after a bug. Undos run only if the workflow was also cancelled."""
         run = self._run
         if not run.cancel.number or self.log.is_in_doubt:
             return None
@@ -211,12 +236,15 @@ class Undos:
         return Ending(Happened.CANCELLED)
 
     def is_failure(self, error: BaseException) -> bool:
-        """Whether an exception means that the work has failed. Any other one counts as a bug, which
-        a deploy can fix."""
+        """Returns whether an exception means that the work has failed, so that undos must run.
+
+        Any other exception counts as a bug, which a deploy can fix.
+        """
         run = self._run
         kinds: Exceptions = (NoRetry, *run.definition.rules.give_up_on)
         if run.is_final(error) or run.context.retries_left == 0:
-            kinds += (TimeoutError,)  # Until then, a retry may beat a timeout of asyncio.
+            # A timeout counts only if no retry follows, because a retry may finish in time.
+            kinds += (TimeoutError,)
         causes = explicit_causes(error)
         return any(isinstance(cause, kinds) or run.is_stored(cause) for cause in causes)
 
@@ -231,16 +259,17 @@ class Commit:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._undos = run.undos
+        # Ends the block's protection from cancellation. None until the block is entered.
         self._exits: ExitStack | None = None
         self._was_shielded = bool(run.cancel.shield())
         self._first_step = ""
-        # The names of its steps and children, each with the exception in whose handler it was made.
+        # For each step or child in the block, the exception that the code was handling, if any.
         self._work: dict[str, BaseException | None] = {}
         # Set if the cancellation has come first, and was raised in place of the first step.
         self._cancellation: CancelRequested | None = None
         # The serials of the undos that were declared before the block.
         self._earlier = set(self._undos.declared)
-        # Those of them that belong to a workflow which has called this one, and stay pending.
+        # The serials of the undos of workflows that have called this workflow. They stay pending.
         self._of_callers = undos_of_callers.get()
 
     def __enter__(self) -> None:
@@ -266,6 +295,7 @@ class Commit:
         self._first_step = name
 
     def _check_cancel(self, name: str) -> None:
+        """Raises an exception if the workflow was cancelled, so that the commit must not begin."""
         run = self._run
         log = self._undos.log
         if run.cancel.is_raised and log.pending and not (self._was_shielded or log.is_in_doubt):
@@ -288,6 +318,7 @@ class Commit:
             self._undos.record(Event(Happened.COMMIT_FAILED, self._first_step))
 
     def _succeed(self) -> None:
+        """Records the success of the commit, which drops the undos from before the block."""
         undos = self._undos
         # Undos that the code no longer declares are recognised by their place in the log.
         began = undos.log.open_commits.get(self._first_step, 0)
@@ -297,12 +328,16 @@ class Commit:
         dropped = [serial for serial in serials if serial < began or serial in self._earlier]
         if began or dropped:
             undos.record(Event(Happened.COMMITTED, self._first_step, dropped=dropped))
-        undos.declared -= self._earlier - undos.log.pending.keys()
+        no_longer_pending = self._earlier - undos.log.pending.keys()
+        undos.declared -= no_longer_pending
 
     def _has_failed(self, error: BaseException) -> bool:
-        """Whether the commit has failed. After a timeout, a crash or a bug, nobody knows. If only
-        some of its steps have failed, one of the others may be the irreversible one. Steps that
-        have only recorded the error do not count."""
+        """Returns whether it is certain that the irreversible work has not happened.
+
+        That is uncertain after a timeout, a crash or a bug. It is also uncertain if some step of
+        the block has not failed, because that step may be the irreversible one. Steps in the
+        error's own handler do not count.
+        """
         run = self._run
         causes = list(explicit_causes(error))
         work = [name for name, handled in self._work.items() if handled not in causes]

@@ -1,10 +1,11 @@
-"""How the values of steps, signals and children become bytes, and come back.
+"""Serializes and encrypts the values of a workflow's steps, signals and children.
 
-    value --Schema.write--> bytes --StepCodec.result--> StepResult, encrypted if the task is
+    value --Schema.write--> bytes --StepCodec.result--> StepResult
     value <--Schema.read--- bytes <--StepCodec.read---- Step
 
-A `Schema` converts by type. `StepCodec` is the only part of a run that encrypts or decrypts, so all
-other parts handle clear values and opaque bytes alike.
+A `Schema` converts between values and bytes, according to a type annotation. `StepCodec` encrypts
+and decrypts those bytes if the task is encrypted, so no other part of a workflow's run has to. In
+names, to *seal* is to encrypt, and to *open* is to decrypt.
 """
 
 from __future__ import annotations
@@ -45,30 +46,42 @@ from taskq.workflows.runs.history import CHILD, SIGNAL, TIMER
 
 
 class _Unset(Enum):
-    """Stands for an argument that was left out, where None is a value."""
+    """The default of an optional argument for which None is a valid value."""
 
     UNSET = "left out"
 
 
 UNSET: Any = _Unset.UNSET
 _SCALARS = frozenset({type(None), bool, int, float, str, bytes})
+# The first byte of an encrypted value.
 _MARKED = sealed.MARK[0]
 _SCHEMAS_MAX = 10_000
-# Each with what it was made of. That keeps the ids in the keys from going to other objects.
-_schemas: dict[tuple[Any, ...], tuple[Schema, Any]] = {}
+# A cache of schemas, keyed by the codec's name and by a type or a function's code.
+_schemas: dict[tuple[str, int | str], _CachedSchema] = {}
+
+
+class _CachedSchema(NamedTuple):
+    """A schema with its sources. Keeping those alive prevents the reuse of the ids in the keys."""
+
+    schema: Schema
+    annotation: object
+    code: object = None
 
 
 class Schema(NamedTuple):
-    """A codec and a type. Without a codec, values are bytes."""
+    """Converts values of one type to bytes and back. Without a codec, values are raw bytes."""
 
     codec: Codec | None
+    # Converts between the annotated type and plain data.
     shape: Shape = UNTYPED
-    # For a child's result or an answer, the keys of its app. `read` takes it decrypted.
+    # For a child's result or an answer, the keys of the app that wrote it. `StepCodec` uses them.
     encryption: Encrypted | None = None
 
     def write(self, value: Any, *, is_exact: bool = True) -> bytes:
-        """Raises Mismatch; if `is_exact` also for a value that would lose its type because it has
-        no annotation."""
+        """Serializes a value. Raises Mismatch if it does not fit the type or the codec.
+
+        With `is_exact`, an unannotated value is also rejected if decoding would change it.
+        """
         assert self.codec is not None, "only children return bytes as they are"
         data = whole("", self.shape.write, value)
         if flaw := self.codec.flaw(data, ""):
@@ -80,13 +93,17 @@ class Schema(NamedTuple):
             if self.shape is UNTYPED:
                 if type(copy) is not type(value):
                     raise Mismatch(f"is {kind_of(value)}, but would come back as {kind_of(copy)}")
-                if found := next(differences(value, copy), None):
-                    raise found.error()
+                difference = next(differences(value, copy), None)
+                if difference:
+                    raise difference.error()
         return packed
 
     def read(self, packed: bytes | None, name: Any, scalars: dict[Any, Any]) -> Any:
-        """A new copy of the value. `scalars` keeps what need not be decoded again, by `name`.
-        Raises Mismatch, or what the codec or the value's class raises."""
+        """Decodes bytes, and returns a new copy of the value.
+
+        `scalars` is a cache of immutable values, in which `name` is this value's key. Raises
+        Mismatch, or any exception of the codec or of the value's class.
+        """
         data: Any = scalars.get(name, UNSET)
         if data is UNSET:
             if self.codec is None:
@@ -100,59 +117,71 @@ class Schema(NamedTuple):
 
 
 class StepCodec(NamedTuple):
-    """Writes and reads the values of one task's steps, and encrypts them if the task is."""
+    """Writes and reads the values of one task's steps, with encryption if the task has it."""
 
-    # That of the task's payload.
+    # The codec of the task's payload.
     plain: Codec
-    # The keys of the app, and the key of the payload; None if the task is not encrypted.
+    # The keys of the app. None if the app does not encrypt.
     encryption: Encrypted | None
+    # The key of the task's payload. None if the task is not encrypted.
     key: Key | None
     task_id: bytes
 
     def result(self, name: str, kind: str, packed: bytes) -> StepResult:
-        """The step `name` with a value that a schema has written."""
+        """Returns the result to store for a serialized value, encrypted if necessary."""
         if self.key is not None:
             packed = self.key.seal(packed, sealed.STEP, self.task_id, name.encode())
         return StepResult(name, kind, packed)
 
     def digest(self, arguments: bytes) -> int:
-        """The checksum of a step's arguments, which is never 0. That of an encrypted task depends
-        on its key, so it reveals nothing."""
+        """Returns the checksum of a step's arguments, which is never 0.
+
+        For an encrypted task, the checksum depends on the key, so it reveals nothing.
+        """
         if self.key is not None:
             arguments = self.key.seal(arguments, sealed.STEP, self.task_id, nonce=FIXED_NONCE)
         return crc32(arguments) or 1
 
     def read(self, stored: Step, schema: Schema, scalars: dict[int, Any]) -> Any:
-        """A new copy of a step's value. Raises DecryptionError, and what `Schema.read` raises."""
+        """Returns a new copy of a step's value.
+
+        Raises DecryptionError, and the exceptions of `Schema.read`.
+        """
         packed = stored.value
         if self.encryption or schema.encryption or (packed and packed[0] == _MARKED):
             packed = self._opened(stored, schema)
         return schema.read(packed, stored.number, scalars)
 
     def _opened(self, stored: Step, schema: Schema) -> bytes | None:
-        value, name = stored.value, stored.name
+        """Returns the decrypted bytes of a step. The keys depend on who has written it."""
+        value = stored.value
+        name = stored.name
         if stored.kind == CHILD:
-            place = sealed.RESULT, stored.child_id or b""
-            return None if value is None else opened(schema.encryption, value, *place)
+            if value is None:
+                return None
+            return opened(schema.encryption, value, sealed.RESULT, stored.child_id or b"")
         if stored.kind == SIGNAL:
             return opened_signal(self.encryption, value or b"", self.task_id, name)
-        if stored.kind == TIMER:  # that of an ask, under the name of the receiver's step
+        if stored.kind == TIMER:  # A timer with a value holds another workflow's answer.
             return opened_answer(schema.encryption, value, stored.child_id or b"", name)
         if self.key is None:
             return value
         return opened_step(self.encryption, value or b"", self.task_id, name)
 
     def lack_of_key(self, stored: Step, schema: Schema) -> str:
-        """If the app lacks the key of a value, the words that say so after its name; else ""."""
+        """Returns a phrase for error messages if the key of a value is missing, or else ""."""
         encryption = schema.encryption if stored.kind in (CHILD, TIMER) else self.encryption
         key_id = lacked_key(encryption, stored.value)
-        return key_id and lacks(encryption, key_id)
+        return lacks(encryption, key_id) if key_id else ""
 
     def repeatable(
         self, spec: TaskSpec[Any], name: str, schema_of: Callable[[TaskSpec[Any]], Schema]
     ) -> TaskSpec[Any]:
-        """Gives the encrypted child `name` the same payload in each run, also after a rotation: the
-        cluster redrives a dead child only if a run asks for the same bytes again."""
+        """Returns the spec of the child `name` with a payload that is the same in every run.
+
+        The cluster redrives a dead child only if a run submits the same bytes again. So an
+        encrypted payload gets a derived nonce, and keeps its key after a key rotation.
+        """
         if not (spec.headers and sealed.is_encrypted(spec.headers)):
             return spec
         nonce = sha256(self.task_id + name.encode()).digest()[: sealed.NONCE_SIZE]
@@ -160,10 +189,14 @@ class StepCodec(NamedTuple):
         return resealed(schema_of(spec).encryption, spec, nonce, key_id)
 
     def for_restart(self, payload: bytes, context: TaskContext, page: StepPage | None) -> bytes:
-        """The payload of a restart, with the app's first key. Workers go by a task's header, so a
-        task that is not encrypted stays so unless the cluster will change that header. So does a
-        child: its parent may have no key for the result."""
-        encryption, headers = self.encryption, context.headers
+        """Returns the payload for a restart, encrypted with the app's first key if possible.
+
+        Workers recognize encryption by a header. So an unencrypted task stays unencrypted if the
+        cluster is too old to change that header. An unencrypted child also stays so, because its
+        parent may have no key for the result.
+        """
+        encryption = self.encryption
+        headers = context.headers
         if encryption is None:
             return payload
         if page and page.level >= sealed.RESTART_LEVEL and (self.key or not page.parent):
@@ -174,67 +207,73 @@ class StepCodec(NamedTuple):
 
 
 def opened_step(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
-    """The clear value of the encrypted step `name`. Raises DecryptionError."""
+    """Decrypts the value of the step `name`. Raises DecryptionError."""
     return decrypted(encryption, data, sealed.STEP, task_id, name.encode())
 
 
 def opened_answer(
     encryption: Encrypted | None, data: bytes | None, task_id: bytes, step: str
 ) -> bytes:
-    """The clear answer in a step of another task. Raises DecryptionError."""
+    """Decrypts an answer that another task has stored as `step`. Raises DecryptionError."""
     return opened(encryption, data or b"", sealed.STEP, task_id, step.encode())
 
 
 def opened_signal(encryption: Encrypted | None, data: bytes, task_id: bytes, name: str) -> bytes:
-    """The clear value of the stored signal `name`. Raises DecryptionError."""
+    """Decrypts the value of the stored signal `name`. Raises DecryptionError."""
     place = sealed.SIGNAL, name.partition(SEPARATOR)[0].encode()
     with suppress(DecryptionError):
         return opened(encryption, data, *place, task_id)
-    return opened(encryption, data, *place, b"")  # its sender did not know the receiver
+    return opened(encryption, data, *place, b"")  # The sender did not know the receiver's id.
 
 
 def problem_of(error: Exception) -> str:
-    """Why a value cannot be written or read, to follow the words "the value"."""
+    """Returns why a value cannot be written or read, as a phrase to append to "the value"."""
     if isinstance(error, Mismatch):
         return str(error)
-    return f" is invalid: {type(error).__name__ if is_secret.get() else error}"
+    detail = type(error).__name__ if is_secret.get() else error
+    return f" is invalid: {detail}"
 
 
 def schema_of_type(codec: Codec, annotation: Any) -> Schema:
-    """The schema for values of a type."""
-    # `list[int]` is a new object each time. Unions in another order are equal, but read otherwise.
-    key = codec.name, id(annotation) if isinstance(annotation, type) else repr(annotation)
-    found = _schemas.get(key)
-    if found is not None and found[1] == annotation:
-        return found[0]
+    """Returns the schema for values of a type."""
+    # Anything but a class is cached by its `repr`. Its id would not work, since `list[int]` is a
+    # new object each time. Nor would equality, since `A | B` equals `B | A` but is read
+    # differently.
+    identity: int | str = id(annotation) if isinstance(annotation, type) else repr(annotation)
+    key = codec.name, identity
+    cached = _schemas.get(key)
+    if cached is not None and cached.annotation == annotation:
+        return cached.schema
     shape = Shapes(codec.key_types).of(type(None) if annotation is None else annotation)
-    return _keep(key, Schema(codec, shape), annotation)
+    return _cache(key, _CachedSchema(Schema(codec, shape), annotation))
 
 
 def schema_of_result(codec: Codec, function: Any) -> Schema:
-    """The schema for what a function returns."""
+    """Returns the schema for a function's return annotation."""
     if type(function) is not FunctionType or hasattr(function, "__wrapped__"):
         return _schema_of_callable(codec, function)
     # Lambdas and inner functions are new in each run, but their code is not.
     code = function.__code__
     try:
         annotation = function.__annotations__.get("return")
-    except NameError:  # since Python 3.14, a name that only type checkers import
+    except NameError:  # Since Python 3.14, for a name that is imported only for type checkers.
         annotation = None
     key = codec.name, id(code)
-    if (found := _schemas.get(key)) is not None and found[1][1] == annotation:
-        return found[0]
+    cached = _schemas.get(key)
+    if cached is not None and cached.annotation == annotation:
+        return cached.schema
     shape = Types(function).shape(codec.key_types).result
-    return _keep(key, Schema(codec, shape), (code, annotation))
+    return _cache(key, _CachedSchema(Schema(codec, shape), annotation, code))
 
 
 def schema_of_task(codec: Codec, types: Types) -> Schema:
-    """The schema for the result of a task, whose plain annotations are not enforced."""
+    """Returns the schema for a task's result. Annotations that convert nothing are ignored."""
     shape = types.shape(codec.key_types).result
     return Schema(codec, shape if shape.converts else UNTYPED)
 
 
 def _schema_of_callable(codec: Codec, function: Any) -> Schema:
+    """Returns the result's schema for a class, method, partial, wrapper or callable object."""
     if isinstance(function, type):
         return schema_of_type(codec, function)
     if isinstance(function, MethodType):
@@ -247,8 +286,8 @@ def _schema_of_callable(codec: Codec, function: Any) -> Schema:
     return schema_of_result(codec, call) if type(call) is FunctionType else Schema(codec)
 
 
-def _keep(key: tuple[Any, ...], schema: Schema, named: Any) -> Schema:
+def _cache(key: tuple[str, int | str], entry: _CachedSchema) -> Schema:
     if len(_schemas) >= _SCHEMAS_MAX:
         _schemas.clear()
-    _schemas[key] = schema, named
-    return schema
+    _schemas[key] = entry
+    return entry.schema

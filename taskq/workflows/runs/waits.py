@@ -1,8 +1,12 @@
-"""The things that a run can wait for, and the command that suspends it until one may have ended.
+"""Defines what a workflow can wait for, and builds the command that suspends it.
 
-A driver treats each `Waitable` alike: it calls `begin`, asks `number` whether a result ends it, and
-then calls `end`. If several results could end a wait, the one with the lowest number does, so every
-run finds the same. Without a result, the driver suspends the run, which ends with `wait_for`.
+The cluster numbers a workflow's results in order of arrival. If several results could end a wait,
+the one with the lowest number is its *winner*. So every *run*, or call of the workflow's function,
+picks the same winner.
+
+The code that drives a run treats each `Waitable` alike. It calls `begin`, asks `number` whether the
+wait has a result, and then calls `end`. Without a result, it calls `arm`, and suspends the task
+with the command from `wait_for`.
 """
 
 from __future__ import annotations
@@ -28,96 +32,114 @@ from taskq.workflows.runs.suspension import Subjects
 if TYPE_CHECKING:
     from taskq.workflows.runs.run import Run
 
-# The first pause of a run that waits for a lock.
+# How long a workflow that waits for a lock is suspended at first.
 _LOCK_MS = 1_000
-# How long the end of a child may wait for others, for each step that a wake replays: if the last
-# wake has led to new steps, and if not. A replay takes about 0.1 ms for each.
-_MERGE_MS, _IDLE_MERGE_MS = 2, 10
-# Shorter pauses save little, and longer ones delay the error of a child too much.
-_MERGE_MS_MIN, _MERGE_MS_MAX = 50, 10_000
-# Of the failed attempts of one run, the task's history gets the last so many.
+# Resuming may be delayed so that more children can end. This is the delay per step of the workflow.
+# For comparison, replaying a step takes about 0.1 ms.
+_MERGE_MS = 2
+# The same delay after a run that has made no new step.
+_IDLE_MERGE_MS = 10
+# The bounds of the total delay. Shorter delays save little, and longer delays hold back a child's
+# error for too long.
+_MERGE_MS_MIN = 50
+_MERGE_MS_MAX = 10_000
+# How many of a run's latest failed attempts are reported to the cluster.
 _FAILURE_COUNT_MAX = 20
 
 
 class Waitable:
-    """A wait of the step `name`. `place` tells it from all other waits of the run."""
+    """The base class of all waits."""
 
     __slots__ = ("is_shielded", "name", "place")
 
+    # The name of the step that the wait belongs to.
     name: str
+    # Identifies the wait within its run. One step may have several waits.
     place: str
-    # Whether no cancel ends it, except where an earlier run has raised one.
+    # Whether the wait ignores a cancellation, unless an earlier run has raised it here.
     is_shielded: bool
-    # The name of the timer that ends it at the latest.
+    # The name of the timer that ends the wait at the latest, if any.
     timer = ""
-    # If it is the wait for the retry of a step, when that is due.
+    # For the wait before a step's retry, when the retry is due.
     due_wall_ms = 0
-    # If it has no timer, after how long the task is to run again all the same; 0: never.
+    # For a wait without a timer, the time after which the task resumes anyway. 0 means never.
     pause_ms = 0
-    # Whether it waits for a signal, and for no child.
+    # Whether it waits for a signal, and not for any child.
     is_listening = False
-    # Of the waits with one number, the lowest rank ends first. 0: in the order of their beginning.
+    # Among waits with the same number, the lowest rank ends first. With 0, the oldest does.
     rank = 0
 
     def is_covered(self, run: Run) -> bool:
-        """Whether it is shielded if the caller begins it."""
+        """Returns whether the wait would be shielded if the caller began it now."""
         return run.cancel.shield() is Shield.ALL
 
     def begin(self, run: Run) -> None:
-        """The workflow's code begins to wait."""
+        """Records that the workflow's code begins this wait."""
         self.is_shielded = self.is_covered(run)
         if run.steps.awaited:
-            stored, page = self.decision(run), run.exchange.page
+            stored = self.decision(run)
+            page = run.exchange.page
             if stored is None or page is None or stored.ended_wall_ms > page.waited_wall_ms:
-                run.steps.awaited.reach(self.subjects())  # it had not ended before that suspension
+                # The wait had not ended before the last suspension, so it may have caused that.
+                run.steps.awaited.reach(self.subjects())
 
     def decision(self, run: Run) -> Step | None:
-        """The step in which an earlier run has stored how it ends. No cancel changes that."""
+        """Returns the step in which an earlier run stored the winner, or None.
+
+        A cancellation does not override a stored winner.
+        """
         return None
 
     def number(self, run: Run) -> int:
-        """The number of the result that ends it; 0 if there is none yet."""
+        """Returns the number of the result that ends the wait, or 0 if there is none yet."""
         raise NotImplementedError
 
     def is_cancelled(self, run: Run) -> bool:
-        """Whether the cancel ends it."""
-        cancel = run.cancel
-        return bool(cancel.number) and cancel.ends(
-            self.place, self.number(run), is_shielded=self.is_shielded or bool(self.decision(run))
-        )
+        """Returns whether the workflow's cancellation ends this wait."""
+        if not run.cancel.number:
+            return False
+        number = self.number(run)
+        is_shielded = self.is_shielded or bool(self.decision(run))
+        return run.cancel.ends(self.place, number, is_shielded=is_shielded)
 
     def end(self, run: Run, number: int) -> Any:
-        """What it returns or raises, once it has this number or is cancelled."""
+        """Ends the wait. Returns its value, or raises its error or CancelRequested."""
         if self.is_cancelled(run):
             raise run.cancel.raised(self.name, self.place)
         run.steps.reach(number)
         return self.take(run)
 
     def take(self, run: Run) -> Any:
-        """The same if no cancel ends it."""
+        """Returns the value of a wait that has a result, or raises its error."""
 
     def arm(self, run: Run) -> None:
-        """Starts its timer, because it cannot end now."""
+        """Starts the wait's timer, if it has one. Called when the wait cannot end at once."""
 
     def open_children(self, run: Run) -> int:
-        """How many children must end before it can; 0 if it waits for none."""
+        """Returns how many more children must end before the wait can end."""
         return 0
 
     def awaited(self) -> list[Awaited]:
-        """All events that can end it. Empty if anybody could, as by sending a signal."""
+        """Returns all events that can end the wait, for the detection of deadlocks.
+
+        The list is empty if anybody could end the wait, as by sending a signal.
+        """
         return []
 
     def subjects(self) -> Subjects:
-        """The signals and children that it waits for, unless it has a step from its beginning."""
+        """Returns the signals and children by which a replay recognizes this wait.
+
+        A wait that stores a step when it begins needs none.
+        """
         return Subjects()
 
     def note(self, run: Run) -> str:
-        """What it waits for, in words."""
+        """Returns a description of the wait for the task's status."""
         return self.subjects().note or _quoted(self.name)
 
 
 class _Timed(Waitable):
-    """A wait that may have a timer. That is `_unstarted` until the wait has to block."""
+    """A wait that may have a timer. The timer is kept in `_unstarted` until `arm` is called."""
 
     __slots__ = ("_unstarted", "timer")
 
@@ -143,10 +165,12 @@ class Sleep(_Timed):
 
     def __init__(self, run: Run, name: str, until: Duration | datetime) -> None:
         name = run.names.take(name)
-        self.name = self.place = self.timer = name
-        self._unstarted = (
-            None if run.steps.use(name, TIMER, True) else _timer(run, name, until, "duration")
-        )
+        self.name = name
+        self.place = name
+        self.timer = name
+        self._unstarted = None
+        if run.steps.use(name, TIMER, is_checked=True) is None:
+            self._unstarted = _timer(run, name, until, "duration")
 
     def note(self, run: Run) -> str:
         return sleep_note(self.name)
@@ -158,11 +182,15 @@ class Backoff(_Timed):
     __slots__ = ("due_wall_ms",)
 
     def __init__(self, name: str, is_shielded: bool, timer: str, due_wall_ms: int) -> None:
-        self.name, self.place, self._unstarted = name, timer, None
-        self.is_shielded, self.timer, self.due_wall_ms = is_shielded, timer, due_wall_ms
+        self.name = name
+        self.place = timer
+        self._unstarted = None
+        self.is_shielded = is_shielded
+        self.timer = timer
+        self.due_wall_ms = due_wall_ms
 
     def begin(self, run: Run) -> None:
-        """It has the shield of its step, and is no wait of the workflow's code."""
+        """Does nothing, because this wait is internal and has the shield of its step."""
 
     def note(self, run: Run) -> str:
         return f"the retry of the step {_quoted(self.name)}"
@@ -174,13 +202,16 @@ class Children(Waitable):
     __slots__ = ("_children",)
 
     def __init__(self, name: str, place: str, children: Sequence[str]) -> None:
-        self.name, self.place, self._children = name, place, children
+        self.name = name
+        self.place = place
+        self._children = children
 
     def is_covered(self, run: Run) -> bool:
         return run.cancel.covers_children([self.name])
 
     def number(self, run: Run) -> int:
-        last, find = 0, run.history.steps.get
+        last = 0
+        find = run.history.steps.get
         for name in self._children:
             stored = find(name)
             if stored is None or not stored.number:
@@ -193,7 +224,7 @@ class Children(Waitable):
         return [steps[name] for name in self._children]
 
     def open_children(self, run: Run) -> int:
-        return sum(_ended(run, name) is None for name in self._children)
+        return len([name for name in self._children if _ended(run, name) is None])
 
     def awaited(self) -> list[Awaited]:
         is_gather = self._children[0] != self.name
@@ -208,8 +239,11 @@ class Children(Waitable):
 
 
 class Choice(_Timed):
-    """Waits for the first of some children, a signal and a time-out, and stores which it was.
-    Returns the kind of the winner, and the name of the child or the signal with its value."""
+    """A race between children, a signal and a timeout. The winner is stored as a step.
+
+    Its value is `(CHILD, step name)` or `(SIGNAL, (signal, decoded value))`. The timeout raises
+    TimeoutError. `is_checked` says that `name` is already valid and unique.
+    """
 
     __slots__ = ("_children", "_kind", "_signal", "_stored", "is_listening")
 
@@ -226,17 +260,21 @@ class Choice(_Timed):
         if not is_checked:
             name = run.names.take(name)
         run.redrive.raced(children)
-        self.name = self.place = name
-        self._kind, self._children, self._signal = kind, children, signal
-        self._stored = run.steps.use(name, kind, True)
+        self.name = name
+        self.place = name
+        self._kind = kind
+        self._children = children
+        self._signal = signal
+        self._stored = run.steps.use(name, kind, is_checked=True)
         if signal is not None:
             run.mailbox.check_open([signal])
             run.mailbox.listen(signal)
         self.is_listening = not children
-        self.timer, self._unstarted = "", None
+        self.timer = ""
+        self._unstarted = None
         if timeout is not None:
             self.timer = name + TIMEOUT
-            if run.steps.use(self.timer, TIMER, True) is None and self._stored is None:
+            if run.steps.use(self.timer, TIMER, is_checked=True) is None and self._stored is None:
                 self._unstarted = _timer(run, self.timer, timeout, "timeout")
 
     def is_covered(self, run: Run) -> bool:
@@ -252,17 +290,23 @@ class Choice(_Timed):
             winner = self._winner(run)
             return 0 if winner is None else winner.number
         kind, name = run.history.winners[self.name]
-        source = (run.history.signals if kind == SIGNAL else run.history.steps).get(name)
-        return (source is not None and source.number) or self._stored.number
+        candidates = run.history.signals if kind == SIGNAL else run.history.steps
+        winner = candidates.get(name)
+        if winner is not None and winner.number:
+            return winner.number
+        return self._stored.number
 
     def _winner(self, run: Run) -> Step | None:
-        found = [_ended(run, name) for name in (*self._children, self.timer)]
+        candidates = [_ended(run, name) for name in (*self._children, self.timer)]
         if self._signal is not None:
-            found.append(run.mailbox.oldest(self._signal))
-        return min(filter(None, found), key=lambda one: one.number, default=None)
+            candidates.append(run.mailbox.oldest(self._signal))
+        return min(filter(None, candidates), key=lambda step: step.number, default=None)
 
     def take(self, run: Run) -> tuple[str, Any]:
-        kind, name = run.history.winners[self.name] if self._stored else self._decide(run)
+        if self._stored:
+            kind, name = run.history.winners[self.name]
+        else:
+            kind, name = self._decide(run)
         if kind == TIMER:
             error = TimeoutError(f"{_quoted(self.name)} has timed out")
             raise run.final(error, (self.name, name))
@@ -277,15 +321,20 @@ class Choice(_Timed):
         return kind, (stored, signal_value(run, self.name, stored, signal.schema))
 
     def _decide(self, run: Run) -> tuple[str, str]:
+        """Stores the winner, and returns its kind and its name."""
         winner = self._winner(run)
         assert winner is not None, "a wait was taken before its turn"
-        loser = self.timer if self._unstarted is None and winner.kind != TIMER else ""
+        is_timer_running = self._unstarted is None and winner.kind != TIMER
+        timer_to_stop = self.timer if is_timer_running else ""
         if winner.kind == SIGNAL and self._signal is not None:
             run.mailbox.check(winner, self._signal, self.name)
-            run.mailbox.take(winner, self.name, loser)
-        else:  # not urgent: until it is stored, every run finds the same winner
+            run.mailbox.take(winner, self.name, timer_to_stop)
+        else:
+            # This need not be stored at once, because until then every run picks the same winner.
             value = json.dumps({winner.kind: winner.name}).encode()
-            run.exchange.pending.add_result(StepResult(self.name, self._kind, value, timer=loser))
+            run.exchange.pending.add_result(
+                StepResult(self.name, self._kind, value, timer=timer_to_stop)
+            )
         return winner.kind, winner.name
 
     def open_children(self, run: Run) -> int:
@@ -303,7 +352,7 @@ class Choice(_Timed):
 
 
 def _ended(run: Run, name: str) -> Step | None:
-    """A child that has ended, or a timer that has fired."""
+    """Returns the step `name` if it is a child that has ended, or a timer that has fired."""
     stored = run.history.steps.get(name)
     if stored is None or not stored.number or (stored.kind != CHILD and stored.outcome != OK):
         return None
@@ -311,10 +360,11 @@ def _ended(run: Run, name: str) -> Step | None:
 
 
 def _timer(run: Run, name: str, until: Duration | datetime, argument: str) -> Timer:
+    """Returns a timer for a duration or a date. Errors name the parameter `argument`."""
     try:
         if isinstance(until, datetime):
-            return Timer(name, 0, wall_ms(until, argument))
-        if isinstance(until, timedelta):  # the time that is left until a date may be over
+            return Timer(name, at_wall_ms=wall_ms(until, argument))
+        if isinstance(until, timedelta):  # A difference such as `deadline - now` may be negative.
             until = max(until, timedelta(0))
         return Timer(name, duration_ms(until, argument))
     except (TypeError, ValueError) as error:
@@ -329,58 +379,84 @@ def _quoted(name: str) -> str:
 
 
 def wait_for(run: Run, waitables: Sequence[Waitable], *, has_locks: bool) -> Wait:
-    """The command that waits until one of these may have ended."""
+    """Returns the command that suspends the task until one of these waits may have ended."""
     note = joined_notes([waitable.note(run) for waitable in waitables])
-    children, pause_ms = _children(run, [waitable.open_children(run) for waitable in waitables])
+    children, pause_ms = _resume_threshold(
+        run, [waitable.open_children(run) for waitable in waitables]
+    )
     pauses = [pause_ms, *[waitable.pause_ms for waitable in waitables]]
     if has_locks:
         pauses.append(_lock_pause_ms(run))
     pause_ms = min(filter(None, pauses), default=0)
-    until, results = waitables[0].timer if len(waitables) == 1 else "", []
-    if backoffs := [
-        (waitable.due_wall_ms, waitable.timer) for waitable in waitables if waitable.due_wall_ms
-    ]:
-        errors = [
-            describe(one)[-ERROR_SIZE_MAX:] for one in run.steps.failures[-_FAILURE_COUNT_MAX:]
-        ]
-        until = min(backoffs)[1]
-        results = [StepResult("(backoff)", BACKOFF, error=error) for error in errors or [""]]
-    more = {"note": note[:NOTE_SIZE_MAX], "until": until, "pause_ms": pause_ms, "results": results}
-    return run.exchange.wait(children, **more)
+    # The timer whose due time the task's status shows.
+    until = waitables[0].timer if len(waitables) == 1 else ""
+    results = []
+    backoffs = [(wait.due_wall_ms, wait.timer) for wait in waitables if wait.due_wall_ms]
+    if backoffs:
+        _, until = min(backoffs)
+        results = _backoff_results(run)
+    return run.exchange.wait(
+        children, note=note[:NOTE_SIZE_MAX], until=until, pause_ms=pause_ms, results=results
+    )
+
+
+def _backoff_results(run: Run) -> list[StepResult]:
+    """Returns the results that mark the task as retrying, and report its failed attempts."""
+    failures = run.steps.failures[-_FAILURE_COUNT_MAX:]
+    errors = [describe(failure)[-ERROR_SIZE_MAX:] for failure in failures]
+    if not errors:  # An earlier run has reported the failure.
+        errors = [""]
+    return [StepResult("(backoff)", BACKOFF, error=error) for error in errors]
 
 
 def awaited_by(waitables: Sequence[Waitable]) -> list[Awaited]:
-    """Returns all events that can end one of these waits. Empty unless the cluster can tell from
-    other tasks whether that will happen."""
-    lists = [waitable.awaited() for waitable in waitables]
-    events = [event for events in lists for event in events]
-    return events if all(lists) and any(event != TIME for event in events) else []
+    """Returns all events that can end one of these waits, for the detection of deadlocks.
+
+    The list is empty if anybody could end one of the waits, or if they only wait for timers.
+    """
+    events: list[Awaited] = []
+    for waitable in waitables:
+        own_events = waitable.awaited()
+        if not own_events:
+            return []
+        events += own_events
+    if all(event == TIME for event in events):
+        return []
+    return events
 
 
 def joined_notes(notes: list[str]) -> str:
-    """The note for several waits. Of three or more, it names one for each value of the filter
-    `waits_for`."""
+    """Returns one description for several waits.
+
+    With three or more waits, it mentions only those that the search filter `waits_for` needs in
+    order to find the task. The others are counted.
+    """
     first, *others = dict.fromkeys(notes)
     if len(others) < 2:
         return " and ".join([first, *others])
-    text, named, left = first, set(waits_in(first)), len(notes) - 1
+    text = first
+    mentioned = set(waits_in(first))
+    omitted_count = len(notes) - 1
     for note in others:
         waits = waits_in(note)
-        if named.issuperset(waits):
+        if mentioned.issuperset(waits):
             continue
-        if len(f"{text} and {note} and {left} more".encode()) <= NOTE_SIZE_MAX:
-            text, left = f"{text} and {note}", left - 1
-            named.update(waits)
-    return f"{text} and {left} more" if left else text
+        if len(f"{text} and {note} and {omitted_count} more".encode()) <= NOTE_SIZE_MAX:
+            text = f"{text} and {note}"
+            omitted_count -= 1
+            mentioned.update(waits)
+    return f"{text} and {omitted_count} more" if omitted_count else text
 
 
-def _children(run: Run, counts: Sequence[int]) -> tuple[int, int]:
-    """How many children must end before a wake, and the pause after which fewer will do.
+def _resume_threshold(run: Run, counts: Sequence[int]) -> tuple[int, int]:
+    """Returns how many children the task waits for, and how long it waits for that many.
 
-    If branches wait for a child each, every end could wake the task, and every wake replays all
-    branches. So while children end in quick succession, they share their wakes.
+    `counts` says how many children each wait needs. If many asyncio tasks await one child each,
+    every child could resume the task and cause a full replay. So while children end in quick
+    succession, the task waits for several of them. A time of 0 means no limit.
     """
-    counts, page = [count for count in counts if count], run.exchange.page
+    counts = [count for count in counts if count]
+    page = run.exchange.page
     least = min(counts, default=0)
     if len(counts) < 2 or page is None or not run.host.merges_wakes:
         return least, 0
@@ -388,17 +464,21 @@ def _children(run: Run, counts: Sequence[int]) -> tuple[int, int]:
     pause_ms = len(run.steps.used) * (_MERGE_MS if has_progress else _IDLE_MERGE_MS)
     pause_ms = min(pause_ms, _MERGE_MS_MAX)
     steps = run.history.steps.values()
-    ends = heapq.nlargest(
-        2, (one.ended_wall_ms for one in steps if one.kind == CHILD and one.number)
-    )
-    if pause_ms < _MERGE_MS_MIN or len(ends) < 2 or page.wall_ms - ends[1] >= pause_ms:
+    end_times = (step.ended_wall_ms for step in steps if step.kind == CHILD and step.number)
+    last_two = heapq.nlargest(2, end_times)
+    are_ending_quickly = len(last_two) == 2 and page.wall_ms - last_two[1] < pause_ms
+    if pause_ms < _MERGE_MS_MIN or not are_ending_quickly:
         return least, 0
-    return max(least, sum(counts) // 2 if has_progress else sum(counts)), pause_ms
+    wanted = sum(counts) // 2 if has_progress else sum(counts)
+    return max(least, wanted), pause_ms
 
 
 def _lock_pause_ms(run: Run) -> int:
-    """Another run may hold the lock, and its release wakes nobody. So the task tries again, after
-    about as long as it has made no progress."""
+    """Returns how long to suspend a workflow that waits for an asyncio lock.
+
+    Another workflow may hold the lock, and releasing it does not resume this task. So the task
+    polls, and doubles its pause for as long as it makes no progress.
+    """
     page = run.exchange.page
     if page is None or not page.waited_wall_ms or run.exchange.has_progress:
         return _LOCK_MS
