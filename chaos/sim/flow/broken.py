@@ -104,13 +104,13 @@ def _lanes_unblocked(stack: ExitStack) -> None:
 
 @build("a key that is free while its task runs", "a second task")
 def _free_while_running(stack: ExitStack) -> None:
-    meet = enqueue._meet
+    meet = enqueue._resolve_conflict
 
     def met(state: Any, new: Any, terms: Any, key: bytes, hold: unique.Hold) -> Any:
         runs = not hold.kept_until and unique.newest_waiting(state, hold) is None
         return None if runs else meet(state, new, terms, key, hold)
 
-    stack.enter_context(patch.object(enqueue, "_meet", met))
+    stack.enter_context(patch.object(enqueue, "_resolve_conflict", met))
 
 
 @build("a key that is kept for ever", "left behind")

@@ -1,13 +1,16 @@
-"""Flow control: unique keys, lanes, limits and blocks. `docs/flow-control.md` says what users get.
+"""Flow control in the state machine: unique keys, lanes, limits and blocks.
 
-It answers two questions about a task with terms:
+`docs/flow-control.md` describes these features for users. A task selects them with its *terms*,
+which are the additional options of its submit. This package makes two decisions:
 
-    Does a submit make a task?    `enqueue.py`, with `unique.py`, `debounce.py`, `repeats.py` and
-                                  `room.py`. `legacy.py` has the answer of feature level 2.
-    When may that task start?     `lines/`. Read its `__init__.py` first.
+- Whether a submit creates a task. `enqueue.py` decides this, with the help of `unique.py`,
+  `debounce.py`, `repeats.py` and `room.py`. `legacy.py` has the older rules of feature level 2.
+- When the task may start. The package `lines/` decides this. Read its `__init__.py` first.
 
-`rules.py` has the commands that change limits, weights and blocks. `questions.py` says what holds a
-task back, and `webhooks.py` tells of its end. `feature.py` connects all this to the core.
+`rules.py` handles the commands that change limits, weights and blocks. `questions.py` answers
+queries, such as why a task is waiting. `webhooks.py` sends a notification when a task ends.
+`feature.py` registers all of this with the core of the state machine.
 
-A task without terms does not come here, unless it is blocked or held, or its queue has lanes.
+Flow control affects a task without terms in only three cases: its name is blocked, its queue has
+lanes, or it is a new workflow and `steps_max_bytes` is exceeded.
 """

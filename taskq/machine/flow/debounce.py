@@ -1,11 +1,17 @@
-"""A debounced submit meets a waiting task of its key, from feature level 3 on.
+"""Merges a debounced submit into the waiting task that has the same unique key.
 
-The task takes over the arguments and options of the submit, as if it were new: it has all retries,
-a whole TTL and no backoff. It passes nothing that holds either of them back: it starts at the later
-of both times, and counts against the limits of both. It is found by the tags of both.
+The waiting task takes the arguments and options of the new submit. Its retries, TTL and backoff are
+reset, as for a new task. Merging never lifts a restriction: the task starts at the later of the two
+start times, and counts against the limits of both. It also gets the tags of both.
 
-If one task cannot stand for both, the submit makes its own. That waits behind the other if the
-other is blocked, and else replaces it.
+If the two cannot be merged, the submit creates its own task. That task normally replaces the
+waiting task. If the waiting task is blocked, the new task waits behind it instead.
+
+Below, `task` is the waiting task and `new` is the task that the submit describes. A task's options
+are its *terms*. A `Hold` is the record of a unique key. It names the key's *holder*, and at most
+one *successor* that waits for the holder to end (`unique.py`).
+
+These rules apply from feature level 3 on. `legacy.py` has the older rules.
 """
 
 from __future__ import annotations
@@ -40,23 +46,24 @@ from taskq.machine.store.task import (
 from taskq.messages.terms import NO_TERMS, Terms, add_tags, limit_names, terms_size
 from taskq.text.rate import parse_rate, rate_order
 
-# A clock, and a time of it.
+# A due time: the clock (`BY_ELAPSED` or `BY_WALL`), and a time on that clock in milliseconds.
 Due = tuple[int, int]
 
 
 def must_stay(state: State, task: Task, new: Task) -> bool:
-    """Whether something holds back a waiting task that would not hold back `new` in its place."""
-    old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
-    if len(_both_limits(old, own)) > LIMITS_PER_TASK_MAX:
+    """Returns whether replacing `task` with `new` would bypass a limit or an operator's block."""
+    old_terms = task.terms or NO_TERMS
+    new_terms = new.terms or NO_TERMS
+    if len(_both_limits(old_terms, new_terms)) > LIMITS_PER_TASK_MAX:
         return True
-    is_moved = task.name != new.name or own.lane not in ("", old.lane)
-    return is_moved and (
-        is_blocked(state, task) or state.memory(Flow).blocks_lane(task.name, old.lane)
-    )
+    changes_lane = new_terms.lane not in ("", old_terms.lane)
+    if task.name == new.name and not changes_lane:
+        return False
+    return is_blocked(state, task) or state.memory(Flow).blocks_lane(task.name, old_terms.lane)
 
 
 def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
-    """Refuses a submit that would have to wait behind a successor: a key has only one."""
+    """Returns a refusal if `new` would have to become a second successor of the key."""
     if not hold.successor or state.lacks(levels.DEBOUNCE_TAKES_OVER):
         return None
     task = newest_waiting(state, hold)
@@ -69,50 +76,67 @@ def why_no_place(state: State, hold: Hold, new: Task) -> Refusal | None:
     return refuse(ErrorCode.ALREADY_EXISTS, text)
 
 
-def can_stand_for(state: State, task: Task, new: Task) -> bool:
-    """Whether a task can become the one that a submit asks for. It has one name and one webhook,
-    and a parent must get the result of the arguments that it gave."""
+def can_merge(state: State, task: Task, new: Task) -> bool:
+    """Returns whether `new` can be merged into `task`.
+
+    A task has only one name and one webhook, so these must not conflict. A workflow's child is
+    never changed, because its parent expects the result for the original arguments.
+    """
     if task.parent or task.name != new.name or must_stay(state, task, new):
         return False
-    old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
-    return not old.notify or own.notify in ("", old.notify)
+    old_terms = task.terms or NO_TERMS
+    new_terms = new.terms or NO_TERMS
+    return not old_terms.notify or new_terms.notify in ("", old_terms.notify)
 
 
-def _both_limits(old: Terms, own: Terms) -> list[str]:
-    return sorted({*limit_names(old.limits), *limit_names(own.limits)})
+def _both_limits(old_terms: Terms, new_terms: Terms) -> list[str]:
+    return sorted({*limit_names(old_terms.limits), *limit_names(new_terms.limits)})
 
 
 def take_over(state: State, hold: Hold, task: Task, draft: Draft) -> None:
-    """A submit replaces a waiting task. It starts no earlier, and counts against the same."""
+    """Passes the restrictions of `task` on to the draft that is about to replace it.
+
+    The draft will start no earlier than the task, and will count against the task's limits.
+    """
     new = draft.task
     assert new.terms is not None
     clock, due = _due_of_both(state, hold, task, new.terms)
     if clock == BY_WALL and due - state.wall > delay_ms_of(state, draft):
-        draft.delay_ms, draft.run_at_wall_ms = 0, due
+        draft.delay_ms = 0
+        draft.run_at_wall_ms = due
     elif clock == BY_ELAPSED and due - state.elapsed > delay_ms_of(state, draft):
-        draft.delay_ms, draft.run_at_wall_ms = due - state.elapsed, None
+        draft.delay_ms = due - state.elapsed
+        draft.run_at_wall_ms = None
     _take_on_terms(state, new, task, new.terms.notify)
 
 
 def _take_on_terms(state: State, new: Task, task: Task, notify: str) -> None:
-    """Adds the limits and lane of a waiting task to those of a submit."""
-    old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
-    names = [name for name in _both_limits(old, own) if state.memory(Flow).find_limit(name)]
-    terms = own._replace(limits=",".join(names)) if len(names) <= LIMITS_PER_TASK_MAX else own
-    if own.lane in ("", old.lane):
-        concurrency = min(filter(None, (old.lane_concurrency, own.lane_concurrency)), default=0)
-        rates = filter(None, (old.lane_rate, own.lane_rate))
+    """Adds the limits and the lane of `task` to `new`, and sets its webhook URL to `notify`."""
+    old_terms = task.terms or NO_TERMS
+    new_terms = new.terms or NO_TERMS
+    flow = state.memory(Flow)
+    names = [name for name in _both_limits(old_terms, new_terms) if flow.find_limit(name)]
+    terms = new_terms
+    if len(names) <= LIMITS_PER_TASK_MAX:
+        terms = terms._replace(limits=",".join(names))
+    if new_terms.lane in ("", old_terms.lane):
+        # The lane stays the same, so the stricter of its bounds apply.
+        concurrencies = filter(None, (old_terms.lane_concurrency, new_terms.lane_concurrency))
+        concurrency = min(concurrencies, default=0)
+        rates = filter(None, (old_terms.lane_rate, new_terms.lane_rate))
         rate = min(rates, key=lambda text: rate_order(*parse_rate(text)), default="")
-        terms = terms._replace(lane=old.lane, lane_concurrency=concurrency, lane_rate=rate)
+        terms = terms._replace(lane=old_terms.lane, lane_concurrency=concurrency, lane_rate=rate)
     _set_terms(new, terms._replace(notify=notify))
 
 
 def _take_on_tags(new: Task, task: Task) -> None:
-    """Adds the tags of a waiting task to those of a submit, and its wish to keep the arguments."""
-    old, own = task.terms or NO_TERMS, new.terms or NO_TERMS
-    if old.tags or old.keep_args:
-        tags = add_tags(own.tags, old.tags)
-        _set_terms(new, own._replace(tags=tags, keep_args=own.keep_args or old.keep_args))
+    """Adds the tags and the option `keep_args` of `task` to `new`."""
+    old_terms = task.terms or NO_TERMS
+    new_terms = new.terms or NO_TERMS
+    if old_terms.tags or old_terms.keep_args:
+        tags = add_tags(new_terms.tags, old_terms.tags)
+        keep_args = new_terms.keep_args or old_terms.keep_args
+        _set_terms(new, new_terms._replace(tags=tags, keep_args=keep_args))
 
 
 def _set_terms(new: Task, terms: Terms) -> None:
@@ -121,52 +145,65 @@ def _set_terms(new: Task, terms: Terms) -> None:
 
 
 def _due_of_both(state: State, hold: Hold, task: Task, terms: Terms) -> Due:
-    """When the work of a waiting task and of a debounced submit may start."""
+    """Returns the end of the new debounce period, or the task's own due time if that is later."""
     due = state.elapsed + terms.debounce_ms
     if terms.debounce_max_ms:
         due = min(due, _since_ms(state, hold, task) + terms.debounce_max_ms)
-    clock, other = (
-        (hold.due_clock, hold.due_ms) if hold.successor else (task.due_clock, task.due_ms)
-    )
-    if task.token or clock == NO_DUE:  # it waits after a run, or has become ready
+    if hold.successor:
+        old_clock = hold.due_clock
+        old_due = hold.due_ms
+    else:
+        old_clock = task.due_clock
+        old_due = task.due_ms
+    if task.token or old_clock == NO_DUE:  # The task has already run, or is already ready.
         return BY_ELAPSED, due
-    is_later = other - state.wall > due - state.elapsed if clock == BY_WALL else other > due
-    return (clock, other) if is_later else (BY_ELAPSED, due)
+    now_on_old_clock = state.wall if old_clock == BY_WALL else state.elapsed
+    if old_due - now_on_old_clock > due - state.elapsed:
+        return old_clock, old_due
+    return BY_ELAPSED, due
 
 
 def _since_ms(state: State, hold: Hold, task: Task) -> int:
-    """When the first submit came that no run has started for."""
+    """Returns when the current burst of submits began. Each run of the task ends a burst."""
     return hold.since_ms if hold.token == task.token else state.elapsed
 
 
 def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Refusal | None:
-    """Turns the waiting task of a key into the one that a submit asks for. Refused: QUEUE_FULL."""
+    """Merges a submit into the waiting task. Returns a `QUEUE_FULL` refusal if it does not fit."""
     new = draft.task
     assert new.terms is not None
     growth = new.payload_size + new.head_size - task.payload_size - task.head_size
-    if growth > 0 and (refusal := why_full(state, 0, growth, task.delayed_size > 0)) is not None:
-        return refusal
+    if growth > 0:
+        refusal = why_full(state, count=0, size=growth, delayed=task.delayed_size > 0)
+        if refusal is not None:
+            return refusal
     clock, due = _due_of_both(state, hold, task, new.terms)
-    _take_on_terms(state, new, task, new.terms.notify or (task.terms or NO_TERMS).notify)
+    old_terms = task.terms or NO_TERMS
+    _take_on_terms(state, new, task, notify=new.terms.notify or old_terms.notify)
     _take_on_tags(new, task)
     has_other_line = line_name(new) != line_name(task)
     state.tasks.replace_terms(task, new.terms)
     if has_other_line:
         _change_line(state, task, new)
     take_content(state, task, draft, new.head_size)
-    task.timeout_ms, task.max_retries = new.timeout_ms, new.max_retries
-    task.backoff_ms, task.backoff_max_ms = new.backoff_ms, new.backoff_max_ms
+    task.timeout_ms = new.timeout_ms
+    task.max_retries = new.max_retries
+    task.backoff_ms = new.backoff_ms
+    task.backoff_max_ms = new.backoff_max_ms
     task.keep_result = task.keep_result or new.keep_result
-    task.retries = task.expiries = task.unknown_releases = 0
+    task.retries = 0
+    task.expiries = 0
+    task.unknown_releases = 0
     if task.state == READY and state.runs(levels.READY_TIMES):
-        task.renewed_wall = state.wall  # its queue is as far behind as before
+        # `moved_wall` stays unchanged, so that the queue's backlog does not appear younger.
+        task.renewed_wall = state.wall
     else:
         task.moved_wall = state.wall
     set_ttl(state, task, new.ttl_left, is_running=task.state == READY)
     hold = hold._replace(since_ms=_since_ms(state, hold, task), token=task.token, wanted_until=0)
     if hold.successor:
         hold = hold._replace(due_clock=clock, due_ms=due, keeps_holder=False)
-    elif task.state != READY:  # once it is due, it keeps its turn
+    elif task.state != READY:  # A task that is already ready keeps its place in the queue.
         set_due(state, task, clock, due)
     save_hold(state, key, hold)
     state.tasks.save(task)
@@ -176,21 +213,24 @@ def renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Ref
 
 
 def _change_line(state: State, task: Task, new: Task) -> None:
-    """A waiting task has got another lane or limits, or gets another priority. A ready one is
-    scheduled again."""
+    """Moves a task to another line after its lane, limits or priority have changed.
+
+    A line is a group of waiting tasks with the same options. A ready task becomes scheduled again.
+    """
     if task.state == READY:
         leave_waiting(state, task)
         wait_until(state, task, SCHEDULED, NO_DUE, 0)
     if task.line:
         quit_line(state, task)
     if task.priority != new.priority:
-        task.priority, task.place = new.priority, b""
+        task.priority = new.priority
+        task.place = b""
     if task.terms is not None and (task.terms.lane or task.terms.limits):
         join_line(state, task)
 
 
 def _drop_outdated(state: State, hold: Hold, successor: Task) -> None:
-    """Cancels the holder of a key if it waits for a retry: its successor has newer arguments."""
+    """Cancels the key's holder if it awaits a retry, because the successor has newer arguments."""
     holder = state.tasks.load(hold.holder)
     assert holder is not None, "a key without its task"
     if is_waiting(holder) and holder.token and not must_stay(state, holder, successor):
@@ -202,5 +242,6 @@ def take_content(state: State, task: Task, draft: Draft, head_size: int) -> None
     new = draft.task
     growth = new.payload_size + head_size - task.payload_size - task.head_size
     state.tasks.replace_payload(task, draft.payload)
-    task.headers, task.head_size = new.headers, head_size
+    task.headers = new.headers
+    task.head_size = head_size
     state.counters.add_waiting(growth, task.size)

@@ -1,6 +1,16 @@
-"""Submitting with terms. `unique.py` says what happens if the unique key is taken.
+"""Handles `Enqueue`, the command that submits tasks with *terms*.
 
-The id of a submit that joined a task is remembered (`repeats.py`), so a repeat changes nothing.
+Terms are a task's additional options, such as a unique key, a lane (tenant), limits or a webhook.
+They arrive as a dictionary of strings.
+
+If the unique key is taken, the submit may *join* the existing task: it returns that task's id and
+creates nothing. It may also be refused, replace the task, or create a *successor* that waits for
+the task to end. `unique.py` has the full table, and defines `Hold`, the record of a key.
+
+Clients may repeat a submit safely. The ids of submits that joined a task are remembered for that
+purpose (`repeats.py`).
+
+Functions whose names begin with `why_` return a refusal, or None if there is no objection.
 """
 
 from __future__ import annotations
@@ -20,7 +30,7 @@ from taskq.machine.flow.room import may_pass_caps, why_no_room, why_no_room_for_
 from taskq.machine.flow.unique import (
     Hold,
     find_hold,
-    is_passed,
+    is_unjoinable,
     key_in,
     key_is_taken,
     living_hold,
@@ -70,39 +80,54 @@ from taskq.messages.terms import (
 )
 from taskq.results import BatchReply
 
-_TERMS_AT: Final[int] = NewTask._fields.index("terms")
+_TERMS_INDEX: Final[int] = NewTask._fields.index("terms")
 _REPLACED_BY: Final = "replaced by "
 
 
 def enqueue(state: State, command: Enqueue) -> BatchReply | Refusal:
-    """Many submits. With `atomic` the first that would be refused refuses the command."""
-    members: list[list[Any]] = cast(Any, command.tasks)  # lists, as they came
-    tasks = [(Draft(one), one[_TERMS_AT] if len(one) > _TERMS_AT else {}) for one in members]
-    fingerprints = [
-        repeats.take_fingerprint(state, draft, terms) if FINGERPRINT in terms else b""
-        for draft, terms in tasks
-    ]
-    is_atomic = command.atomic and len(tasks) > 1
-    if is_atomic and (refusal := _why_not_all(state, tasks, fingerprints)) is not None:
-        return refusal
-    answers = [
-        _enqueue_once(state, draft, terms, fingerprints[at])
-        if fingerprints[at]
-        else enqueue_one(state, draft, terms)
-        for at, (draft, terms) in enumerate(tasks)
-    ]
-    if command.atomic and not is_atomic and isinstance(only := answers[0], Refusal):
-        return only
+    """Submits a batch of tasks, and returns an answer for each.
+
+    If the command is `atomic` and any task would be refused, the whole command is refused.
+    """
+    members: list[list[Any]] = cast(Any, command.tasks)  # Each task arrives as a list of fields.
+    tasks: list[tuple[Draft, Any]] = []
+    fingerprints: list[bytes] = []
+    for fields in members:
+        draft = Draft(fields)
+        raw_terms = fields[_TERMS_INDEX] if len(fields) > _TERMS_INDEX else {}
+        fingerprint = b""
+        if FINGERPRINT in raw_terms:
+            fingerprint = repeats.take_fingerprint(state, draft, raw_terms)
+        tasks.append((draft, raw_terms))
+        fingerprints.append(fingerprint)
+
+    is_batch = len(tasks) > 1
+    if command.atomic and is_batch:
+        refusal = _why_not_all(state, tasks, fingerprints)
+        if refusal is not None:
+            return refusal
+
+    answers: list[Enqueued | Refusal] = []
+    for position, (draft, raw_terms) in enumerate(tasks):
+        if fingerprints[position]:
+            answers.append(_enqueue_once(state, draft, raw_terms, fingerprints[position]))
+        else:
+            answers.append(enqueue_one(state, draft, raw_terms))
+    if command.atomic and not is_batch:
+        only_answer = answers[0]
+        if isinstance(only_answer, Refusal):
+            return only_answer
     return BatchReply([[type(answer) is Enqueued, answer] for answer in answers])
 
 
 def _enqueue_once(
-    state: State, draft: Draft, written: dict[str, str], fingerprint: bytes
+    state: State, draft: Draft, raw_terms: dict[str, str], fingerprint: bytes
 ) -> Enqueued | Refusal:
+    """Submits a task with an idempotency key. `fingerprint` identifies the request's content."""
     if state.tasks.knows(draft.task.id):
         refusal = repeats.why_no_repeat(state, draft, fingerprint)
-        return refusal or enqueue_one(state, draft, written)
-    answer = enqueue_one(state, draft, written)
+        return refusal or enqueue_one(state, draft, raw_terms)
+    answer = enqueue_one(state, draft, raw_terms)
     if isinstance(answer, Enqueued):
         repeats.keep_fingerprint(state, draft.task.id, answer.task_id, fingerprint)
     return answer
@@ -111,21 +136,26 @@ def _enqueue_once(
 def enqueue_one(
     state: State,
     draft: Draft,
-    written: dict[str, str],
+    raw_terms: dict[str, str],
     *,
     may_join: bool = True,
     needs_room: bool = True,
 ) -> Enqueued | Refusal:
-    """Submits a task with its terms, which are as on the wire. Without `may_join`, a task whose
-    unique key is taken becomes the successor.
+    """Submits one task with its terms.
 
-    Refused: as a submit is; NOT_FOUND for a limit; ALREADY_EXISTS for a key."""
+    - `raw_terms`: the terms as the client sent them.
+    - `may_join`: if false, the submit creates a task even if its unique key is taken.
+    - `needs_room`: if false, the capacity of the queue and the cluster is not checked.
+
+    Besides the refusals of a plain submit, this returns `NOT_FOUND` for an unknown limit, and
+    `ALREADY_EXISTS` for a unique key that is taken.
+    """
     new = draft.task
     task_id = new.id
     if task_id and state.tasks.knows(task_id):
-        joined = repeats.joined_by(state, task_id)
-        return Enqueued(joined or task_id, bool(joined))
-    terms = _checked(state, draft, written)
+        joined_id = repeats.joined_by(state, task_id)
+        return Enqueued(joined_id or task_id, joined=bool(joined_id))
+    terms = _attach_terms(state, draft, raw_terms)
     if isinstance(terms, Refusal):
         return terms
     key = key_in(new.queue, terms.unique) if terms.unique else b""
@@ -134,48 +164,63 @@ def enqueue_one(
         is_legacy = state.lacks(levels.JOIN_ONLY_LIVING)
         hold = find_hold(state, key) if is_legacy else living_hold(state, key)
     if hold is not None and new.parent:
-        return _child_meets(terms, hold)
-    if (
-        hold is not None
-        and may_join
-        and (answer := _meet(state, draft, written, key, hold)) is not None
-    ):
-        return answer
+        return _refuse_child(terms, hold)
+    if hold is not None and may_join:
+        answer = _resolve_conflict(state, draft, raw_terms, key, hold)
+        if answer is not None:
+            return answer
+
     refusal = None
-    if needs_room and not new.parent:  # the parent of a child has asked for room
-        replaced = newest_waiting(state, hold) if hold and terms.on_conflict == REPLACE else None
+    if needs_room and not new.parent:  # For a child, the parent has already checked the capacity.
+        replaced: Task | None = None
+        if hold and terms.on_conflict == REPLACE:
+            replaced = newest_waiting(state, hold)
         refusal = why_no_room(state, draft, replaced) or why_held_back(state, new)
     refusal = refusal or _why_no_lines(state, _new_lines(state, new, terms))
-    refusal = refusal or (keep_webhook_queue(state) if terms.notify else None)
+    if terms.notify:
+        refusal = refusal or keep_webhook_queue(state)
     queue = refusal or ensure_queue(state, new.queue)
     if not isinstance(queue, Queue):
-        return queue
+        return queue  # The first refusal of the checks above.
+
     if terms.debounce_ms:
         draft.delay_ms = terms.debounce_ms
-    if hold is not None:
-        hold = _displace(state, draft, key, hold)
-    if hold is not None and not hold.kept_until:
-        _add_successor(state, draft, key, hold)
-        if may_join and terms.on_conflict == REPLACE:
-            _roll_back_holder(state, hold)
-    else:
+    if hold is None:
         if key:
             take_key(state, key, task_id)
         add_task(state, draft, queue)
-    return tuple.__new__(Enqueued, (task_id, False))  # the call takes twice as long
+    else:
+        replaces = may_join and terms.on_conflict == REPLACE
+        _add_with_taken_key(state, draft, queue, key, hold, replaces=replaces)
+    # This is `Enqueued(task_id, joined=False)`, but twice as fast.
+    return tuple.__new__(Enqueued, (task_id, False))
 
 
-def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Refusal:
-    """Gives the task its terms, and returns them if it is valid."""
+def _add_with_taken_key(
+    state: State, draft: Draft, queue: Queue, key: bytes, hold: Hold, *, replaces: bool
+) -> None:
+    """Adds a task in place of its key's waiting tasks, or as the successor of the key's holder."""
+    remaining = _displace(state, draft, key, hold)
+    if remaining is not None and not remaining.kept_until:
+        _add_successor(state, draft, key, remaining)
+        if replaces:
+            _roll_back_holder(state, remaining)
+    else:
+        take_key(state, key, draft.task.id)
+        add_task(state, draft, queue)
+
+
+def _attach_terms(state: State, draft: Draft, raw_terms: dict[str, str]) -> Terms | Refusal:
+    """Parses the terms, attaches them to the draft's task, and validates the task."""
     try:
-        if SUBMITTER in written and state.runs(levels.JOIN_ONLY_LIVING):
-            written = dict(written)
-            read_tokens(written.pop(SUBMITTER))
-        if PAST_CAPS in written and state.runs(levels.CAPS):
-            written = dict(written)
-            is_asked = written.pop(PAST_CAPS) == "1"
-            draft.is_past_caps = is_asked and may_pass_caps(state, draft.task.queue)
-        terms = read_terms(written, state.level)
+        if SUBMITTER in raw_terms and state.runs(levels.JOIN_ONLY_LIVING):
+            raw_terms = dict(raw_terms)
+            read_tokens(raw_terms.pop(SUBMITTER))  # Only validates. This term is not stored.
+        if PAST_CAPS in raw_terms and state.runs(levels.CAPS):
+            raw_terms = dict(raw_terms)
+            wants_exemption = raw_terms.pop(PAST_CAPS) == "1"
+            draft.is_past_caps = wants_exemption and may_pass_caps(state, draft.task.queue)
+        terms = read_terms(raw_terms, state.level)
     except ValueError as error:
         return refuse(ErrorCode.INVALID_REQUEST, f"terms: {error}")
     if terms.debounce_ms and (draft.delay_ms or draft.run_at_wall_ms is not None):
@@ -185,8 +230,10 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
             text = f"there is no limit {name}; make it first: taskq limits put {name} --rate 10/s"
             return refuse(ErrorCode.NOT_FOUND, text)
     task = draft.task
-    if task.parent and (refusal := why_no_slot(state, task.parent, task.queue, terms)) is not None:
-        return refusal
+    if task.parent:
+        refusal = why_no_slot(state, task.parent, task.queue, terms)
+        if refusal is not None:
+            return refusal
     if task.terms is None and terms != NO_TERMS:
         task.terms = terms
         task.head_size += terms_size(terms)
@@ -194,21 +241,30 @@ def _checked(state: State, draft: Draft, written: dict[str, str]) -> Terms | Ref
 
 
 def _new_lines(state: State, new: Task, terms: Terms) -> list[LineName]:
+    """Returns a list with the line that must be created for a task, or an empty list.
+
+    A line is a group of waiting tasks with the same queue, priority, lane, name and limits.
+    """
     if not (terms.lane or terms.limits):
         return []
     name = line_name(new)
-    return [] if name in state.memory(Flow).line_by_name else [LineName(*name)]
+    if name in state.memory(Flow).line_by_name:
+        return []
+    return [LineName(*name)]
 
 
 def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
+    """Returns a refusal if these new lines would be too many for the cluster or for a lane."""
     if not names:
         return None
     if len(state.memory(Flow).lines) + len(names) > LINE_COUNT_MAX:
         text = f"tasks of {LINE_COUNT_MAX} different lanes, names and limits have not ended"
         return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
-    for (queue, name), count in Counter([(one.queue, one.lane) for one in names]).items():
+    new_counts = Counter([(line.queue, line.lane) for line in names])
+    for (queue, name), new_count in new_counts.items():
         lane = state.memory(Flow).find_lane(queue, name)
-        if name and count + (len(lane.lines) if lane else 0) > LINES_PER_LANE_MAX:
+        existing_count = len(lane.lines) if lane else 0
+        if name and existing_count + new_count > LINES_PER_LANE_MAX:
             text = f"lane {name} has {LINES_PER_LANE_MAX} different names, priorities and limits"
             return refuse(ErrorCode.QUEUE_FULL, text, RETRY_AFTER_MS)
     return None
@@ -217,46 +273,76 @@ def _why_no_lines(state: State, names: list[LineName]) -> Refusal | None:
 def _why_not_all(
     state: State, tasks: list[tuple[Draft, Any]], fingerprints: list[bytes]
 ) -> Refusal | None:
-    """Why one of the tasks might be refused. Each counts as a new one, though it may join."""
-    taken: dict[bytes, bytes] = {}
+    """Returns a refusal if any task of an atomic batch might be refused.
+
+    The check is conservative. It counts each submit as a new task, although some may join others.
+    """
+    holders: dict[bytes, bytes] = {}
     lines: list[LineName] = []
     queues: set[str] = set()
     drafts: list[Draft] = []
-    for position, (draft, written) in enumerate(tasks):
+    for position, (draft, raw_terms) in enumerate(tasks):
         new = draft.task
         if new.id and state.tasks.knows(new.id):
-            fingerprint = fingerprints[position]
-            if fingerprint and (other := repeats.why_no_repeat(state, draft, fingerprint)):
-                return other._replace(message=f"tasks[{position}]: {other.message}")
+            if fingerprints[position]:
+                refusal = repeats.why_no_repeat(state, draft, fingerprints[position])
+                if refusal is not None:
+                    return _with_position(refusal, position)
             continue
-        terms = _checked(state, draft, written)
-        if isinstance(terms, Terms) and terms.unique:
-            key = key_in(new.queue, terms.unique)
-            hold = find_hold(state, key)
-            if hold and state.runs(levels.JOIN_ONLY_LIVING) and is_passed(state, hold, written):
-                hold = None
-            holder = taken.setdefault(key, hold.newest if hold else new.id)
-            if terms.on_conflict == REFUSE and holder != new.id:
-                terms = key_is_taken(holder)
-            elif terms.debounce_ms and hold is not None:
-                terms = debounce.why_no_place(state, hold, new) or terms
+        terms = _attach_terms(state, draft, raw_terms)
         if isinstance(terms, Refusal):
-            return terms._replace(message=f"tasks[{position}]: {terms.message}")
-        if (refusal := why_held_back(state, new)) is not None:
+            return _with_position(terms, position)
+        if terms.unique:
+            refusal = _why_key_conflicts(state, new, terms, raw_terms, holders)
+            if refusal is not None:
+                return _with_position(refusal, position)
+        refusal = why_held_back(state, new)
+        if refusal is not None:
             return refusal
         lines += _new_lines(state, new, terms)
-        queues.update((new.queue, WEBHOOK_QUEUE) if terms.notify else (new.queue,))
+        queues.add(new.queue)
+        if terms.notify:
+            queues.add(WEBHOOK_QUEUE)
         drafts.append(draft)
-    known = state.queues.by_name
-    if len(known) + sum(name not in known for name in queues) > QUEUE_COUNT_MAX:
-        lasting = {name for name, queue in known.items() if not queue.is_spare}
-        if len(lasting | queues) > QUEUE_COUNT_MAX:
+    existing = state.queues.by_name
+    new_queues = [name for name in queues if name not in existing]
+    if len(existing) + len(new_queues) > QUEUE_COUNT_MAX:
+        # Spare queues are deleted when a new queue needs their place.
+        in_use = {name for name, queue in existing.items() if not queue.is_spare}
+        if len(in_use | queues) > QUEUE_COUNT_MAX:
             return refuse(ErrorCode.TOO_MANY_QUEUES, f"the limit is {QUEUE_COUNT_MAX} queues")
     return why_no_room_for_all(state, drafts) or _why_no_lines(state, sorted(set(lines)))
 
 
-def _child_meets(terms: Terms, hold: Hold) -> Refusal:
-    """`ALREADY_EXISTS` tells a workflow that no work is lost. Newer arguments would be."""
+def _why_key_conflicts(
+    state: State, new: Task, terms: Terms, raw_terms: dict[str, str], holders: dict[bytes, bytes]
+) -> Refusal | None:
+    """Returns a refusal if a task of an atomic batch would be refused because of its unique key.
+
+    `holders` maps each key seen so far in the batch to the id of its task, and is updated.
+    """
+    key = key_in(new.queue, terms.unique)
+    hold = find_hold(state, key)
+    if hold and state.runs(levels.JOIN_ONLY_LIVING) and is_unjoinable(state, hold, raw_terms):
+        hold = None
+    holder = holders.setdefault(key, hold.newest if hold else new.id)
+    if terms.on_conflict == REFUSE and holder != new.id:
+        return key_is_taken(holder)
+    if terms.debounce_ms and hold is not None:
+        return debounce.why_no_place(state, hold, new)
+    return None
+
+
+def _with_position(refusal: Refusal, position: int) -> Refusal:
+    return refusal._replace(message=f"tasks[{position}]: {refusal.message}")
+
+
+def _refuse_child(terms: Terms, hold: Hold) -> Refusal:
+    """Returns the refusal for a workflow's child whose unique key is taken.
+
+    `ALREADY_EXISTS` tells the workflow that another task does the work. That would be wrong for a
+    debouncing or replacing child, whose newer arguments are lost. Such a child gets `WRONG_STATE`.
+    """
     taken = key_is_taken(hold.newest)
     if not terms.debounce_ms and terms.on_conflict != REPLACE:
         return taken
@@ -264,23 +350,24 @@ def _child_meets(terms: Terms, hold: Hold) -> Refusal:
     return refuse(ErrorCode.WRONG_STATE, text)
 
 
-def _meet(
-    state: State, draft: Draft, written: dict[str, str], key: bytes, hold: Hold
+def _resolve_conflict(
+    state: State, draft: Draft, raw_terms: dict[str, str], key: bytes, hold: Hold
 ) -> Enqueued | Refusal | None:
-    """The answer to a submit whose key is taken; None if it makes a task all the same."""
+    """Joins or refuses a submit whose key is taken. Returns None if it needs its own task."""
     if state.lacks(levels.JOIN_ONLY_LIVING):
         return legacy.meet(state, draft, key, hold)
     new = draft.task
     terms = new.terms or NO_TERMS
-    if terms.on_conflict == REPLACE or is_passed(state, hold, written):
+    if terms.on_conflict == REPLACE or is_unjoinable(state, hold, raw_terms):
         return None
     if terms.on_conflict == REFUSE:
         return key_is_taken(hold.newest)
     if terms.debounce_ms:
-        if (refusal := debounce.why_no_place(state, hold, new)) is not None:
+        refusal = debounce.why_no_place(state, hold, new)
+        if refusal is not None:
             return refusal
         task = newest_waiting(state, hold)
-        if task is None or not debounce.can_stand_for(state, task, new):
+        if task is None or not debounce.can_merge(state, task, new):
             return None
         refusal = keep_webhook_queue(state) if terms.notify else None
         refusal = refusal or debounce.renew(state, key, hold, task, draft)
@@ -288,16 +375,20 @@ def _meet(
             return refusal
     else:
         outlast(state, key, hold, draft)
-    # A due time that has no task of its own can get one in a later backfill.
+    # A schedule's submit is remembered only briefly, so that a later backfill can still create a
+    # task for the same due time.
     repeats.keep_joined(state, new.id, hold.newest, briefly=DUE_HEADER in new.headers)
     return Enqueued(hold.newest, joined=True)
 
 
 def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold | None:
-    """Cancels the waiting tasks of a key that a submit replaces. Returns who has the key then."""
+    """Cancels the key's waiting tasks that the submit replaces. Returns the remaining hold."""
     new = draft.task
     is_debounced = new.terms is not None and bool(new.terms.debounce_ms)
-    while hold is not None and (old := newest_waiting(state, hold)) is not None:
+    while hold is not None:
+        old = newest_waiting(state, hold)
+        if old is None:
+            break
         if is_debounced and state.runs(levels.DEBOUNCE_TAKES_OVER):
             if debounce.must_stay(state, old, new):
                 break
@@ -308,30 +399,38 @@ def _displace(state: State, draft: Draft, key: bytes, hold: Hold | None) -> Hold
 
 
 def _roll_back_holder(state: State, hold: Hold) -> None:
-    """Cancels a replaced workflow if it has undos pending, and so leaves nothing half done."""
-    holder = state.tasks.load(hold.holder) if state.step_counts.is_used else None
+    """Cancels the key's holder if it is a workflow with pending compensations, which then run."""
+    if not state.step_counts.is_used:
+        return  # The cluster has no workflows.
+    holder = state.tasks.load(hold.holder)
     if holder is not None and holder.steps & OWES_UNDOS:
         cancel(state, holder, force=False)
 
 
 def was_displaced(task: Task) -> bool:
-    """Whether a task was cancelled for a later submit of its unique key."""
+    """Returns whether a task was cancelled in favour of a later submit with its unique key."""
     return task.state == CANCELLED and task.reason.startswith(_REPLACED_BY)
 
 
 def _add_successor(state: State, draft: Draft, key: bytes, hold: Hold) -> None:
+    """Adds a task that waits for the key's holder to end. Its due time is kept in the hold."""
     task = draft.task
     terms = task.terms or NO_TERMS
     count_submitted(state, task)
     wait_until(state, task, SCHEDULED, NO_DUE, 0)
     state.tasks.add(task, draft.payload)
-    clock, due = BY_ELAPSED, state.elapsed + draft.delay_ms
+    clock = BY_ELAPSED
+    due = state.elapsed + draft.delay_ms
     if draft.run_at_wall_ms is not None:
-        clock, due = BY_WALL, draft.run_at_wall_ms
-    new = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
+        clock = BY_WALL
+        due = draft.run_at_wall_ms
+    new_hold = Hold(hold.holder, state.elapsed, successor=task.id, due_clock=clock, due_ms=due)
     if state.runs(levels.SUCCESSOR_REPLACES_RETRY):
         replaces = terms.on_conflict == REPLACE or bool(terms.debounce_ms)
-        keeps_holder = not (replaces and hold.holder in state.leases.by_task)
-        new = new._replace(keeps_holder=keeps_holder, holder_since_ms=hold.since_ms)
-        new = new._replace(wanted_until=hold.wanted_until)
-    save_hold(state, key, new)
+        holder_is_running = hold.holder in state.leases.by_task
+        new_hold = new_hold._replace(
+            keeps_holder=not (replaces and holder_is_running),
+            holder_since_ms=hold.since_ms,
+            wanted_until=hold.wanted_until,
+        )
+    save_hold(state, key, new_hold)

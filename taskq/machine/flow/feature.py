@@ -1,4 +1,12 @@
-"""What flow control adds to the machine, and what it does when a task moves."""
+"""Registers flow control with the state machine.
+
+`FLOW` lists the handlers for commands and queries, the permission checks, and the hooks that the
+core calls when a task changes state. `live/feature.py` documents each field.
+
+A task's *terms* are its options for flow control, such as a lane (tenant), limits or a unique key.
+A task with a lane or limits belongs to a *line*, which groups the tasks that have the same options.
+A *scope* is the pattern of queue names to which an API key is limited.
+"""
 
 from __future__ import annotations
 
@@ -22,26 +30,29 @@ from taskq.messages.terms import limit_names
 
 
 def _watches_all(state: State) -> bool:
-    """Tasks without terms take turns with lanes, and may be blocked or held, or wait."""
+    """Returns whether the hooks must also be called for tasks that have no terms.
+
+    Such tasks matter once they compete with lanes, can be held back, or wait for other tasks.
+    """
     memory = state.memory(Flow)
     return bool(memory.bands or memory.blocks or memory.waits.count or memory.name_share)
 
 
 def _admitted(state: State, task: Task) -> None:
-    """A task with a lane or limits joins its line."""
+    """Adds a new or resumed task to its line, if it has a lane or limits."""
     terms = task.terms
     if terms is not None and (terms.lane or terms.limits) and not keeps_slot(state, task):
         traffic.join_line(state, task)
 
 
 def _started(state: State, task: Task) -> None:
-    """The run counts against its lane and limits."""
-    traffic.count_run(state, task, 1)
+    """Counts a new run against the task's lane and limits."""
+    traffic.count_run(state, task, step=1)
 
 
 def _stopped(state: State, task: Task) -> None:
-    """The run gives its room back, unless its task keeps it, and waits for no task any more."""
-    traffic.count_run(state, task, -1)
+    """Frees a run's capacity and forgets its waits. A task with `until_end` keeps the capacity."""
+    traffic.count_run(state, task, step=-1)
     waits = state.memory(Flow).waits
     if waits.count:
         waits.run_ended(task.token)
@@ -50,13 +61,16 @@ def _stopped(state: State, task: Task) -> None:
 
 
 def _suspended(state: State, task: Task) -> None:
-    """The task gives up its line until it is resumed, unless it keeps a slot. It keeps its key."""
+    """Removes a suspended workflow from its line, unless it keeps its capacity (`until_end`).
+
+    The workflow still holds its unique key.
+    """
     if task.line and not keeps_slot(state, task):
         traffic.quit_line(state, task)
 
 
 def _ended(state: State, task: Task) -> None:
-    """The task gives up its line and its key, and its webhook is due."""
+    """Removes an ended task from its line, frees its unique key, and prepares its webhook."""
     if task.line:
         traffic.quit_line(state, task)
     terms = task.terms
@@ -68,15 +82,18 @@ def _ended(state: State, task: Task) -> None:
 
 
 def _redrive(state: State, task: Task) -> Refusal | None:
-    """A dead task needs its key and its line again."""
+    """Restores a dead task's unique key and line. Returns a refusal if the key is taken."""
     terms = task.terms
-    if terms is not None and terms.unique and (refusal := unique.retake_key(state, task, terms)):
-        return refusal
+    if terms is not None and terms.unique:
+        refusal = unique.retake_key(state, task, terms)
+        if refusal is not None:
+            return refusal
     _admitted(state, task)
     return None
 
 
 def _next_due(state: State) -> tuple[int, int]:
+    """Returns the next deadline in cluster time, and the next deadline in wall-clock time."""
     memory = state.memory(Flow)
     elapsed = min(rules.rates_due(state), memory.kept_keys.next())
     if memory.bands:
@@ -85,6 +102,7 @@ def _next_due(state: State) -> tuple[int, int]:
 
 
 def _advance(state: State, count_max: int) -> int:
+    """Processes the deadlines that are due. Returns the work done, which `count_max` bounds."""
     count = rules.open_rates(state, count_max)
     count += rules.end_blocks(state, count_max - count)
     count += unique.drop_kept_keys(state, count_max - count)
@@ -93,6 +111,7 @@ def _advance(state: State, count_max: int) -> int:
 
 
 def _settle(state: State) -> None:
+    """Finishes a log entry: does the work that the hooks have deferred, and saves all changes."""
     memory = state.memory(Flow)
     if memory.notices:
         submit_notices(state)
@@ -102,42 +121,58 @@ def _settle(state: State) -> None:
     if state.step_counts.is_used:
         rules.follow_steps(state)
     if memory.opened or memory.readied:
+        # The leader retries the waiting claims of these queues.
         state.readied |= memory.readied
-        state.opened, memory.opened, memory.readied = memory.opened, {}, set()
+        state.opened = memory.opened
+        memory.opened = {}
+        memory.readied = set()
     memory.keepers_from.clear()
     memory.records.save()
 
 
-def _any_key(_state: State, _question: Any, _scope: KeyScope) -> None:
-    """The answer leaves out what the key may not see."""
+def _open_due(state: State, count_max: int) -> int:
+    """Reopens the limits and rates that are due, and returns the work done. Claims call this."""
+    if not state.memory(Flow).bands:
+        return 0  # No line exists, so no task is waiting for a limit.
+    return rules.open_rates(state, count_max)
 
 
-def _by_name(_state: State, command: Any, scope: KeyScope) -> Refusal | None:
-    return _own_limit(command.name, scope)
+def _allow_any_key(_state: State, _question: object, _scope: KeyScope) -> None:
+    """Allows a query for every API key. The handler omits whatever is outside the scope."""
 
 
-def _own_limit(name: str, scope: KeyScope) -> Refusal | None:
+def _check_limit_command(_state: State, command: Any, scope: KeyScope) -> Refusal | None:
+    """Allows a command that changes a limit if the scope covers the limit's name."""
+    return _check_limit_name(command.name, scope)
+
+
+def _check_limit_name(name: str, scope: KeyScope) -> Refusal | None:
     if scope.covers(name):
         return None
     text = f"the key may change only limits whose names match its pattern of queues, not {name}"
     return refuse(ErrorCode.PERMISSION_DENIED, text)
 
 
-def _by_task(state: State, command: flow.PauseRun, scope: KeyScope) -> Refusal | None:
-    """A limit outside of the key's pattern must be one of the task's own. The node also checks
-    that it is not another tenant's."""
+def _check_pause_run(state: State, command: flow.PauseRun, scope: KeyScope) -> Refusal | None:
+    """Allows a task in the scope to pause one of its own limits, or any limit in the scope.
+
+    The node separately checks that the limit does not belong to another tenant.
+    """
     task = state.tasks.load(command.task_id)
     if task is None or not scope.covers(task.queue):
         return no_task(command.task_id)
     if task.terms is not None and command.limit in limit_names(task.terms.limits):
         return None
-    return _own_limit(command.limit, scope)
+    return _check_limit_name(command.limit, scope)
 
 
-def _by_runs(state: State, command: flow.NoteWait, scope: KeyScope) -> Refusal | None:
-    """The key must cover the task, and those of the runs."""
-    leases = filter(None, map(state.leases.by_token.get, command.tokens))
-    tasks = [state.tasks.load(command.task_id), *map(state.leases.task_of, leases)]
+def _check_note_wait(state: State, command: flow.NoteWait, scope: KeyScope) -> Refusal | None:
+    """Allows reporting a wait if the scope covers the awaited task and all waiting tasks."""
+    tasks = [state.tasks.load(command.task_id)]
+    for token in command.tokens:
+        lease = state.leases.by_token.get(token)
+        if lease is not None:
+            tasks.append(state.leases.task_of(lease))
     if all(task is not None and scope.covers(task.queue) for task in tasks):
         return None
     return no_task(command.task_id)
@@ -162,13 +197,13 @@ FLOW = Feature(
         flow.ListLanes: questions.list_lanes,
         flow.ListBlocks: questions.list_blocks,
     },
-    # Enqueue and RetryAfter have the rules of submits and outcomes. Weights and blocks concern
-    # all queues.
+    # `Enqueue` and `RetryAfter` are checked like other submits and outcomes. Weights and blocks
+    # affect all queues, so limited API keys may not change them.
     scope_rules={
-        flow.PauseRun: _by_task,
-        flow.NoteWait: _by_runs,
-        **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _by_name),
-        **dict.fromkeys((flow.ListLimits, flow.ListLanes, flow.ListBlocks), _any_key),
+        flow.PauseRun: _check_pause_run,
+        flow.NoteWait: _check_note_wait,
+        **dict.fromkeys((flow.PutLimit, flow.DeleteLimit, flow.CloseLimit), _check_limit_command),
+        **dict.fromkeys((flow.ListLimits, flow.ListLanes, flow.ListBlocks), _allow_any_key),
     },
     memory=Flow,
     next_due=_next_due,
@@ -193,9 +228,7 @@ FLOW = Feature(
         enter=traffic.line_up,
         take=traffic.step_out,
         leave=traffic.leave_line,
-        open_due=lambda state, count: (
-            rules.open_rates(state, count) if state.memory(Flow).bands else 0
-        ),
+        open_due=_open_due,
         concerns=traffic.concerns,
         next_in_turn=traffic.next_in_turn,
         ready_ids=traffic.lined_up,

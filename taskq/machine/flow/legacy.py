@@ -1,7 +1,11 @@
-"""What a submit does at feature level 2 if its unique key is taken.
+"""Handles a submit whose unique key is taken, by the older rules of feature level 2.
 
-It joins any task of its key: also one whose TTL has passed, that is being cancelled, or that makes
-this submit itself. A debounce changes only the payload, headers and time of the waiting task.
+A cluster follows these rules until an upgrade raises its feature level. They differ from the
+current rules in `unique.py` and `debounce.py` in two ways:
+
+- A submit *joins* the existing task: it returns that task's id and creates nothing. Here, that
+  happens even if the task has outlived its TTL, is being cancelled, or is itself the submitter.
+- A debounce changes only the payload, headers and due time of the waiting task.
 """
 
 from __future__ import annotations
@@ -19,7 +23,10 @@ from taskq.messages.terms import NO_TERMS, REFUSE, REPLACE, terms_size
 
 
 def meet(state: State, draft: Draft, key: bytes, hold: Hold) -> Enqueued | Refusal | None:
-    """The answer to the submit; None if it makes a task all the same."""
+    """Joins or refuses the submit. Returns None if the submit needs its own task.
+
+    `hold` is the record of the unique key, and `draft` is the submitted task.
+    """
     new = draft.task
     terms = new.terms or NO_TERMS
     if terms.on_conflict == REPLACE:
@@ -30,25 +37,32 @@ def meet(state: State, draft: Draft, key: bytes, hold: Hold) -> Enqueued | Refus
         task = newest_waiting(state, hold)
         if task is None or task.name != new.name:
             return None
-        if (refusal := _renew(state, key, hold, task, draft)) is not None:
+        refusal = _renew(state, key, hold, task, draft)
+        if refusal is not None:
             return refusal
     keep_joined(state, new.id, hold.newest, briefly=False)
     return Enqueued(hold.newest, joined=True)
 
 
 def _renew(state: State, key: bytes, hold: Hold, task: Task, draft: Draft) -> Refusal | None:
-    new, terms = draft.task, draft.task.terms or NO_TERMS
+    """Debounces a waiting task: gives it the draft's payload and headers, and postpones it."""
+    new = draft.task
+    terms = draft.task.terms or NO_TERMS
+    # The task keeps its own options (`terms`), so count their size instead of the draft's.
     head_size = new.head_size - terms_size(terms) + terms_size(task.terms or NO_TERMS)
     growth = new.payload_size + head_size - task.payload_size - task.head_size
-    if growth > 0 and (refusal := why_full(state, 0, growth)) is not None:
-        return refusal
+    if growth > 0:
+        refusal = why_full(state, count=0, size=growth)
+        if refusal is not None:
+            return refusal
     take_content(state, task, draft, head_size)
     due = state.elapsed + terms.debounce_ms
     if terms.debounce_max_ms:
         due = min(due, hold.since_ms + terms.debounce_max_ms)
     if hold.successor:
+        # The task waits for an earlier task with the same key, so its due time is in the hold.
         save_hold(state, key, hold._replace(due_clock=BY_ELAPSED, due_ms=due))
-    elif task.state == SCHEDULED and not task.token:
+    elif task.state == SCHEDULED and not task.token:  # The task has never run.
         set_due(state, task, BY_ELAPSED, due)
     state.tasks.save(task)
     return None

@@ -1,5 +1,11 @@
-"""Questions about flow control: what holds a task back, and whether it does so for ever; the lists
-of limits, lanes and blocks.
+"""Answers queries about flow control.
+
+The queries explain why a task is waiting, list limits, lanes and blocks, and detect deadlocks.
+
+A *limit* is a named bound on rate and concurrency. A *lane* is one tenant of a queue. A *block* is
+an operator's rule that stops tasks from starting. Tasks with the same queue, priority, lane, name
+and limits wait in one *line*, so they all wait for the same reason. A *scope* is the pattern of
+queue names to which the caller's API key is limited, or None if the key is not limited.
 """
 
 from __future__ import annotations
@@ -36,85 +42,101 @@ from taskq.results import TASKS_AHEAD_MAX, Cause, WaitCode
 from taskq.text.rate import rate_order
 from taskq.text.waiting_text import block_words
 
-# Lines of a queue that are looked at for its oldest task.
+# The maximum number of lines that are examined to find a queue's oldest task.
 _LINES_SEEN = 200
 _STEPS_FULL = Cause(WaitCode.STEPS_FULL.value)
 
-# Tasks that one question looks at. A greater deadlock is not found.
+# The number of tasks that one search for deadlocks examines. Larger deadlocks are not detected.
 _DEADLOCK_SIZE_MAX = 2_000
 
 
 def what_holds(state: State, task: Task) -> Cause | None:
-    """Why a ready task could not start even if a worker asked for it, or why a task has no time."""
+    """Returns why flow control prevents a task from starting, or None if it does not."""
     if task.state != READY:
         holder = holder_before(state, task)
-        return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder)) if holder else None
+        if not holder:
+            return None
+        return Cause(WaitCode.KEY_HELD.value, task.queue, held_by=shown(holder))
     if task.line:
         line = state.memory(Flow).lines[task.line]
-        cause = _of_line(state, line)
-        if cause is not None and (ahead := _tasks_ahead(state, line, cause)):
-            cause = cause._replace(tasks_ahead=[shown(one) for one in ahead])
+        cause = _line_cause(state, line)
+        if cause is not None:
+            ahead = _tasks_ahead(state, line, cause)
+            if ahead:
+                cause = cause._replace(tasks_ahead=[shown(task_id) for task_id in ahead])
     else:
-        cause = _of_block(state, task.name, "")
+        cause = _block_cause(state, task.name, lane="")
     if cause is None and is_held(state, task):
         cause = _STEPS_FULL
-    return cause and cause._replace(queue=task.queue)
+    return None if cause is None else cause._replace(queue=task.queue)
 
 
 def tasks_ahead(state: State, task: Task) -> list[bytes]:
-    """Some of the tasks with `until_end` for whose end a ready task of a line waits."""
+    """Returns the ids of some tasks with `until_end` that hold up a ready task in a line."""
     line = state.memory(Flow).lines[task.line]
-    cause = _of_line(state, line)
+    cause = _line_cause(state, line)
     return [] if cause is None else _tasks_ahead(state, line, cause)
 
 
 def _tasks_ahead(state: State, line: Line, cause: Cause) -> list[bytes]:
-    """Some of the tasks with `until_end` for whose end a line waits."""
     flow = state.memory(Flow)
     if cause.code == WaitCode.LANE_FULL:
         return slot_owners(state, line.lane.lines, TASKS_AHEAD_MAX)
     if cause.code == WaitCode.LIMIT_FULL:
-        lines = map(flow.lines.__getitem__, flow.limits[cause.held_by].slot_lines)
+        lines = (flow.lines[number] for number in flow.limits[cause.held_by].slot_lines)
         return slot_owners(state, lines, TASKS_AHEAD_MAX)
-    return _first_in_order(line) if cause.code == WaitCode.LANE_ORDER else []
+    if cause.code == WaitCode.LANE_ORDER:
+        return _first_in_order(line)
+    return []
 
 
 def _first_in_order(line: Line) -> list[bytes]:
-    """The task of another line that must start before those of this one, if there is one."""
+    """Returns a list with the id of the task that must start before this line's tasks, if any."""
     first = line.lane.first
-    return [first.front[0][PLACE_SIZE:]] if first is not None and line.is_out_of_turn else []
+    if first is None or not line.is_out_of_turn:
+        return []
+    task_id = first.front[0][PLACE_SIZE:]
+    return [task_id]
 
 
 def room_of(state: State, name: str) -> int:
-    """How many runs a limit lets start now."""
+    """Returns how many tasks the limit `name` allows to start now."""
     limit = state.memory(Flow).limits.get(name)
     return PLENTY if limit is None else limit.room()
 
 
 def fronts_of(state: State, queue: str) -> list[bytes]:
-    """Place and id of the first task of each line of a queue; of very many lines, of some."""
+    """Returns the first ready task of up to `_LINES_SEEN` lines of a queue.
+
+    Each item is the task's sort key followed by its id.
+    """
     bands = state.memory(Flow).bands.get(queue, {}).values()
     lines = (line for band in bands for line in band.waiting)
     return [line.front[0] for line in islice(lines, _LINES_SEEN)]
 
 
-def _of_line(state: State, line: Line) -> Cause | None:
-    cause = _of_block(state, line.name.name, line.name.lane)
+def _line_cause(state: State, line: Line) -> Cause | None:
+    """Returns the first reason why a line's tasks cannot start, or None if they can."""
+    cause = _block_cause(state, line.name.name, line.name.lane)
     if line.name.is_held and state.memory(Flow).holds(line.name.queue, line.name.name):
         return cause or _STEPS_FULL
     for limit in line.kind.limits:
         if line.kind.room_of(limit) <= 0:
-            cause = cause or _of_limit(state, limit)
-    if line.keeps_slots:
+            cause = cause or _limit_cause(state, limit)
+    if cause is not None or line.keeps_slots:
         return cause
-    if cause is None and 0 < line.concurrency <= line.lane.running:
-        used, allowed = line.lane.running, line.concurrency
-        return Cause(WaitCode.LANE_FULL.value, held_by=line.name.lane, used=used, allowed=allowed)
-    if cause is None and line.rate is not None and line.is_throttled:
+    if 0 < line.concurrency <= line.lane.running:
+        return Cause(
+            WaitCode.LANE_FULL.value,
+            held_by=line.name.lane,
+            used=line.lane.running,
+            allowed=line.concurrency,
+        )
+    if line.rate is not None and line.is_throttled:
         return _used_up(state, line.rate, WaitCode.LANE_RATE_USED, line.name.lane)
-    if cause is None and line.is_out_of_turn:
+    if line.is_out_of_turn:
         return Cause(WaitCode.LANE_ORDER.value, held_by=line.name.lane)
-    return cause or _of_reservation(state, line)
+    return _reservation_cause(state, line)
 
 
 def _used_up(state: State, rate: Rate, code: WaitCode, held_by: str) -> Cause:
@@ -128,13 +150,15 @@ def _used_up(state: State, rate: Rate, code: WaitCode, held_by: str) -> Cause:
     )
 
 
-def _of_reservation(state: State, line: Line) -> Cause | None:
-    """For a line that is not blocked, and whose lane and limits are not full."""
+def _reservation_cause(state: State, line: Line) -> Cause | None:
+    """Returns a cause if the capacity that a line needs is reserved for another line.
+
+    The caller has ruled out all other causes.
+    """
     for limit in line.kind.limits:
         if line.kind.room_of(limit) <= 0:
-            return _reserved(
-                state, state.memory(Flow).lines[limit.reserved_by], f"limit {limit.name}"
-            )
+            limit_reserver = state.memory(Flow).lines[limit.reserved_by]
+            return _reserved(state, limit_reserver, f"limit {limit.name}")
     reserver = line.lane.reserved_by
     if line.rate is not None and line.rate.room_for_all() <= 0:
         reserver = state.memory(Flow).lines[line.rate.reserved_by]
@@ -149,12 +173,15 @@ def _reserved(state: State, reserver: Line, held_by: str) -> Cause:
 
 
 def _wall_at(state: State, elapsed: int) -> int:
+    """Converts a deadline in cluster time to wall-clock time. A past deadline becomes now."""
     return min(state.wall + max(0, elapsed - state.elapsed), WALL_MS_MAX)
 
 
-def _of_block(state: State, name: str, lane: str) -> Cause | None:
+def _block_cause(state: State, name: str, lane: str) -> Cause | None:
+    """Returns a cause if the task name, the lane or their combination is blocked."""
     for key in ((name, ""), ("", lane), (name, lane)):
-        if block := state.memory(Flow).blocks.get(key):
+        block = state.memory(Flow).blocks.get(key)
+        if block:
             return Cause(
                 WaitCode.BLOCKED.value,
                 held_by=block_words(*key),
@@ -164,39 +191,45 @@ def _of_block(state: State, name: str, lane: str) -> Cause | None:
     return None
 
 
-def _of_limit(state: State, limit: RunLimit) -> Cause | None:
+def _limit_cause(state: State, limit: RunLimit) -> Cause | None:
+    """Returns why a limit allows no task to start, or None if it has capacity."""
     if limit.room() > 0:
         return None
     if limit.closed_until:
-        code, until = WaitCode.LIMIT_CLOSED.value, _wall_at(state, limit.closed_until)
+        code = WaitCode.LIMIT_CLOSED.value
+        until = _wall_at(state, limit.closed_until)
         return Cause(code, until_wall_ms=until, held_by=limit.name, note=limit.note)
     if 0 < limit.rate <= limit.started:
         return _used_up(state, limit, WaitCode.RATE_USED, limit.name)
-    used, allowed = limit.running, limit.concurrency
+    used = limit.running
+    allowed = limit.concurrency
     return Cause(WaitCode.LIMIT_FULL.value, held_by=limit.name, used=used, allowed=allowed)
 
 
-def _text(cursor: bytes | None) -> str:
+def _cursor_text(cursor: bytes | None) -> str:
     return (cursor or b"").decode(errors="replace")
 
 
 def list_limits(state: State, question: ListLimits, scope: KeyScope | None) -> LimitPage:
-    """A limited key sees the limits whose names match its pattern."""
-    known = state.memory(Flow).limit_names
-    rest = _from(known, bisect_right(known, _text(question.after)))
-    names = list(islice(rest if scope is None else filter(scope.covers, rest), question.limit + 1))
-    views = [
-        _limit_view(state, state.memory(Flow).limits[name]) for name in names[: question.limit]
-    ]
-    return LimitPage(views, views[-1].name.encode() if len(names) > len(views) else None)
+    """Returns a page of the limits whose names the scope covers, sorted by name."""
+    flow = state.memory(Flow)
+    candidates = _names_after(flow.limit_names, _cursor_text(question.after))
+    if scope is not None:
+        candidates = filter(scope.covers, candidates)
+    names = list(islice(candidates, question.limit + 1))
+    views = [_limit_view(state, flow.limits[name]) for name in names[: question.limit]]
+    if len(names) <= question.limit:
+        return LimitPage(views, None)
+    return LimitPage(views, views[-1].name.encode())
 
 
-def _from(names: list[str], first: int) -> Iterator[str]:
-    return map(names.__getitem__, range(first, len(names)))
+def _names_after(names: list[str], after: str) -> Iterator[str]:
+    """Iterates over the names that follow `after` in a sorted list, without copying the list."""
+    return map(names.__getitem__, range(bisect_right(names, after), len(names)))
 
 
 def _limit_view(state: State, limit: RunLimit) -> LimitView:
-    cause = _of_limit(state, limit) or Cause("")
+    cause = _limit_cause(state, limit) or Cause("")
     return LimitView(
         name=limit.name,
         rate=limit.rate,
@@ -212,37 +245,48 @@ def _limit_view(state: State, limit: RunLimit) -> LimitView:
 
 
 def list_lanes(state: State, question: ListLanes, scope: KeyScope | None) -> LanePage:
-    """Lanes by queue and name. Those that only have a weight come first."""
+    """Returns a page of lanes, sorted by queue and name.
+
+    Lanes that have a weight but no tasks belong to no queue, and are listed first.
+    """
     views = list(islice(_lane_views(state, question, scope), question.limit + 1))
     if len(views) <= question.limit:
         return LanePage(views, None)
-    return LanePage(views[:-1], f"{views[-2].queue}/{views[-2].lane}".encode())
+    page = views[: question.limit]
+    return LanePage(page, f"{page[-1].queue}/{page[-1].lane}".encode())
 
 
 def _lane_views(state: State, question: ListLanes, scope: KeyScope | None) -> Iterator[LaneView]:
+    """Yields the lanes after the cursor that match the query and the scope."""
     flow = state.memory(Flow)
-    after_queue, _, after_lane = _text(question.after).partition("/")
+    after_queue, _, after_lane = _cursor_text(question.after).partition("/")
     if scope is None and question.queue is None and not after_queue:
-        weighted = _from(flow.weighted_names, bisect_right(flow.weighted_names, after_lane))
+        weighted = _names_after(flow.weighted_names, after_lane)
+        # Skip the lanes that have tasks. They are listed under their queues below.
         for name in filterfalse(flow.lanes.__contains__, weighted):
             yield _lane_view(state, "", name, Lane(flow.weights[name]))
     names = flow.lane_names
-    position = bisect_right(names, max((after_queue, after_lane), (question.queue or "", "")))
-    while position < len(names) and question.queue in (None, names[position][0]):
+    cursor = (after_queue, after_lane)
+    queue_start = (question.queue or "", "")
+    position = bisect_right(names, max(cursor, queue_start))
+    while position < len(names):
         queue, name = names[position]
+        if question.queue not in (None, queue):
+            break
         if scope is None or scope.covers(queue):
             yield _lane_view(state, queue, name, flow.lanes[name][queue])
             position += 1
         else:
+            # Skip all remaining lanes of this queue.
             position = bisect_left(names, (queue + "\0", ""), position)
 
 
 def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
     causes = [
-        _of_line(state, line) for line in lane.lines if line.ready and not line.is_out_of_turn
+        _line_cause(state, line) for line in lane.lines if line.ready and not line.is_out_of_turn
     ]
     rates = [line.rate for line in lane.lines if line.rate is not None]
-    slowest = min(rates, key=lambda one: rate_order(one.rate, one.period_ms), default=None)
+    slowest = min(rates, key=lambda rate: rate_order(rate.rate, rate.period_ms), default=None)
     return LaneView(
         lane=name,
         queue=queue,
@@ -250,6 +294,7 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
         concurrency=min((line.concurrency for line in lane.lines if line.concurrency), default=0),
         running=lane.running,
         waiting=sum(line.ready for line in lane.lines),
+        # The empty string sorts first, so a cause is reported only if every line has one.
         holding=min((cause.code if cause else "" for cause in causes), default=""),
         rate=slowest.rate if slowest else 0,
         period_ms=slowest.period_ms if slowest else 0,
@@ -258,97 +303,116 @@ def _lane_view(state: State, queue: str, name: str, lane: Lane) -> LaneView:
 
 
 def list_blocks(state: State, question: ListBlocks, scope: KeyScope | None) -> BlockPage:
-    """Blocks concern all queues: a limited key sees none."""
+    """Returns a page of blocks. Blocks affect all queues, so a limited API key sees none."""
     flow = state.memory(Flow)
-    places = flow.block_order.places if scope is None else []
-    first = bisect_right(places, question.after or b"", key=lambda one: one[0])
-    page = places[first : first + question.limit]
+    by_cursor = flow.block_order.by_cursor if scope is None else []
+    start = bisect_right(by_cursor, question.after or b"", key=lambda pair: pair[0])
+    page = by_cursor[start : start + question.limit]
     views = [
-        BlockView(one[0], one[1], *flow.blocks[one], _held_count(state, *one)) for _, one in page
+        BlockView(name, lane, *flow.blocks[name, lane], _blocked_count(flow, name, lane))
+        for _, (name, lane) in page
     ]
-    return BlockPage(views, page[-1][0] if first + len(page) < len(places) else None)
+    if start + len(page) == len(by_cursor):
+        return BlockPage(views, None)
+    last_cursor, _ = page[-1]
+    return BlockPage(views, last_cursor)
 
 
-def _held_count(state: State, name: str, lane: str) -> int:
-    """Ready tasks in the lines that a block holds back."""
-    if not lane:
-        flow = state.memory(Flow)
-        found = [flow.task_names.get(name), *flow.held_names.get(name, {}).values()]
-        return sum(named.ready for named in found if named is not None)
-    lines = (line for one in state.memory(Flow).lanes.get(lane, {}).values() for line in one.lines)
-    return sum(line.ready for line in lines if name in ("", line.name.name))
+def _blocked_count(flow: Flow, task_name: str, lane_name: str) -> int:
+    """Returns the number of ready tasks in the lines to which a block applies."""
+    if not lane_name:
+        groups = [flow.task_names.get(task_name), *flow.held_names.get(task_name, {}).values()]
+        return sum(group.ready for group in groups if group is not None)
+    count = 0
+    for lane in flow.lanes.get(lane_name, {}).values():
+        count += sum(line.ready for line in lane.lines if task_name in ("", line.name.name))
+    return count
 
 
 class _Dependency(NamedTuple):
-    """A task or room is stuck if at least `least` of the `others` are."""
+    """A node of the wait graph is stuck if at least `threshold` of the nodes in `others` are.
 
-    least: int
+    A node is a task id, or a *resource*: a lane or limit, paired with its concurrency.
+    """
+
+    threshold: int
     others: list[Hashable]
 
 
 def deadlocked(state: State, tasks: list[Task]) -> set[bytes]:
-    """The ids of those tasks that a run waits for, and that can only end after it has given up.
+    """Returns the ids of the given tasks that a running task waits for, but that are stuck.
 
-        a run is stuck             if a task that it waits for is
-        a waiting task is stuck    if the task before it in its key or lane is, or one of its rooms
-        a room (lane or limit)     if stuck runs alone fill it
+    - A running task is stuck if it waits for a stuck task.
+    - A waiting task is stuck if it needs a stuck lane or limit, or if it must follow a stuck task.
+      Unique keys and ordered lanes make one task follow another.
+    - A lane or limit is stuck if stuck tasks use all of its concurrency.
 
-    Everything counts as stuck at first. What is left after all that can go on was taken away waits
-    in a circle, or for one.
+    The search assumes that everything is stuck, and then removes all nodes that can make progress.
+    The remaining nodes are part of a cycle, or wait for a cycle.
     """
-    found: dict[Hashable, _Dependency] = {}
+    graph: dict[Hashable, _Dependency] = {}
     awaited = [task.id for task in tasks if task.id in state.memory(Flow).waits.for_task]
     for task_id in awaited:
-        _follow(state, found, task_id)
-    stuck = _stuck_among(found)
+        _add_to_graph(state, graph, task_id)
+    stuck = _stuck_among(graph)
     return {task_id for task_id in awaited if task_id in stuck}
 
 
-def _follow(state: State, found: dict[Hashable, _Dependency], first: bytes) -> None:
-    """Adds the dependency of a task, and those of all that it depends on."""
-    ids = [first]
-    while ids and len(found) < _DEADLOCK_SIZE_MAX:
-        task_id = ids.pop()
-        task = None if task_id in found else state.tasks.load(task_id)
+def _add_to_graph(state: State, graph: dict[Hashable, _Dependency], first: bytes) -> None:
+    """Adds the task `first` to the wait graph, together with everything that it waits for."""
+    pending = [first]
+    while pending and len(graph) < _DEADLOCK_SIZE_MAX:
+        task_id = pending.pop()
+        if task_id in graph:
+            continue
+        task = state.tasks.load(task_id)
         if task is None or task.state >= COMPLETED:
             continue
         if task.state == LEASED:
-            tasks, rooms = list(state.memory(Flow).waits.of_run.get(task.token, ())), {}
+            awaited = list(state.memory(Flow).waits.of_run.get(task.token, ()))
+            resources = {}
         else:
-            tasks = list(filter(None, [holder_before(state, task)]))
+            holder = holder_before(state, task)
+            awaited = [holder] if holder else []
             if task.line:
-                tasks += _first_in_order(state.memory(Flow).lines[task.line])
-            rooms = dict(_full_rooms(state, task))
-        found[task_id] = _Dependency(1, [*tasks, *rooms])
-        ids += tasks
-        for (room, size), tokens in rooms.items():
-            if (room, size) not in found:
-                runs = [state.leases.by_token[token].task_id for token in tokens]
-                found[room, size] = _Dependency(size, [*runs])
-                ids += runs
+                awaited += _first_in_order(state.memory(Flow).lines[task.line])
+            resources = dict(_full_resources(state, task))
+        graph[task_id] = _Dependency(threshold=1, others=[*awaited, *resources])
+        pending += awaited
+        for resource, tokens in resources.items():
+            if resource not in graph:
+                _, concurrency = resource
+                occupants = [state.leases.by_token[token].task_id for token in tokens]
+                graph[resource] = _Dependency(threshold=concurrency, others=[*occupants])
+                pending += occupants
 
 
-def _full_rooms(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
-    """Those of its lane and limits that waiting runs fill: each with its size, and these runs."""
+def _full_resources(state: State, task: Task) -> Iterator[tuple[tuple[Hashable, int], set[int]]]:
+    """Yields each resource of a task that is filled by waiting runs, with their lease tokens."""
     if task.line and not keeps_slot(state, task):
         line = state.memory(Flow).lines[task.line]
-        sizes: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
-        sizes += [(limit, limit.concurrency) for limit in line.kind.limits]
-        for room, size in sizes:
-            if 0 < size <= len(room.waiting_runs) <= _DEADLOCK_SIZE_MAX:
-                yield (room, size), room.waiting_runs
+        resources: list[tuple[Lane | RunLimit, int]] = [(line.lane, line.concurrency)]
+        resources += [(limit, limit.concurrency) for limit in line.kind.limits]
+        for resource, concurrency in resources:
+            waiting_count = len(resource.waiting_runs)
+            is_full = 0 < concurrency <= waiting_count
+            if is_full and waiting_count <= _DEADLOCK_SIZE_MAX:
+                yield (resource, concurrency), resource.waiting_runs
 
 
-def _stuck_among(found: dict[Hashable, _Dependency]) -> set[Hashable]:
-    users: dict[Hashable, list[Hashable]] = defaultdict(list)
-    for one, dependency in found.items():
+def _stuck_among(graph: dict[Hashable, _Dependency]) -> set[Hashable]:
+    """Returns the nodes of the wait graph that can never make progress."""
+    dependents: dict[Hashable, list[Hashable]] = defaultdict(list)
+    # How many more stuck dependencies each node has than its threshold. Below 0, the node is free.
+    surplus: dict[Hashable, int] = {}
+    for node, dependency in graph.items():
+        surplus[node] = len(dependency.others) - dependency.threshold
         for other in dependency.others:
-            users[other].append(one)
-    spare = {one: len(dependency.others) - dependency.least for one, dependency in found.items()}
-    free = [one for one in users if spare.get(one, -1) < 0]
-    while free:
-        for user in users[free.pop()]:
-            spare[user] -= 1
-            if spare[user] == -1:
-                free.append(user)
-    return {one for one, count in spare.items() if count >= 0}
+            dependents[other].append(node)
+    freed = [node for node in dependents if node not in graph or surplus[node] < 0]
+    while freed:
+        for dependent in dependents[freed.pop()]:
+            surplus[dependent] -= 1
+            if surplus[dependent] == -1:
+                freed.append(dependent)
+    return {node for node, count in surplus.items() if count >= 0}

@@ -1,14 +1,17 @@
-"""Recognises repeats of submits that have no task under their own id.
+"""Recognises repeated submits in the cases where the task's own record is not enough.
 
-A submit that joined a task by its unique key leaves its id, with that task's id as a note. From
-feature level 3 on, it is known for as long as the id of that task: after the first window the note
-also has the time at which that ended, and the id is looked at again in growing steps.
+A client repeats a submit with the same id if the answer was lost. The store `forgotten_ids`
+remembers ids that have no task, for a time called the *repeat window*. Each id can have a *note*.
+This module stores two kinds of notes:
 
-A submit with an idempotency key has a fingerprint, and its task gets a keyed id
-(`taskq/messages/keyed_ids.py`).
-It leaves a receipt: such an id, with the fingerprint after the task's id.
-So another request with that key is refused. A task from before feature level 3 has the id that was
-sent, and no receipt.
+- A submit may *join* an existing task that has the same unique key. The note of the submit's id is
+  then the id of that task.
+- A submit with an idempotency key has a *fingerprint*, which is a hash of the request. It leaves a
+  *receipt*, whose note is the task's id followed by the fingerprint. A different request with the
+  same idempotency key is then refused. Tasks from before feature level 3 have no receipt.
+
+From feature level 3 on, a note lasts as long as its task is known. When the repeat window ends,
+`keep_longer` appends the current time to the note, and then checks the task at growing intervals.
 """
 
 from __future__ import annotations
@@ -24,91 +27,118 @@ from taskq.machine.records.id_records import ID_SIZE
 from taskq.machine.store.task import COMPLETED, ENDED_STATES, RECORD_SIZE, Draft, Task
 from taskq.messages.keyed_ids import ANOTHER_BODY, FINGERPRINT, FINGERPRINT_SIZE, keyed_id
 
-# No queue has this name.
+# Takes the place of a queue name when the id of a receipt is derived. No queue has this name.
 _RECEIPTS: Final = "/receipts"
 
-# The longest step: a joined id is known for at most this much longer than its task. Six hours.
+# The longest interval between two checks, six hours. A note may outlive its task by this much.
 _STEP_MS_MAX: Final = 21_600_000
-# Follows the task's id in the note of a joined id that is known for one window only.
+# Marks a note whose lifetime is never extended. The marker follows the task's id.
 _BRIEF: Final = b"-"
 _RECEIPT_SIZE: Final[int] = ID_SIZE + FINGERPRINT_SIZE
 
 
 def keep_joined(state: State, task_id: bytes, joined_id: bytes, *, briefly: bool) -> None:
-    """Keeps the id of a submit that joined a task. `briefly`: only for the repeat window."""
-    note = joined_id + _BRIEF if briefly else joined_id
+    """Remembers that the submit `task_id` has joined the task `joined_id`.
+
+    If `briefly` is true, this is remembered only for the repeat window.
+    """
+    note = joined_id
+    if briefly:
+        note += _BRIEF
     state.tasks.forgotten_ids.add(task_id, state.window_end(state.elapsed), note)
 
 
 def joined_by(state: State, task_id: bytes) -> bytes:
-    """The task that the submit with this id has joined; empty if it has joined none."""
+    """Returns the id of the task that the submit `task_id` has joined, or empty bytes."""
     return state.tasks.forgotten_ids.note_of(task_id)[:ID_SIZE]
 
 
 def task_behind(state: State, task_id: bytes) -> Task | None:
-    """The task that a submit with this id has made or joined."""
+    """Returns the task that the submit `task_id` has created or joined, or None."""
     return state.tasks.load(joined_by(state, task_id) or task_id)
 
 
-def take_fingerprint(state: State, draft: Draft, written: dict[str, str]) -> bytes:
-    """Takes a valid fingerprint out of the terms, and gives the task its id. Empty if there is
-    none; an invalid one is refused as an unknown term."""
+def take_fingerprint(state: State, draft: Draft, raw_terms: dict[str, str]) -> bytes:
+    """Removes the fingerprint from a submit's options, and returns it.
+
+    This also gives the task a new id, which is derived from the submitted id and the queue. Tasks
+    from before feature level 3 have the submitted id. If the queue has such a task, that id stays.
+
+    If the fingerprint is invalid, this returns empty bytes and leaves the options unchanged. The
+    submit is then refused for having an unknown option.
+    """
     new = draft.task
     try:
-        fingerprint = bytes.fromhex(written[FINGERPRINT])
+        fingerprint = bytes.fromhex(raw_terms[FINGERPRINT])
     except ValueError:
         return b""
     if len(fingerprint) != FINGERPRINT_SIZE or not new.id or state.lacks(levels.KEYED_IDS):
         return b""
-    del written[FINGERPRINT]
-    own = keyed_id(new.queue, new.id)
-    earlier = None if state.tasks.knows(own) else task_behind(state, new.id)
+    del raw_terms[FINGERPRINT]
+    derived_id = keyed_id(new.queue, new.id)
+    earlier = None if state.tasks.knows(derived_id) else task_behind(state, new.id)
     if earlier is None or earlier.queue != new.queue:
-        new.id = own
+        new.id = derived_id
     return fingerprint
 
 
 def why_no_repeat(state: State, draft: Draft, fingerprint: bytes) -> Refusal | None:
-    """The refusal of a submit whose id is known, if that was used for another request."""
+    """Returns a refusal if the submit's id, which is known, was used for a different request."""
     note = state.tasks.forgotten_ids.note_of(keyed_id(_RECEIPTS, draft.task.id))
-    kept = note[ID_SIZE : _since_at(note)]
-    is_same = kept == fingerprint if kept else _may_be_the_same(state, draft)
-    return None if is_same else refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
+    stored = note[ID_SIZE : _timestamp_offset(note)]
+    if stored:
+        if stored == fingerprint:
+            return None
+    elif _may_be_the_same(state, draft):
+        return None
+    return refuse(ErrorCode.ALREADY_EXISTS, ANOTHER_BODY)
 
 
 def _may_be_the_same(state: State, draft: Draft) -> bool:
-    """Without a receipt, as far as the task still tells."""
-    new, task = draft.task, state.tasks.load(draft.task.id)
-    if task is None or (task.terms is not None and task.terms.debounce_ms):
+    """Returns whether a submit without a receipt matches whatever is still stored of its task."""
+    new = draft.task
+    task = state.tasks.load(draft.task.id)
+    if task is None:
         return True
+    if task.terms is not None and task.terms.debounce_ms:
+        return True  # A later submit may have replaced the payload.
     if (task.name, task.payload_size) != (new.name, new.payload_size):
         return False
     return task.state in ENDED_STATES or state.tasks.payload_of(task) == draft.payload
 
 
 def keep_fingerprint(state: State, submit_id: bytes, task_id: bytes, fingerprint: bytes) -> None:
-    """The first submit with `submit_id` has made or joined a task. Keeps its fingerprint while that
-    task is known. The receipt of an earlier task may linger."""
+    """Stores the receipt for the submit `submit_id`, which created or joined the task `task_id`."""
     receipt_id = keyed_id(_RECEIPTS, submit_id)
     ids = state.tasks.forgotten_ids
-    if old := ids.note_of(receipt_id):
-        ids.change_note(receipt_id, task_id + fingerprint + old[_RECEIPT_SIZE:])
+    old_note = ids.note_of(receipt_id)
+    if old_note:
+        # An earlier receipt has outlived its task. Reuse it, and keep its timestamp.
+        ids.change_note(receipt_id, task_id + fingerprint + old_note[_RECEIPT_SIZE:])
     elif not state.tasks.knows(receipt_id):
         ids.add(receipt_id, state.window_end(state.elapsed), task_id + fingerprint)
 
 
-def _since_at(note: bytes) -> int:
+def _timestamp_offset(note: bytes) -> int:
+    """Returns the offset in a note at which `keep_longer` appends its timestamp."""
     return _RECEIPT_SIZE if len(note) >= _RECEIPT_SIZE else ID_SIZE
 
 
 def keep_longer(state: State, task_id: bytes) -> bool:
-    """The time of an id is over. Gives it more if it has joined a task that is still known."""
-    note = state.tasks.forgotten_ids.note_of(task_id) if state.runs(levels.JOINED_IDS_LAST) else b""
-    if not note or note[ID_SIZE:] == _BRIEF or note.startswith(task_id):  # a signal's receipt
+    """Extends the lifetime of an expiring id if its task is still known. Returns whether it did."""
+    if not state.runs(levels.JOINED_IDS_LAST):
         return False
-    records, joined, since = state.memory(Flow).records, note[:ID_SIZE], note[_since_at(note) :]
+    note = state.tasks.forgotten_ids.note_of(task_id)
+    if not note or note[ID_SIZE:] == _BRIEF:
+        return False
+    if note.startswith(task_id):  # This is the receipt of a signal, not of a submit.
+        return False
+    records = state.memory(Flow).records
+    joined = note[:ID_SIZE]
+    since = note[_timestamp_offset(note) :]
     if not _is_needed(state, joined):
-        records.joined_count -= bool(since)
+        if since:
+            records.joined_count -= 1
         return False
     if not since:
         since = keys.u64(state.elapsed)
@@ -119,14 +149,17 @@ def keep_longer(state: State, task_id: bytes) -> bool:
 
 
 def look_again(state: State, task_id: bytes, since_ms: int) -> None:
-    """Keeps an id for about as long again as it has been kept."""
+    """Schedules the next check of an id, roughly doubling its lifetime since `since_ms`."""
     step_ms = min(state.elapsed - since_ms, _STEP_MS_MAX)
     state.tasks.forgotten_ids.due.add(state.window_end(state.elapsed + step_ms + 1), task_id)
 
 
 def _is_needed(state: State, joined: bytes) -> bool:
-    """Whether ids that joined a task stay. After the window that follows its end, they may take as
-    many bytes as ended tasks."""
+    """Returns whether the notes that refer to the task `joined` should be kept.
+
+    They are always kept until one repeat window after the task has ended. After that, they are kept
+    only while all extended notes together fit into the size limit of retention.
+    """
     task = state.tasks.load(joined)
     if task is None:
         return state.tasks.knows(joined)

@@ -1,4 +1,11 @@
-"""Whether new tasks with terms, or children, fit into their lanes, their queues and the cluster."""
+"""Checks whether new tasks fit into their lanes, their queues and the cluster.
+
+An operator can set a *cap* on the number of waiting tasks in a queue, and in each of its lanes
+(tenants). The cluster as a whole has two further bounds: one for tasks that are delayed far into
+the future, and one for all other waiting tasks.
+
+`enqueue.py` uses these checks for submits, and `steps/` uses them for the children of workflows.
+"""
 
 from __future__ import annotations
 
@@ -22,56 +29,75 @@ from taskq.text.refusal_text import lane_cap_text
 
 
 def why_no_room(state: State, draft: Draft, replaced: Task | None) -> Refusal | None:
-    """Why a task does not fit. Under a cap, it may have the place of the task that it replaces."""
-    new, lane = draft.task, _lane_of(draft.task)
-    if draft.is_past_caps:
-        return why_full(state, 1, new.size, is_delayed(state, draft))
-    refusal = refuse_at_cap(state, new.queue, 1) if replaced is None else None
-    if lane and (replaced is None or _lane_of(replaced) != lane):
-        refusal = refusal or _refuse_at_lane_cap(state, new.queue, lane, 1)
-    return refusal or why_full(state, 1, new.size, is_delayed(state, draft))
+    """Returns a refusal if one new task does not fit.
+
+    `replaced` is the waiting task that the new task replaces, if any. A cap is not checked if the
+    replaced task already counts against it.
+    """
+    new = draft.task
+    lane = _lane_of(draft.task)
+    refusal = None
+    if not draft.is_past_caps:  # Otherwise, the task is exempt from caps.
+        if replaced is None:
+            refusal = refuse_at_cap(state, new.queue, count=1)
+        if lane and (replaced is None or _lane_of(replaced) != lane):
+            refusal = refusal or _refuse_at_lane_cap(state, new.queue, lane, count=1)
+    return refusal or why_full(state, count=1, size=new.size, delayed=is_delayed(state, draft))
 
 
 def why_no_room_for_all(state: State, drafts: list[Draft]) -> Refusal | None:
-    """Why these tasks do not fit together."""
+    """Returns a refusal if these new tasks do not all fit."""
     refusal = None
-    capped = [one.task for one in drafts if not one.is_past_caps]
-    for queue, count in Counter([one.queue for one in capped]).items():
+    capped = [draft.task for draft in drafts if not draft.is_past_caps]
+    for queue, count in Counter([task.queue for task in capped]).items():
         refusal = refusal or refuse_at_cap(state, queue, count)
-    lanes = Counter([(one.queue, _lane_of(one)) for one in capped])
+    lanes = Counter([(task.queue, _lane_of(task)) for task in capped])
     for (queue, lane), count in lanes.items():
         refusal = refusal or _refuse_at_lane_cap(state, queue, lane, count)
     for delayed in (False, True):
-        if sizes := [one.task.size for one in drafts if is_delayed(state, one) == delayed]:
+        sizes = [draft.task.size for draft in drafts if is_delayed(state, draft) == delayed]
+        if sizes:
             refusal = refusal or why_full(state, len(sizes), sum(sizes), delayed)
     return refusal
 
 
 def may_pass_caps(state: State, name: str) -> bool:
-    """Whether a queue has less than half of the cluster's room. The rest is kept for others."""
+    """Returns whether a submit to the queue `name` may be exempted from caps.
+
+    Exemptions stop when the queue uses half of the cluster's capacity, to protect other queues.
+    """
     queue = state.queues.find(name)
     return queue is None or queue.waiting < state.settings.queue_depth_threshold // 2
 
 
 class Bound(NamedTuple):
-    """The cap of a queue or lane. Without a queue it is one of the cluster's two bounds."""
+    """Identifies the cap of a lane, the cap of a queue, or one of the cluster's two bounds."""
 
-    queue: str = ""
-    lane: str = ""
-    is_for_delayed: bool = False
+    queue: str = ""  # Empty for a bound of the cluster.
+    lane: str = ""  # Empty unless this is the cap of a lane.
+    is_for_delayed: bool = False  # Whether this is the cluster's bound for delayed tasks.
 
 
 def passed_bound(state: State, children: list[NewTask]) -> Bound | None:
-    """The bound under which these children do not fit, or None. They fit until it is passed.
-    Producers are refused one task earlier, so children get the room that becomes free."""
-    bounds = {Bound(one.queue, one.terms.get("lane", "")) for one in children}
-    bounds |= {Bound(one.queue) for one in bounds}
-    bounds |= {Bound("", "", is_far(state, one.delay_ms, one.run_at_wall_ms)) for one in children}
-    return next((one for one in sorted(bounds, reverse=True) if why_passed(state, one)), None)
+    """Returns an exceeded bound that applies to any of a workflow's children, or None.
+
+    Children are accepted until a bound is exceeded, while other submits are refused as soon as it
+    is reached. Children are therefore the first to get capacity that becomes free.
+    """
+    bounds: set[Bound] = set()
+    for child in children:
+        bounds.add(Bound(child.queue, child.terms.get("lane", "")))
+        bounds.add(Bound(is_for_delayed=is_far(state, child.delay_ms, child.run_at_wall_ms)))
+    # A child in a lane is also subject to the cap of its queue.
+    bounds |= {Bound(bound.queue) for bound in bounds if bound.lane}
+    for bound in sorted(bounds, reverse=True):
+        if why_passed(state, bound):
+            return bound
+    return None
 
 
 def why_passed(state: State, bound: Bound, count: int = 0, size: int = 0) -> Refusal | None:
-    """Why `count` more tasks, of `size` bytes in all, would pass a bound."""
+    """Returns a refusal if `count` more tasks with a total of `size` bytes exceed a bound."""
     if bound.lane:
         return _why_lane_capped(state, bound.queue, bound.lane, count)
     if bound.queue:
@@ -84,7 +110,7 @@ def _lane_of(task: Task) -> str:
 
 
 def _refuse_at_lane_cap(state: State, queue: str, name: str, count: int) -> Refusal | None:
-    """As `refuse_at_cap`, for the cap of a lane."""
+    """Checks the cap of the lane `name`, and counts any refusal in the queue's statistics."""
     refusal = _why_lane_capped(state, queue, name, count)
     if refusal is not None:
         state.queues.count_cap_refusal(queue, count)
@@ -92,18 +118,22 @@ def _refuse_at_lane_cap(state: State, queue: str, name: str, count: int) -> Refu
 
 
 def _why_lane_capped(state: State, queue: str, name: str, count: int) -> Refusal | None:
-    """As `why_capped`. A suspended workflow is in no line, or keeps a slot."""
-    found = state.queues.find(queue)
-    cap = found.lane_max_waiting if found is not None and name else 0
-    if not cap:
+    """Returns a refusal if `count` more tasks would exceed the cap of the lane `name`."""
+    stored_queue = state.queues.find(queue)
+    if stored_queue is None or not name or not stored_queue.lane_max_waiting:
         return None
+    cap = stored_queue.lane_max_waiting
     flow = state.memory(Flow)
     lane = flow.find_lane(queue, name)
-    for line in [] if lane is None else lane.lines:
+    # A lane's tasks are grouped in lines. Running tasks and workflows in progress do not count.
+    # A suspended workflow is either in no line, or in a line with `keeps_slots`.
+    lines = [] if lane is None else lane.lines
+    for line in lines:
         if line.keeps_slots:
             continue
         count += line.tasks - line.running - line.woken
-        count -= line.ready if line.name.is_held and flow.name_share else 0
+        if line.name.is_held and flow.name_share:
+            count -= line.ready  # These new workflows are held back by `steps_max_bytes`.
     if count <= cap:
         return None
     text = lane_cap_text(name, queue, cap)

@@ -1,4 +1,12 @@
-"""Commands that change limits, weights and blocks; and what time does to these."""
+"""Handles the commands and deadlines that change limits, lane weights and blocks.
+
+- A *limit* is a named bound on rate and concurrency. It can also be *closed*, which pauses it.
+- A *lane* is one tenant of a queue. Its *weight* sets its share of the workers.
+- A *block* stops the tasks of a name or lane from starting.
+
+Waiting tasks with the same queue, priority, lane, name and limits form a *line*. The handlers
+update the affected lines, so that the next claim sees the change.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +44,12 @@ from taskq.messages.flow import (
 from taskq.results import Done, OutcomeReply
 from taskq.text.waiting_text import block_words
 
-# The shares of all names of workflows add up to this part of `steps_max_bytes`.
+# While `steps_max_bytes` is exceeded, a quarter of it is divided among the workflow names.
 _SHARES_DIVISOR = 4
 
 
 def put_limit(state: State, command: PutLimit) -> Done | Refusal:
-    """Makes or changes a limit. The starts that it has counted go on counting."""
+    """Creates or changes a limit. Starts that were already counted continue to count."""
     flow = state.memory(Flow)
     limit = flow.find_limit(command.name)
     if limit is None:
@@ -53,20 +61,24 @@ def put_limit(state: State, command: PutLimit) -> Done | Refusal:
         insort(flow.limit_names, limit.name)
     has_same_period = limit.rate and command.rate and limit.period_ms == command.period_ms
     if not has_same_period and state.runs(levels.CLAIMS_AHEAD):
+        # Earlier runs may not have been counted in this rate, so `_take_back` must skip them.
         limit.since_token = state.token
-    limit.rate, limit.period_ms = command.rate, command.period_ms
+    limit.rate = command.rate
+    limit.period_ms = command.period_ms
     limit.concurrency = command.concurrency
-    _changed(state, limit)
+    _refresh(state, limit)
     return Done()
 
 
 def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
-    """Tasks that name the limit are no longer held back. Refused: NOT_FOUND."""
+    """Deletes a limit, which then no longer holds back any task. May refuse with `NOT_FOUND`."""
     flow = state.memory(Flow)
     limit = flow.find_limit(command.name)
     if limit is None:
         return _no_limit(command.name)
-    limit.decode(unpack(RunLimit(command.name).encode()))  # as a restart would find it
+    # Tasks may still refer to the object. Reset its stored fields, as a restart of the node would.
+    empty_record = RunLimit(command.name).encode()
+    limit.decode(unpack(empty_record))
     flow.review(limit)
     del flow.limit_names[bisect_left(flow.limit_names, limit.name)]
     flow.records.remove(limit.key)
@@ -75,32 +87,40 @@ def delete_limit(state: State, command: DeleteLimit) -> Done | Refusal:
 
 
 def close_limit(state: State, command: CloseLimit) -> Done | Refusal:
-    """Closes a limit from now on, or opens it. Refused: NOT_FOUND."""
+    """Closes a limit for `pause_ms`, or opens it if that is 0. May refuse with `NOT_FOUND`."""
     limit = state.memory(Flow).find_limit(command.name)
     if limit is None:
         return _no_limit(command.name)
-    limit.closed_until, limit.note = state.elapsed + command.pause_ms, command.note
-    _changed(state, limit)
+    limit.closed_until = state.elapsed + command.pause_ms
+    limit.note = command.note
+    _refresh(state, limit)
     return Done()
 
 
 def pause_run(state: State, command: PauseRun) -> OutcomeReply | Refusal:
-    """Gives a task back and closes a limit; a longer pause stays. Refused: as a Nack is."""
+    """Releases a running task, and closes a limit for at least `pause_ms`.
+
+    An invalid lease is refused in the same way as in a `Nack`.
+    """
     lease = state.leases.valid(command.task_id, command.token)
     if lease is None:
         return repeated(state, command.task_id, command.token, DID_RELEASE)
     task = state.leases.task_of(lease)
-    limit, until = state.memory(Flow).find_limit(command.limit), state.elapsed + command.pause_ms
+    limit = state.memory(Flow).find_limit(command.limit)
+    until = state.elapsed + command.pause_ms
     if limit is not None and until > limit.closed_until:
-        limit.closed_until, limit.note = until, f"paused by task {shown(task.id)}"
-        _changed(state, limit)
-    is_held = bool(task.line) and limit in state.memory(Flow).lines[task.line].kind.limits
-    release_run(state, task, lease, 0 if is_held else command.pause_ms)
+        limit.closed_until = until
+        limit.note = f"paused by task {shown(task.id)}"
+        _refresh(state, limit)
+    # If the closed limit does not hold the task back, the task needs a delay of its own.
+    needs_limit = bool(task.line) and limit in state.memory(Flow).lines[task.line].kind.limits
+    delay_ms = 0 if needs_limit else command.pause_ms
+    release_run(state, task, lease, delay_ms)
     return reply_for(state, task)
 
 
 def return_tasks(state: State, command: ReturnTasks) -> Done:
-    """Releases tasks that never started, and takes their starts back."""
+    """Releases tasks that a worker claimed but never started, and refunds their starts."""
     for token in command.tokens:
         lease = state.leases.by_token.get(token)
         if lease is None or lease.worker_id != command.worker_id:
@@ -109,21 +129,28 @@ def return_tasks(state: State, command: ReturnTasks) -> Done:
         if task.line:
             _take_back(state, state.memory(Flow).lines[task.line], token, lease.claim.started_ms)
         state.memory(Flow).returned_token = token
-        release_run(state, task, lease, 0)  # saves and reranks the lane
+        release_run(state, task, lease, 0)  # No delay. This also saves and reranks the lane.
     return Done()
 
 
 def _take_back(state: State, line: Line, token: int, started: int) -> None:
+    """Refunds the lane's working time and the rates for a task that was claimed at `started`."""
     line.band.clock.take_back(line.share, line.lane.weight, started, state.elapsed)
     for rate in line.rates():
-        if rate.rate and not (isinstance(rate, RunLimit) and token <= rate.since_token):
+        predates_rate = isinstance(rate, RunLimit) and token <= rate.since_token
+        if rate.rate and not predates_rate:
             rate.take_back(started, state.elapsed)
-            _changed(state, rate)
+            _refresh(state, rate)
 
 
 def note_wait(state: State, command: NoteWait) -> Done | Refusal:
-    """Runs and tasks that have ended are left out. Refused: WRONG_STATE."""
-    waits, task_id = state.memory(Flow).waits, command.task_id
+    """Records that running tasks begin or stop waiting for another task.
+
+    Runs and tasks that have ended are ignored. Refuses with `WRONG_STATE` if there are too many
+    waits.
+    """
+    waits = state.memory(Flow).waits
+    task_id = command.task_id
     if command.waits and waits.count + len(command.tokens) > WAIT_COUNT_MAX:
         return refuse(ErrorCode.WRONG_STATE, f"at most {WAIT_COUNT_MAX} waits can be recorded")
     awaited = state.tasks.load(task_id)
@@ -134,24 +161,31 @@ def note_wait(state: State, command: NoteWait) -> Done | Refusal:
                 waits.remove(token, task_id)
         elif command.waits and lease and awaited and awaited.state < COMPLETED:
             let_go(state, awaited)
-            own = state.leases.task_of(lease).line
-            waits.add(token, task_id, own, awaited.line if own else 0)
+            run_line = state.leases.task_of(lease).line
+            # If the run occupies a lane or limit, the awaited task may use reserved capacity.
+            privileged_line = awaited.line if run_line else 0
+            waits.add(token, task_id, run_line, privileged_line)
     return Done()
 
 
 def rates_due(state: State) -> int:
-    """Cluster time at which a limit or the rate of a lane opens next."""
+    """Returns the cluster time at which the next limit or lane rate reopens, or `NEVER`."""
     rank = state.memory(Flow).rates_due.first()
-    return NEVER if rank == OUT else rank >> NUMBER_BITS
+    if rank == OUT:
+        return NEVER
+    return rank >> NUMBER_BITS  # The high bits of the rank are the time.
 
 
 def open_rates(state: State, count_max: int) -> int:
-    """Lets time count for limits and rates of lanes that wait for it. Returns the work done: one
-    for each limit, and for each line of a lane."""
-    flow, count = state.memory(Flow), 0
+    """Reopens the limits and lane rates that are due. Returns the work done, up to `count_max`.
+
+    A limit counts as one unit of work. A lane rate counts as one unit for each line of its lane.
+    """
+    flow = state.memory(Flow)
+    count = 0
     while count < count_max and rates_due(state) <= state.elapsed:
         rate = flow.rates_due.at[flow.rates_due.first()]
-        _changed(state, rate)
+        _refresh(state, rate)
         if isinstance(rate, LaneRate):
             ask_in_rate(state, rate)
             count += len(flow.lane_of(rate).lines)
@@ -160,15 +194,18 @@ def open_rates(state: State, count_max: int) -> int:
     return min(count, count_max)
 
 
-def _changed(state: State, rate: Rate) -> None:
+def _refresh(state: State, rate: Rate) -> None:
+    """Brings a limit or lane rate up to date, saves it, and updates the lines that need it."""
     rate.catch_up(state.elapsed)
     state.memory(Flow).records.changed[rate.key] = rate.encode
     state.memory(Flow).review(rate)
 
 
 def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
-    """Sets a weight. The usual weight, 1, takes no record."""
-    flow, name, weight = state.memory(Flow), command.lane, command.weight
+    """Sets a lane's weight in all queues. The default weight of 1 is not stored."""
+    flow = state.memory(Flow)
+    name = command.lane
+    weight = command.weight
     if flow.weights.pop(name, None):
         flow.records.remove(key_of(WEIGHT, name))
         del flow.weighted_names[bisect_left(flow.weighted_names, name)]
@@ -184,8 +221,10 @@ def weigh_lane(state: State, command: WeighLane) -> Done | Refusal:
 
 
 def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
-    """Sets or changes a block. Refused: INVALID_REQUEST, WRONG_STATE."""
-    flow, name, lane = state.memory(Flow), command.name, command.lane
+    """Creates or changes a block. May refuse with `INVALID_REQUEST` or `WRONG_STATE`."""
+    flow = state.memory(Flow)
+    name = command.name
+    lane = command.lane
     if not (name or lane):
         return refuse(ErrorCode.INVALID_REQUEST, "name, lane: give at least one of them")
     if 0 < command.until_wall_ms <= state.wall:
@@ -196,7 +235,8 @@ def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
         flow.block_order.remove((name, lane), old)
     elif len(flow.blocks) >= RULE_COUNT_MAX:
         return _too_many("blocks")
-    block = Block(old.since_wall if old else state.wall, command.until_wall_ms, command.note)
+    since_wall = old.since_wall if old else state.wall
+    block = Block(since_wall, command.until_wall_ms, command.note)
     flow.blocks[name, lane] = block
     flow.block_order.add((name, lane), block)
     flow.records.add(key_of(BLOCK, name, lane), partial(pack, *block))
@@ -205,7 +245,7 @@ def block_tasks(state: State, command: BlockTasks) -> Done | Refusal:
 
 
 def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
-    """Lifts a block. Refused: NOT_FOUND."""
+    """Lifts a block. May refuse with `NOT_FOUND`."""
     if (command.name, command.lane) not in state.memory(Flow).blocks:
         text = f"there is no block of {block_words(command.name, command.lane)}"
         return refuse(ErrorCode.NOT_FOUND, text)
@@ -214,11 +254,11 @@ def unblock_tasks(state: State, command: UnblockTasks) -> Done | Refusal:
 
 
 def end_blocks(state: State, count_max: int) -> int:
-    """Lifts blocks whose time is over; returns how many."""
-    over = state.memory(Flow).block_order.over(state.wall)[:count_max]
-    for name, lane in over:
+    """Lifts up to `count_max` expired blocks, and returns their number."""
+    expired = state.memory(Flow).block_order.expired(state.wall)[:count_max]
+    for name, lane in expired:
         _lift(state, name, lane)
-    return len(over)
+    return len(expired)
 
 
 def _lift(state: State, name: str, lane: str) -> None:
@@ -229,11 +269,11 @@ def _lift(state: State, name: str, lane: str) -> None:
 
 
 def _follow_block(state: State, name: str, lane: str) -> None:
-    """Kinds and lines learn that a block was set or lifted."""
+    """Updates the affected lines after a block was set or lifted."""
     flow = state.memory(Flow)
-    for queue, one in flow.lanes.get(lane, {}).items():
+    for queue, queue_lane in flow.lanes.get(lane, {}).items():
         state.readied.add(queue)
-        for line in one.lines:
+        for line in queue_lane.lines:
             line.is_blocked = flow.blocks_lane(line.name.name, lane)
             line.rerank()
             if line.is_blocked:
@@ -243,33 +283,46 @@ def _follow_block(state: State, name: str, lane: str) -> None:
 
 
 def follow_steps(state: State) -> None:
-    """After each entry: new workflows are held while those that have begun pass `steps_max_bytes`.
-    Signals to the new ones do not count, because only their start can free that room."""
-    flow, counts, size_max = state.memory(Flow), state.step_counts, state.settings.steps_size_max
+    """Starts or stops holding back new workflows. Called after each log entry.
+
+    While the workflows in progress exceed `steps_max_bytes`, each workflow name gets a share of the
+    bytes. New workflows must wait if their name uses its whole share.
+
+    Signals sent to workflows that have not started (`early_size`) do not count, because only
+    starting those workflows can free these bytes.
+    """
+    flow = state.memory(Flow)
+    counts = state.step_counts
+    size_max = state.settings.steps_size_max
     share = 0
     if counts.live_size - counts.early_size >= size_max and state.runs(levels.HELD_WORKFLOWS):
-        share = max(size_max // (_SHARES_DIVISOR * max(counts.names, 1)), 1)
+        name_count = max(counts.names, 1)
+        share = max(size_max // (_SHARES_DIVISOR * name_count), 1)
     if share == flow.name_share:
         return
     if flow.name_share:
         flow.records.remove(HOLDS)
     if share:
         flow.records.add(HOLDS, partial(pack, share))
-    flow.name_share, state.watches_all = share, True
+    flow.name_share = share
+    state.watches_all = True
     for name in sorted(flow.held_names):
         follow_name(flow, name)
 
 
 def follow_name(flow: Flow, name: str, queue: str = "") -> None:
-    """As `Flow.follow_name`. Lines that may not start lose their reservations."""
-    for named in flow.follow_name(name, queue):
-        for line in [] if named.barrier.is_open else list(named.reserved):
-            start_anew(flow, line)
+    """Calls `Flow.follow_name`, and ends the reservations of the lines that are now held back."""
+    for kinds in flow.follow_name(name, queue):
+        if not kinds.barrier.is_open:
+            for line in list(kinds.reserved):
+                start_anew(flow, line)
 
 
 def _no_limit(name: str) -> Refusal:
     return refuse(ErrorCode.NOT_FOUND, f"there is no limit {name}")
 
 
-def _too_many(what: str) -> Refusal:
-    return refuse(ErrorCode.WRONG_STATE, f"at most {RULE_COUNT_MAX} {what} can exist; remove some")
+def _too_many(plural_noun: str) -> Refusal:
+    return refuse(
+        ErrorCode.WRONG_STATE, f"at most {RULE_COUNT_MAX} {plural_noun} can exist; remove some"
+    )

@@ -1,23 +1,32 @@
-"""Unique keys: a task has its key from the entry that makes it to the entry that ends it.
+"""Implements unique keys, which only one task of a queue can hold at a time.
 
-    free --submit--> held --the task ends--> free
-                       +--it completes before `unique_for_ms` is over--> kept --that time--> free
+A task holds its key from its submit until it ends. If it completes before its `unique_for_ms` is
+over, the key is *kept* for the rest of that time.
 
-If its key is taken, a submit runs with its own arguments and terms, or joins a task that will still
-do that work. (For feature level 2, see `legacy.py`.)
+A submit whose key is taken has three ways to succeed:
 
-    the newest task of the key   join        refuse      replace              debounce
-    waits                        joined      refused     cancelled; new task  `debounce.py`
-    runs                         joined      refused     a successor (*)      a successor (*)
-    is being cancelled, rolls back,
-      or makes this submit       successor   successor   a successor (*)      a successor (*)
-    has completed (kept)         joined      refused     a new task           a new task
+- It *joins* the existing task: it returns that task's id, and creates nothing.
+- It creates a *successor*. This task is scheduled without a due time, and gets the key and its due
+  time when the holder ends. A key has at most one successor.
+- It creates a new task, which takes the key at once.
 
-A successor is scheduled without a time, and gets the key and its time when the holder ends.
-(*) The running task is cancelled when its run ends, instead of being tried again.
+The outcome depends on the submit's options (its *terms*), and on the key's newest task:
 
-A workflow that has begun counts as running, and so does one that has died with undos pending. It
-is cancelled only by `replace`, and only if it has undos pending. A child is refused in every case.
+    the newest task             join        refuse      replace          debounce
+    is waiting                  joined      refused     new task (1)     see `debounce.py`
+    is running                  joined      refused     successor (2)    successor (2)
+    cannot be joined (3)        successor   successor   successor (2)    successor (2)
+    has completed, key kept     joined      refused     new task         new task
+
+(1) The waiting task is cancelled.
+(2) If the running task fails, it is cancelled instead of being retried.
+(3) It is being cancelled, is rolling back, or is itself the submitter.
+
+A workflow counts as running from its first step on, even if it has died with compensations pending.
+Only `replace` cancels such a workflow, and only if it has compensations pending. A workflow's child
+whose key is taken is always refused.
+
+`legacy.py` has the older rules of feature level 2.
 """
 
 from __future__ import annotations
@@ -49,51 +58,56 @@ from taskq.machine.store.task import (
 )
 from taskq.messages.terms import SUBMITTER, Terms, read_tokens
 
-# Fields of a `Hold` at feature level 2.
+# The number of fields that a `Hold` has at feature level 2.
 _LEVEL_2_COUNT = 6
 
 
 class Hold(NamedTuple):
-    """The record of a key. Times are cluster time."""
+    """The stored record of a unique key. Times are cluster time, unless noted otherwise."""
 
-    holder: bytes
-    since_ms: int  # when the newest task of the key was submitted
-    kept_until: int = 0  # 0: the holder has not ended
-    successor: bytes = b""
-    due_clock: int = NO_DUE  # when the successor may start
-    due_ms: int = 0
-    # From feature level 3 on.
-    keeps_holder: bool = False  # the holder is tried again although it has a successor
-    token: int = 0  # that of the newest task at `since_ms`
-    holder_since_ms: int = 0  # `since_ms` before there was a successor
-    wanted_until: int = 0  # submits that joined a run of the holder would not expire before
+    holder: bytes  # The id of the task that has the key.
+    since_ms: int  # When the key's newest task was submitted.
+    kept_until: int = 0  # When a completed holder loses the key. 0 if the holder has not ended.
+    successor: bytes = b""  # The id of the successor, if there is one.
+    due_clock: int = NO_DUE  # The clock that `due_ms` refers to.
+    due_ms: int = 0  # The successor's due time.
+    # The remaining fields exist from feature level 3 on.
+    keeps_holder: bool = False  # Whether the holder is retried even though it has a successor.
+    token: int = 0  # The newest task's lease token at `since_ms`, to detect later runs.
+    holder_since_ms: int = 0  # The value that `since_ms` had before the successor was added.
+    wanted_until: int = 0  # The latest TTL deadline of the submits that joined a running holder.
 
     def encode(self) -> bytes:
-        """The record."""
-        return pack(*self) if any(self[_LEVEL_2_COUNT:]) else pack(*self[:_LEVEL_2_COUNT])
+        """Returns the record. The fields of feature level 3 are omitted if none is set."""
+        if any(self[_LEVEL_2_COUNT:]):
+            return pack(*self)
+        return pack(*self[:_LEVEL_2_COUNT])
 
     @property
     def newest(self) -> bytes:
-        """The task that a further submit meets."""
+        """The id of the task with which the next submit conflicts."""
         return self.successor or self.holder
 
 
 def key_in(queue: str, unique: str) -> bytes:
-    """A unique key with its queue."""
+    """Combines a queue name and a unique key into the `key` that the other functions take."""
     return queue.encode() + b"\0" + unique.encode()
 
 
 def find_hold(state: State, key: bytes) -> Hold | None:
-    """Who has a key now. Changes nothing."""
+    """Returns the record of a key, or None if the key is free. Does not change the state."""
     hold = _read(state, key)
-    return None if hold is None or 0 < hold.kept_until <= state.elapsed else hold
+    if hold is None or 0 < hold.kept_until <= state.elapsed:
+        return None
+    return hold
 
 
 def living_hold(state: State, key: bytes) -> Hold | None:
     """Expires the key's waiting tasks whose TTL has passed, and returns the remaining hold."""
     hold = find_hold(state, key)
-    while hold is not None and (task := newest_waiting(state, hold)) is not None:
-        if not 0 < task.ttl_deadline <= state.elapsed:
+    while hold is not None:
+        task = newest_waiting(state, hold)
+        if task is None or not task.ttl_deadline or task.ttl_deadline > state.elapsed:
             break
         expire(state, task)
         hold = find_hold(state, key)
@@ -106,31 +120,44 @@ def _read(state: State, key: bytes) -> Hold | None:
 
 
 def newest_waiting(state: State, hold: Hold) -> Task | None:
-    """The newest task of a key, if it waits."""
-    task = None if hold.kept_until else state.tasks.load(hold.newest)
-    return task if task is not None and is_waiting(task) else None
+    """Returns the key's newest task if that task is waiting, or else None."""
+    if hold.kept_until:
+        return None
+    task = state.tasks.load(hold.newest)
+    if task is None or not is_waiting(task):
+        return None
+    return task
 
 
 def is_waiting(task: Task) -> bool:
-    """For its key, a workflow counts as running from its first step to its end."""
+    """Returns whether a task is waiting. A workflow in progress always counts as running."""
     return task.state in WAITING_STATES and not task.steps & BEGUN
 
 
 def _hold_of(state: State, task: Task) -> Hold | None:
     terms = task.terms
-    return _read(state, key_in(task.queue, terms.unique)) if terms and terms.unique else None
+    if terms is None or not terms.unique:
+        return None
+    return _read(state, key_in(task.queue, terms.unique))
 
 
 def holder_before(state: State, task: Task) -> bytes:
-    """The task for whose end a successor waits; empty for other tasks."""
+    """Returns the id of the key's holder if `task` is its successor, or else empty bytes."""
     hold = _hold_of(state, task)
-    return hold.holder if hold is not None and hold.successor == task.id else b""
+    if hold is None or hold.successor != task.id:
+        return b""
+    return hold.holder
 
 
 def after_run(state: State, task: Task) -> bytes:
-    """Called before a task is retried. Returns the successor that runs instead, or empty bytes.
-    Extends the task's TTL for submits that have joined it meanwhile."""
-    hold = _hold_of(state, task) if state.runs(levels.SUCCESSOR_REPLACES_RETRY) else None
+    """Returns the id of the successor that replaces a retry of `task`, or else empty bytes.
+
+    Called before the task is retried. This also extends the task's TTL for the submits that joined
+    it while it was running.
+    """
+    if not state.runs(levels.SUCCESSOR_REPLACES_RETRY):
+        return b""
+    hold = _hold_of(state, task)
     if hold is None:
         return b""
     if hold.wanted_until == NEVER:
@@ -141,32 +168,34 @@ def after_run(state: State, task: Task) -> bytes:
 
 
 def save_hold(state: State, key: bytes, hold: Hold) -> None:
-    """Changes the record of a key that is held."""
+    """Overwrites the existing record of a key."""
     state.view.put(KEY + key, hold.encode())
 
 
 def take_key(state: State, key: bytes, task_id: bytes) -> None:
-    """Gives a task a key that is free, or kept by a completed task."""
-    flow, old, new = state.memory(Flow), _read(state, key), Hold(task_id, state.elapsed)
+    """Makes a task the holder of a key. The key must be free, or kept by a completed task."""
+    flow = state.memory(Flow)
+    old = _read(state, key)
+    new = Hold(task_id, state.elapsed)
     if old is None:
         state.view.create(KEY + key, new.encode())
         flow.records.count += 1
     else:
         assert old.kept_until, "two tasks of one key"
         flow.kept_keys.remove(old.kept_until, key)
-        flow.records.count -= 1
+        flow.records.count -= 1  # The expiry time was a record of its own.
         save_hold(state, key, new)
 
 
 def key_is_taken(holder: bytes) -> Refusal:
-    """The refusal of a task whose key another one has."""
+    """Returns the refusal for a task whose unique key belongs to the task `holder`."""
     return refuse(ErrorCode.ALREADY_EXISTS, f"task {shown(holder)} has the same unique key")
 
 
 def retake_key(state: State, task: Task, terms: Terms) -> Refusal | None:
-    """A dead task is to be redriven: it needs its key again."""
+    """Gives a dead task its key back for a redrive. Returns a refusal if the key is taken."""
     if task.is_dead_with_undos:
-        return None
+        return None  # The task has never given up its key.
     key = key_in(task.queue, terms.unique)
     hold = find_hold(state, key)
     if hold is not None:
@@ -176,11 +205,12 @@ def retake_key(state: State, task: Task, terms: Terms) -> Refusal | None:
 
 
 def free_key(state: State, task: Task, terms: Terms) -> None:
-    """A task with a unique key has ended."""
-    flow, key = state.memory(Flow), key_in(task.queue, terms.unique)
+    """Updates or deletes the record of a key after its holder or successor has ended."""
+    flow = state.memory(Flow)
+    key = key_in(task.queue, terms.unique)
     hold = _read(state, key)
     assert hold is not None, "a task without its key"
-    until = hold.since_ms + terms.unique_for_ms
+    kept_until = hold.since_ms + terms.unique_for_ms
     if hold.successor == task.id:
         since_ms = hold.holder_since_ms or hold.since_ms
         save_hold(state, key, Hold(hold.holder, since_ms, wanted_until=hold.wanted_until))
@@ -190,9 +220,9 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
         set_due(state, successor, hold.due_clock, hold.due_ms)
         state.tasks.save(successor)
         save_hold(state, key, Hold(successor.id, hold.since_ms))
-    elif task.state == COMPLETED and until > state.elapsed:
-        save_hold(state, key, Hold(task.id, hold.since_ms, until))
-        flow.kept_keys.add(until, key)
+    elif task.state == COMPLETED and kept_until > state.elapsed:
+        save_hold(state, key, Hold(task.id, hold.since_ms, kept_until))
+        flow.kept_keys.add(kept_until, key)
         flow.records.count += 1
     else:
         state.view.delete(KEY + key)
@@ -200,32 +230,38 @@ def free_key(state: State, task: Task, terms: Terms) -> None:
 
 
 def forget_holder(state: State, task: Task) -> None:
-    """An operator deletes an ended task. If it keeps its key, the next submit must not join it."""
+    """Frees the kept key of a task that an operator deletes, so that no submit joins the task."""
     hold = _hold_of(state, task)
     if hold is not None and hold.kept_until and hold.holder == task.id and task.terms is not None:
-        flow, key = state.memory(Flow), key_in(task.queue, task.terms.unique)
+        flow = state.memory(Flow)
+        key = key_in(task.queue, task.terms.unique)
         flow.kept_keys.remove(hold.kept_until, key)
         state.view.delete(KEY + key)
-        flow.records.count -= 2
+        flow.records.count -= 2  # The record and its expiry time.
 
 
 def drop_kept_keys(state: State, count_max: int) -> int:
-    """Deletes the records of keys and idle rates whose time is over; returns how many."""
+    """Deletes up to `count_max` kept keys that have expired, and returns their number.
+
+    The rates of idle lanes are stored in the same way (`lines/rates.py`), and also expire here.
+    """
     flow = state.memory(Flow)
     if flow.kept_keys.next() > state.elapsed:
         return 0
-    over = flow.kept_keys.take(state.elapsed, count_max)
-    for due in over:
+    expired = flow.kept_keys.take(state.elapsed, count_max)
+    for due in expired:
         state.view.delete(KEY + due.rest)
-    flow.records.count -= 2 * len(over)
+    flow.records.count -= 2 * len(expired)  # Each record and its expiry time.
     flow.records.keys_low = flow.kept_keys.low
-    return len(over)
+    return len(expired)
 
 
-def is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
-    """Whether a submit with these terms is neither joined to the newest task of its key nor refused
-    because of it. That is so if the task is being cancelled, rolls back, or makes the submit
-    itself."""
+def is_unjoinable(state: State, hold: Hold, raw_terms: dict[str, str]) -> bool:
+    """Returns whether the key's newest task is being cancelled, rolls back, or is the submitter.
+
+    Such a task will not do the submitted work. The submit therefore neither joins it, nor is
+    refused because of it.
+    """
     if state.step_counts.is_used and not hold.kept_until:
         task = state.tasks.load(hold.newest)
         if task is not None and task.steps & (CANCEL_STORED | ROLLS_BACK):
@@ -233,33 +269,41 @@ def is_passed(state: State, hold: Hold, written: dict[str, str]) -> bool:
     lease = state.leases.by_task.get(hold.newest)
     if lease is None:
         return False
-    submitter = read_tokens(written.get(SUBMITTER, ""))
-    return lease.cancel_requested or any(low <= lease.token <= high for low, high in submitter)
+    # A submit from inside a task names the lease tokens of the submitter.
+    token_ranges = read_tokens(raw_terms.get(SUBMITTER, ""))
+    return lease.cancel_requested or any(low <= lease.token <= high for low, high in token_ranges)
 
 
 def outlast(state: State, key: bytes, hold: Hold, draft: Draft) -> None:
-    """A submit joins a task, which must not expire before the submit would have."""
-    task = None if hold.kept_until else state.tasks.load(hold.newest)
+    """Extends a joined task's TTL, so that it expires no earlier than the joining submit would."""
+    if hold.kept_until:
+        return  # The task has already completed.
+    task = state.tasks.load(hold.newest)
     if task is None or task.ttl_left == NO_TTL:
         return
     until: int = NEVER
     if draft.task.ttl_left != NO_TTL:
         until = state.elapsed + max(0, delay_ms_of(state, draft)) + draft.task.ttl_left
-    if task.state == LEASED:  # a running task cannot be changed
+    if task.state == LEASED:
+        # A running task cannot be changed, so `after_run` applies the extension later.
         save_hold(state, key, hold._replace(wanted_until=max(until, hold.wanted_until)))
-    elif until > (task.ttl_deadline or state.elapsed + task.ttl_left):
+        return
+    current_deadline = task.ttl_deadline or (state.elapsed + task.ttl_left)
+    if until > current_deadline:
         ttl_ms = NO_TTL if until == NEVER else until - state.elapsed
         set_ttl(state, task, ttl_ms, is_running=bool(task.ttl_deadline))
         state.tasks.save(task)
 
 
 def delay_ms_of(state: State, draft: Draft) -> int:
-    """How long a submit asks to wait; negative for a date in the past."""
-    return draft.delay_ms if draft.run_at_wall_ms is None else draft.run_at_wall_ms - state.wall
+    """Returns the delay that a submit asks for. It is negative for a date in the past."""
+    if draft.run_at_wall_ms is None:
+        return draft.delay_ms
+    return draft.run_at_wall_ms - state.wall
 
 
 def set_ttl(state: State, task: Task, ttl_ms: int, *, is_running: bool) -> None:
-    """Gives a waiting task another TTL. `is_running`: whether its clock runs from now on."""
+    """Replaces a waiting task's TTL. If `is_running` is true, the countdown starts at once."""
     stop_ttl(state, task)
     task.ttl_left = ttl_ms
     if is_running:

@@ -1,7 +1,11 @@
-"""When a task with the term `notify` ends, the same entry submits the task that tells of it.
+"""Creates a webhook delivery when a task with the option `notify` ends.
 
-From feature level 3 on each receiver has a lane, and a bound on its deliveries. A delivery beyond
-the bound is dead at once, so that it can be seen and redriven.
+A *delivery* is an ordinary task in the queue `WEBHOOK_QUEUE`, which a gateway claims and sends. It
+is submitted in the same log entry that ends the original task, so a crash cannot lose it.
+
+A *receiver* is the host and port of a webhook URL. From feature level 3 on, each receiver is a
+separate lane (tenant) of that queue, and its backlog is bounded. A delivery beyond the bound
+becomes a dead letter at once, so that an operator can see and redrive it.
 """
 
 from __future__ import annotations
@@ -31,28 +35,31 @@ from taskq.machine.store.task import DEAD, Draft, Task, shown
 from taskq.messages.terms import Terms, terms_size
 from taskq.results import TaskState
 
-# Tried for about three hours.
+# The template for deliveries. The retries span about three hours.
 _DELIVERY = SubmitTask(None, WEBHOOK_QUEUE, "taskq.webhook", max_retries=12, backoff_ms=5_000)
+# Captures the scheme, host and optional port of a URL.
 _ORIGIN = re.compile(rb"(https?)://([!-~]*?)\.?(?::([0-9]{1,5}))?(?:[/?#]|\Z)")
-# The lane of all receivers beyond `RECEIVER_COUNT_MAX`.
+_DEFAULT_PORTS: Final = {b"http": 80, b"https": 443}
+# The lane that further receivers share once `RECEIVER_COUNT_MAX` receivers have lanes.
 OTHER_RECEIVERS: Final = "other receivers"
-# One receiver's deliveries may take this fraction of `queue_bytes_threshold`.
+# One receiver's deliveries may use `queue_bytes_threshold` divided by this number.
 _BYTES_DIVISOR: Final = 16
 
 
 def keep_webhook_queue(state: State) -> Refusal | None:
-    """Makes the queue of deliveries, with a setting: then it does not give way to other queues."""
+    """Ensures that the webhook queue exists. Returns a refusal if there are too many queues."""
     queue = ensure_queue(state, WEBHOOK_QUEUE)
     if isinstance(queue, Refusal):
         return queue
     if not queue.lease_ms:
+        # A queue with an explicit setting is never deleted to make space for other queues.
         queue.lease_ms = LEASE_MS_DEFAULT
         queue.touch()
     return None
 
 
 def note_end(state: State, task: Task, url: str) -> None:
-    """Notes what is to be told of a task that has just ended."""
+    """Prepares the notice for a task that has just ended. `submit_notices` submits it later."""
     notice = {
         "url": url,
         "task_id": shown(task.id),
@@ -67,10 +74,15 @@ def note_end(state: State, task: Task, url: str) -> None:
 
 
 def submit_notices(state: State) -> None:
-    """Submits what was noted, also if the cluster is full: each takes the room of an ended task."""
-    notices, state.memory(Flow).notices = state.memory(Flow).notices, []
+    """Submits a delivery for each prepared notice. Called at the end of a log entry.
+
+    The cluster's capacity is not checked, because each delivery takes the place of an ended task.
+    """
+    flow = state.memory(Flow)
+    notices = flow.notices
+    flow.notices = []
     if keep_webhook_queue(state) is not None:
-        return  # an operator has deleted the queue, and there is no room for another
+        return  # An operator has deleted the queue, and there are too many queues to recreate it.
     queue = state.queues.by_name[WEBHOOK_QUEUE]
     for url, notice in notices:
         task_id = made_id(state.wall, keys.u64(state.sequence) + notice)
@@ -84,25 +96,31 @@ def submit_notices(state: State) -> None:
 
 
 def receiver_of(url: str) -> str:
-    """ "host:port" of a URL. Not `urllib`, which depends on the version of Python."""
-    found = _ORIGIN.match(url.encode().lower())
-    if found is None:
+    """Returns the "host:port" of a URL, shortened to the maximum length of a lane name.
+
+    All nodes must get the same result, so this avoids `urllib`, which varies with Python's version.
+    """
+    match = _ORIGIN.match(url.encode().lower())
+    if match is None:
         return OTHER_RECEIVERS
-    port = int(found[3]) if found[3] else 443 if found[1] == b"https" else 80
-    return f"{found[2].decode()}:{port}"[-LANE_SIZE_MAX:]
+    scheme, host, explicit_port = match.groups()
+    port = int(explicit_port) if explicit_port else _DEFAULT_PORTS[scheme]
+    return f"{host.decode()}:{port}"[-LANE_SIZE_MAX:]
 
 
 def _add_to_lane(state: State, draft: Draft, queue: Queue, receiver: str) -> None:
-    flow, task = state.memory(Flow), draft.task
-    name = receiver
-    lane = flow.find_lane(WEBHOOK_QUEUE, name)
+    """Adds a delivery to its receiver's lane, as a dead letter if the backlog is too large."""
+    flow = state.memory(Flow)
+    task = draft.task
+    lane_name = receiver
+    lane = flow.find_lane(WEBHOOK_QUEUE, lane_name)
     if lane is None and len(flow.lines_of.get(WEBHOOK_QUEUE, {})) >= RECEIVER_COUNT_MAX:
-        name = OTHER_RECEIVERS
-        lane = flow.find_lane(WEBHOOK_QUEUE, name)
-    terms = task.terms = Terms(lane=name, lane_concurrency=RECEIVER_CONCURRENCY)
-    task.head_size += terms_size(terms)
-    own = 0 if lane is None else sum(line.tasks for line in lane.lines)
-    has_room = _has_room(state, own, queue.by_state.waiting, task.size)
+        lane_name = OTHER_RECEIVERS
+        lane = flow.find_lane(WEBHOOK_QUEUE, lane_name)
+    task.terms = Terms(lane=lane_name, lane_concurrency=RECEIVER_CONCURRENCY)
+    task.head_size += terms_size(task.terms)
+    backlog = 0 if lane is None else sum(line.tasks for line in lane.lines)
+    has_room = _has_room(state, backlog, queue.by_state.waiting, task.size)
     add_task(state, draft, queue)
     if not has_room:
         leave_waiting(state, task)
@@ -112,10 +130,16 @@ def _add_to_lane(state: State, draft: Draft, queue: Queue, receiver: str) -> Non
         flow.overflow_receiver = receiver
 
 
-def _has_room(state: State, own: int, in_all: int, size: int) -> bool:
-    """All receivers together have twice the room of one. Beyond that each keeps a small share, so
-    that dead receivers never take the room of those that are up."""
+def _has_room(state: State, backlog: int, total_backlog: int, size: int) -> bool:
+    """Returns whether a lane with `backlog` deliveries can take another of `size` bytes.
+
+    All lanes together may have twice as many deliveries as a single lane. Beyond that, each lane
+    still has a small guaranteed share, so that unreachable receivers cannot crowd out working ones.
+    """
     settings = state.settings
-    by_size = max(1, settings.queue_bytes_threshold // _BYTES_DIVISOR // size)
-    room = min(settings.queue_depth_threshold, by_size)
-    return own < room and (in_all < 2 * room or own * RECEIVER_COUNT_MAX < room)
+    count_max_by_size = max(1, settings.queue_bytes_threshold // _BYTES_DIVISOR // size)
+    count_max = min(settings.queue_depth_threshold, count_max_by_size)
+    if backlog >= count_max:
+        return False
+    is_within_share = backlog * RECEIVER_COUNT_MAX < count_max
+    return total_backlog < 2 * count_max or is_within_share

@@ -1,4 +1,8 @@
-"""The blocks that are in force: by name and lane, in the order of a listing, and by their end."""
+"""Defines blocks, and keeps them sorted for listing and for expiry.
+
+A block is an operator's rule that stops tasks from starting. It selects tasks by their name, by
+their lane (the tenant within a queue), or by both. `Flow` in `memory.py` owns the blocks.
+"""
 
 from __future__ import annotations
 
@@ -7,44 +11,53 @@ from typing import NamedTuple
 
 from taskq.machine.records.due import NEVER
 
-# A task name and a lane; one of both may be empty.
+# The task name and the lane that a block applies to. An empty string matches any name or lane.
 Blocked = tuple[str, str]
 
 
 class Block(NamedTuple):
-    """Since and until when (0: until it is lifted) a kind of task does not start, and why."""
+    """The stored record of a block. Times are wall-clock milliseconds."""
 
-    since_wall: int
-    until_wall: int
-    note: str
+    since_wall: int  # When the block was created.
+    until_wall: int  # When the block expires, or 0 if it lasts until an operator lifts it.
+    note: str  # The operator's reason for the block.
 
 
 class BlockOrder:
-    """The orders of blocks. `places`: the cursor of each with what it blocks, sorted."""
+    """Two sorted indexes of all blocks: by pagination cursor and by expiry time."""
 
     def __init__(self, blocks: dict[Blocked, Block]) -> None:
-        self.places = sorted([(_place(one), one) for one in blocks])
-        self._ends = sorted([(block.until_wall or NEVER, one) for one, block in blocks.items()])
+        self.by_cursor = sorted([(_cursor(blocked), blocked) for blocked in blocks])
+        self._by_expiry = sorted([(_expiry(block), blocked) for blocked, block in blocks.items()])
 
     def add(self, blocked: Blocked, block: Block) -> None:
-        """A block that is not here yet."""
-        insort(self.places, (_place(blocked), blocked))
-        insort(self._ends, (block.until_wall or NEVER, blocked))
+        """Adds a block that is not in the indexes yet."""
+        insort(self.by_cursor, (_cursor(blocked), blocked))
+        insort(self._by_expiry, (_expiry(block), blocked))
 
     def remove(self, blocked: Blocked, block: Block) -> None:
-        """A block that is here."""
-        del self.places[bisect_left(self.places, (_place(blocked), blocked))]
-        del self._ends[bisect_left(self._ends, (block.until_wall or NEVER, blocked))]
+        """Removes a block, which must be in the indexes."""
+        del self.by_cursor[bisect_left(self.by_cursor, (_cursor(blocked), blocked))]
+        del self._by_expiry[bisect_left(self._by_expiry, (_expiry(block), blocked))]
 
     def next_end(self) -> int:
-        """The wall time at which the first block ends, or NEVER."""
-        return self._ends[0][0] if self._ends else NEVER
+        """Returns the wall-clock time at which the next block expires, or `NEVER`."""
+        if not self._by_expiry:
+            return NEVER
+        expiry, _ = self._by_expiry[0]
+        return expiry
 
-    def over(self, wall: int) -> list[Blocked]:
-        """Those whose time is over, by name and lane."""
-        count = bisect_right(self._ends, wall, key=lambda end: end[0])
-        return sorted([blocked for _, blocked in self._ends[:count]])
+    def expired(self, wall: int) -> list[Blocked]:
+        """Returns the blocks that have expired by the time `wall`, sorted by name and lane."""
+        count = bisect_right(self._by_expiry, wall, key=lambda pair: pair[0])
+        return sorted([blocked for _, blocked in self._by_expiry[:count]])
 
 
-def _place(blocked: Blocked) -> bytes:
-    return blocked[0].encode() + b"\0\xff" + blocked[1].encode()  # no UTF-8 text has the byte FF
+def _expiry(block: Block) -> int:
+    return block.until_wall or NEVER
+
+
+def _cursor(blocked: Blocked) -> bytes:
+    name, lane = blocked
+    # The separator is unambiguous, because UTF-8 text never contains the byte FF.
+    return name.encode() + b"\0\xff" + lane.encode()

@@ -1,20 +1,26 @@
-"""Finds the first kind that may start, without telling all kinds when a limit or block changes.
+"""The search tree in which a claim finds the first tasks that no limit or block holds back.
 
     root --- gate (a limit) --- gate (a second limit) --- kinds
 
-A limit with a concurrency closes and opens with nearly every run, and thousands of queues or names
-may wait for it. To take them all out of their rankings each time would cost more than the runs. So
-a gate keeps its rank when its limit closes, until a search meets it. Only then is it *parked*: it
-leaves the ranking, and the search begins again. When the limit opens, only parked gates come back.
-A kind is parked in the same way while its name is blocked.
+The leaves are *kinds* (`line.py`): groups of tasks that have the same name and limits. The inner
+nodes are *gates*. Each gate stands for one limit that all kinds below it need. Every node has a
+*rank*, and the lowest rank is served first. A gate takes the lowest rank of its children.
 
-Example: 1,000 queues have a gate of the limit `smtp`, which closes. A worker claims from two of
-them, and so parks two gates. When `smtp` opens, two gates are ranked again, and the leader wakes
-the claims of these two queues.
+A limit's *barrier* says whether the limit is open, which means that another task may start. A
+concurrency limit closes and opens with nearly every run, and may have gates in thousands of queues.
+Updating all these gates each time would cost more than the runs themselves.
 
-A gate that is not parked has the rank of the first thing behind it. A parked gate always has a
-closed barrier, but a gate with a closed barrier need not be parked. So which gates are parked, and
-in which order they are nested, differs between nodes. What a search finds does not.
+Gates are therefore updated lazily. When a barrier closes, its gates keep their ranks. A search that
+reaches such a gate *parks* it: the gate loses its rank, and the search starts over. When the
+barrier opens, only the parked gates need a new rank. A kind is parked in the same way while an
+operator blocks its task name.
+
+Example: 1,000 queues have a gate for the limit `smtp`, which closes. A worker claims from two of
+the queues, which parks two gates. When `smtp` opens, these two gates are ranked again, and the
+leader retries the claims that wait on the two queues.
+
+Replicas may differ in which gates are parked and in how gates are nested. The result of a search is
+nevertheless the same on all replicas.
 """
 
 from __future__ import annotations
@@ -22,32 +28,38 @@ from __future__ import annotations
 from heapq import heappop, heappush
 from typing import Any, Final, Generic, TypeVar
 
-Thing = TypeVar("Thing")
+Item = TypeVar("Item")
 
-# The rank of a thing that is not in the ranking.
+# The rank of an item that is not in its ranking.
 OUT: Final = -1
 
-# A barrier with at most so many gates parks them as soon as it closes. Otherwise one search could
-# meet the closed gates of thousands of limits.
-_FEW: Final = 4
+# A barrier with at most this many gates parks them as soon as it closes. Otherwise, a single search
+# might have to park the gates of thousands of limits.
+_EAGER_PARKING_MAX: Final = 4
+# A heap is rebuilt when its stale ranks outnumber its valid ranks by more than this.
+_STALE_RANKS_MARGIN: Final = 16
 
 
 class Barrier:
-    """Whether a limit or task name lets a run start, and the gates or kinds that depend on it."""
+    """The open or closed state of a limit or task name, with the tree nodes that depend on it.
+
+    The nodes are gates in the case of a limit, and kinds in the case of a task name.
+    """
 
     def __init__(self) -> None:
         self.is_open = True
-        self.gates: dict[Any, None] = {}  # all that depend on it, in all queues
-        self.parked: dict[Any, None] = {}  # in the order in which they were met
+        # Both dictionaries are used as ordered sets.
+        self.gates: dict[Any, None] = {}  # The dependent nodes of all queues.
+        self.parked: dict[Any, None] = {}  # The dependent nodes that are parked.
 
     def add(self, gate: Any) -> None:
-        """A new gate or kind depends on it."""
+        """Registers a new gate or kind that depends on this barrier."""
         self.gates[gate] = None
-        if not self.is_open and len(self.gates) <= _FEW:
+        if not self.is_open and len(self.gates) <= _EAGER_PARKING_MAX:
             self.park(gate)
 
     def remove(self, gate: Any) -> None:
-        """The gate or kind is gone."""
+        """Unregisters a gate or kind that is being deleted."""
         del self.gates[gate]
         self.parked.pop(gate, None)
 
@@ -58,16 +70,20 @@ class Barrier:
         gate.rerank()
 
     def close(self) -> None:
-        """Nothing behind its gates may start from now on."""
+        """Closes the barrier, so that no task below its gates may start."""
         self.is_open = False
-        if len(self.gates) <= _FEW:
+        if len(self.gates) <= _EAGER_PARKING_MAX:
             for gate in self.gates:
                 self.park(gate)
 
     def open(self) -> list[str]:
-        """Brings its gates back. Returns the queues of those that have tasks behind them."""
+        """Opens the barrier and ranks its parked gates again.
+
+        Returns the queue names of the formerly parked gates that have tasks to offer.
+        """
         self.is_open = True
-        parked, self.parked = self.parked, {}
+        parked = self.parked
+        self.parked = {}
         for gate in parked:
             gate.is_parked = False
             gate.rerank()
@@ -75,34 +91,41 @@ class Barrier:
 
 
 class Gate:
-    """Stands in one band before all that needs one limit, and before further gates of other limits.
-    A root has no parent, and a barrier of its own that never closes.
+    """An inner node of the search tree. All kinds below it need the same limit.
+
+    The root is also a `Gate`. It has no parent, and its barrier never closes.
     """
 
     def __init__(self, queue: str, barrier: Barrier, parent: Gate | None) -> None:
         self.queue = queue
         self.barrier = barrier
         self.parent = parent
-        self.behind: Ranking[Any] = Ranking()  # gates and kinds
-        self.rank = OUT  # under which its parent has it
+        self.children: Ranking[Any] = Ranking()  # The child gates and kinds that have a rank.
+        self.rank = OUT  # The rank among the parent's children.
         self.is_parked = False
-        self._gates: dict[Barrier, Gate] = {}  # those directly behind it
-        self._kind_count = 0  # kinds behind it at any depth; it goes with the last
+        self._gates: dict[Barrier, Gate] = {}  # All child gates, with or without a rank.
+        # The number of kinds below this gate, at any depth. The gate is deleted at 0.
+        self._kind_count = 0
 
     def enter(self, barriers: list[Barrier]) -> Gate:
-        """The gate for a new kind with these barriers. Those that most kinds share come first."""
+        """Registers a new kind below this root, and returns the gate that becomes its parent.
+
+        The path to that gate has one gate for each barrier. Missing gates are created. The caller
+        lists the most widely shared barriers first.
+        """
         gate = self
         for barrier in barriers:
-            inner = gate._gates.get(barrier)
-            if inner is None:
-                inner = gate._gates[barrier] = Gate(self.queue, barrier, gate)
-                barrier.add(inner)
-            inner._kind_count += 1
-            gate = inner
+            child = gate._gates.get(barrier)
+            if child is None:
+                child = Gate(self.queue, barrier, gate)
+                gate._gates[barrier] = child
+                barrier.add(child)
+            child._kind_count += 1
+            gate = child
         return gate
 
     def leave(self) -> None:
-        """A kind that had entered is gone."""
+        """Unregisters a kind below this gate, and deletes the gates that are left empty."""
         parent = self.parent
         if parent is not None:
             self._kind_count -= 1
@@ -112,66 +135,76 @@ class Gate:
             parent.leave()
 
     def rerank(self) -> None:
-        """What is behind it has changed."""
+        """Recomputes the gate's rank, and passes any change up the tree."""
         parent = self.parent
         if parent is not None:
-            rank = OUT if self.is_parked else self.behind.first()
+            rank = OUT if self.is_parked else self.children.first()
             if rank != self.rank:
-                parent.behind.move(self, self.rank, rank)
+                parent.children.move(self, self.rank, rank)
                 self.rank = rank
                 parent.rerank()
 
     def first(self) -> Any:
-        """The first kind behind open gates, or None."""
+        """Returns the lowest-ranked kind that no closed barrier holds back, or None."""
         while True:
-            rank = self.behind.first()
+            rank = self.children.first()
             if rank == OUT:
                 return None
-            found = self.behind.at[rank]
-            while isinstance(found, Gate) and found.barrier.is_open:
-                found = found.behind.at[rank]
-            barrier: Barrier = found.barrier
+            node = self.children.at[rank]
+            while isinstance(node, Gate) and node.barrier.is_open:
+                node = node.children.at[rank]
+            barrier: Barrier = node.barrier
             if barrier.is_open:
-                return found
-            barrier.park(found)
+                return node
+            barrier.park(node)
 
     def some(self, count_max: int) -> list[Any]:
-        """Returns kinds behind open gates, in at most `count_max` steps. Empty if none exist."""
+        """Returns some kinds that no closed barrier holds back.
+
+        Visits at most `count_max` nodes. The list is empty only if there is no such kind.
+        """
         first = self.first()
         if first is None:
             return []
-        kinds, gates = [first], [self]
-        while gates:
-            for found in gates.pop().behind.at.values():
+        kinds = [first]
+        unvisited = [self]
+        while unvisited:
+            for node in unvisited.pop().children.at.values():
                 count_max -= 1
                 if count_max <= 0:
                     return kinds
-                if found is not first and found.barrier.is_open:
-                    (gates if isinstance(found, Gate) else kinds).append(found)
+                if node is first or not node.barrier.is_open:
+                    continue
+                if isinstance(node, Gate):
+                    unvisited.append(node)
+                else:
+                    kinds.append(node)
         return kinds
 
 
-class Ranking(Generic[Thing]):
-    """Things in the order of ranks that change often, of which only the first is asked for. No two
-    things have the same rank, so the order is the same after a restart.
+class Ranking(Generic[Item]):
+    """A priority queue for items whose ranks change often.
+
+    Ranks must be unique. The order is then independent of the order of insertion, and so is the
+    same after a restart.
     """
 
     def __init__(self) -> None:
-        self.at: dict[int, Thing] = {}  # by rank
-        self._heap: list[int] = []  # also ranks that nothing has any more
+        self.at: dict[int, Item] = {}  # The item at each rank.
+        self._heap: list[int] = []  # May contain stale ranks, which `first` discards.
 
-    def move(self, thing: Thing, old: int, new: int) -> None:
-        """Gives a thing another rank. Either may be `OUT`."""
+    def move(self, item: Item, old: int, new: int) -> None:
+        """Changes an item's rank. Pass `OUT` as `old` to add the item, or as `new` to remove it."""
         if old != OUT:
             del self.at[old]
         if new != OUT:
-            self.at[new] = thing
+            self.at[new] = item
             heappush(self._heap, new)
-            if len(self._heap) > 2 * len(self.at) + 16:
+            if len(self._heap) > 2 * len(self.at) + _STALE_RANKS_MARGIN:
                 self._heap = sorted(self.at)
 
     def first(self) -> int:
-        """The lowest rank, or `OUT`."""
+        """Returns the lowest rank, or `OUT` if the ranking is empty."""
         heap = self._heap
         while heap:
             if heap[0] in self.at:

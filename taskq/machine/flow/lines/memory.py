@@ -1,6 +1,17 @@
-"""What flow control keeps in memory: limits, blocks, weights, and the lines with their lanes.
+"""The in-memory state of flow control, which a node loads from its records at startup.
 
-It is read at a start. Its size depends on the number of lanes with tasks, not on that of tasks.
+Flow control decides when a ready task may start. Users control it with:
+
+- *Limits*: named bounds on rate and concurrency.
+- *Lanes*: the tenants of a queue, which share the workers according to their weights.
+- *Blocks*: rules that stop the tasks of a name or lane from starting.
+
+Tasks with the same queue, priority, lane, name and limits wait in one *line*. Lines that differ
+only in their lane form a *kind*. The kinds of one queue and priority form a *band*, which has a
+*share* for each lane to record its working time. A closed *barrier* hides kinds from claims. The
+package's `__init__.py` has an example.
+
+The tasks themselves stay on disk, so memory grows with the number of lines only.
 """
 
 from __future__ import annotations
@@ -31,82 +42,101 @@ from taskq.machine.store.counters import name_size
 from taskq.machine.store.task import Task
 from taskq.messages.terms import limit_names
 
-# Ready tasks that all lines together read ahead, about 10 MiB; and that one line does.
+# The number of ready tasks that all lines together cache in `Line.front`. They take about 10 MiB.
 FRONT_TOTAL = 131_072
+# The bounds on that number for a single line.
 FRONT_MAX = 512
-# The rank of a rate or a reservation is the time at which it is due, and then its number.
+_FRONT_MIN: Final = 2
+# Rates and reservations are sorted by one integer. Its high bits are the due time. This many low
+# bits hold the number of the rate or line, which breaks ties.
 NUMBER_BITS: Final = 64
-# Idle lanes that keep their sums, about 500 bytes each. Beyond them, those that are due first go.
+# The number of idle lanes whose shares are kept, at about 500 bytes each. If there are more, the
+# share that would expire first is deleted.
 IDLE_COUNT_MAX = 20_000
 
 
 class Flow:
-    """Owns all objects of flow control, and makes and removes them as tasks need them.
+    """Owns all objects of flow control, and creates and deletes them as tasks need them.
 
-    A band, kind, gate or lane exists only while a line needs it, and a line only while one of its
-    tasks has not ended. Whoever changes something that is stored notes it in `records.changed`.
+    A line exists only while it has tasks. Kinds and lanes exist only while they have lines. Code
+    that changes a stored object must add it to `records.changed`.
     """
 
     def __init__(self, view: View) -> None:
         self.records = records.Records(view)
         load = self.records.load
-        # When kept unique keys and the rates of idle lanes are deleted.
+        # The expiry times of the unique keys of completed tasks, and of the rates of idle lanes.
         self.kept_keys = DueIndex(view, records.KEY_DUE, self.records.keys_low)
-        # By the name of a lane, if it is not 1.
-        self.weights: dict[str, int] = {key[0]: one[0] for key, one in load(records.WEIGHT)}
+
+        # The weight of each lane that does not have the default weight of 1.
+        self.weights: dict[str, int] = {lane: weight for (lane,), (weight,) in load(records.WEIGHT)}
         self.weighted_names = sorted(self.weights)
-        # By task name and lane; one of both may be empty.
+        # The blocks by task name and lane. An empty string matches any name or lane.
         self.blocks: dict[tuple[str, str], Block] = {
-            (key[0], key[1]): Block(*one) for key, one in load(records.BLOCK)
+            (name, lane): Block(*fields) for (name, lane), fields in load(records.BLOCK)
         }
         self.block_order = BlockOrder(self.blocks)
-        self.limits: dict[str, RunLimit] = {}  # also deleted ones that tasks still name
-        self.limit_names: list[str] = []  # of those that were put and not deleted, sorted
+
+        # Limits and rates.
+        self.limits: dict[str, RunLimit] = {}  # Includes deleted limits that tasks still name.
+        self.limit_names: list[str] = []  # Sorted, without the deleted limits.
         self.lane_rates = LaneRates(self.records, self.kept_keys)
-        self.rates_due: Ranking[Rate] = Ranking()  # limits and rates of lanes that wait for a time
-        # Limits that opened in this entry -> queues in which a search had met them closed. The
-        # empty name stands for blocks, and for tasks that need no room.
-        self.opened: dict[str, list[str]] = {}
-        self.bands: dict[str, dict[int, Band]] = {}  # by queue and priority
-        self.task_names: dict[str, KindsOfName] = {}  # the kinds of each task name
-        self.held_names: dict[str, dict[str, KindsOfName]] = {}  # the same for held kinds, by queue
-        # While `steps_max_bytes` is passed: the bytes that each name of workflows may take.
+        self.rates_due: Ranking[Rate] = Ranking()  # Closed limits and rates, by reopening time.
+
+        # Bands, kinds, lanes and lines.
+        self.bands: dict[str, dict[int, Band]] = {}  # By queue, then by priority.
+        self.task_names: dict[str, KindsOfName] = {}  # By task name.
+        self.lanes: dict[str, dict[str, Lane]] = {}  # By lane name, then by queue.
+        self.lane_names: list[tuple[str, str]] = []  # Sorted pairs of queue and lane name.
+        # The shares of lanes without tasks, as sorted (expiry time, queue, priority, lane).
+        self.idle: list[tuple[int, str, int, str]] = []
+        self.lines: dict[int, Line] = {}  # By line number.
+        self.line_by_name: dict[LineName, Line] = {}
+        self.lines_of: dict[str, dict[int, Line]] = {}  # By queue, then by ascending line number.
+        self.front_max = FRONT_MAX  # The number of ready tasks that each line may cache.
+
+        # While the workflows in progress exceed `steps_max_bytes`, new workflows are *held* in
+        # separate lines. `name_share` is then the number of bytes that the workflows of one name
+        # may use before new ones are held. At other times, it is 0.
         record = view.get(records.HOLDS)
         self.name_share: int = 0 if record is None else unpack(record)[0]
-        # The ready tasks of held lines: by queue, where "" stands for all, and their bytes.
-        self.held_counts: dict[str, int] = {}
-        self.held_size = 0
-        self.lanes: dict[str, dict[str, Lane]] = {}  # by name and queue
-        self.lane_names: list[tuple[str, str]] = []  # queue and name of each, sorted
-        self.idle: list[tuple[int, str, int, str]] = []  # kept until, queue, priority, lane; sorted
-        self.lines: dict[int, Line] = {}  # by number
-        self.line_by_name: dict[LineName, Line] = {}
-        self.lines_of: dict[str, dict[int, Line]] = {}  # by queue, in the order of their numbers
-        self.front_max = FRONT_MAX  # ready tasks that each line may read ahead
-        # By queue, the numbers of lines that get a reservation with its next claim, sorted.
-        self.asking: dict[str, list[int]] = {}
-        self.reservations: Ranking[Line] = Ranking()  # lines that have one, by when it ends
+        self.held_names: dict[str, dict[str, KindsOfName]] = {}  # By task name, then by queue.
+        self.held_counts: dict[str, int] = {}  # Held workflows by queue. The key "" has the total.
+        self.held_size = 0  # The bytes of all held workflows.
+
+        # A starved line asks for a reservation, which keeps capacity free (`reservations.py`).
+        self.asking: dict[str, list[int]] = {}  # The sorted numbers of such lines, by queue.
+        self.reservations: Ranking[Line] = Ranking()  # Lines with a reservation, by its expiry.
         self.waits = Waits(self.records, self.lines, self.follow_privilege)
-        self.readied: set[str] = set()  # queues in which more may start since this entry
-        self.notices: list[tuple[str, bytes]] = []  # URL and notice of tasks that this entry ended
-        self.keepers_from: dict[bytes, list[Task]] = {}  # of this entry; see `slots.py`
-        self.returned_token = 0  # of the run that is being returned unstarted
-        # Deliveries beyond their bound that the node has yet to report, and the last one's
-        # receiver. Not part of the state: `apply` never depends on them.
+
+        # Temporary data about the log entry that is being applied.
+        # For each limit that has opened, the queues that were waiting for it. The key "" is used
+        # for lifted blocks, and for tasks that need no free capacity.
+        self.opened: dict[str, list[str]] = {}
+        self.readied: set[str] = set()  # The queues in which more tasks may now be able to start.
+        self.notices: list[tuple[str, bytes]] = []  # The URL and body of each webhook to send.
+        self.keepers_from: dict[bytes, list[Task]] = {}  # The cache of `slots.keepers_from`.
+        self.returned_token = 0  # The lease token of the task that a worker is returning unstarted.
+
+        # How many webhook deliveries have overflowed since the node last reported them, and the
+        # receiver of the latest. These are for monitoring only, and are not replicated state.
         self.overflow_count = 0
         self.overflow_receiver = ""
         self._load()
 
     def _load(self) -> None:
+        """Loads limits, bands, shares and lines, and then computes everything derived from them."""
         load = self.records.load
         for (name,), fields in load(records.LIMIT):
             self.limit(name).decode(fields)
         self.limit_names = sorted(self.limits)
         for (queue, priority), fields in load(records.BAND):
-            band = self.bands.setdefault(queue, {})[priority] = Band(queue, priority, 0)
+            band = Band(queue, priority, since_token=0)
+            self.bands.setdefault(queue, {})[priority] = band
             band.clock.decode(fields)
         for (queue, priority, lane), fields in load(records.SHARE):
-            share = self.bands[queue][priority].shares[lane] = Share(queue, priority, lane, 0)
+            share = Share(queue, priority, lane, worked=0)
+            self.bands[queue][priority].shares[lane] = share
             share.decode(fields)
             if share.rival_at:
                 self.bands[queue][priority].add_rival(lane)
@@ -127,10 +157,11 @@ class Flow:
             self.review(rate)
         for line in self.lines.values():
             line.rerank()
-        self.opened, self.readied = {}, set()
+        self.opened = {}
+        self.readied = set()
 
     def _load_line(self, number: int, fields: list[Any]) -> None:
-        line = self._hold(number, LineName(*fields[0]))
+        line = self._build_line(number, LineName(*fields[0]))
         line.decode(fields)
         if line.ready:
             line.count_ready(line.ready)
@@ -140,157 +171,188 @@ class Flow:
         if asks(line):
             self.asking.setdefault(line.name.queue, []).append(number)
 
-    # --- limits and blocks ------------------------------------------------------------------------
-
     def limit(self, name: str) -> RunLimit:
-        """The limit of a name; if there is none, one that holds nothing back."""
+        """Returns the limit with this name. If it is unknown, creates one without any bounds."""
         if name not in self.limits:
             self.limits[name] = RunLimit(name)
         return self.limits[name]
 
     def find_limit(self, name: str) -> RunLimit | None:
-        """The limit, if it was put and not deleted."""
+        """Returns the limit with this name, or None if it is unknown or was deleted."""
         limit = self.limits.get(name)
-        return limit if limit is not None and limit.number else None
+        if limit is None or not limit.number:  # A deleted limit has the number 0.
+            return None
+        return limit
 
     def review(self, rate: Rate) -> None:
-        """A limit or the rate of a lane has changed: what waits for it follows, and so does a
-        reservation on it."""
+        """Propagates a change of a limit or lane rate to its lines and its reservation."""
         if rate.reserved_by:
             self.withhold(self.lines[rate.reserved_by])
         else:
-            self._follow(rate)
+            self._update_rate(rate)
 
-    def _follow(self, rate: Rate) -> None:
+    def _update_rate(self, rate: Rate) -> None:
+        """Updates a limit's barriers or a lane's ranks, and schedules the rate's reopening."""
         is_open = rate.room_for_all() > 0
         if isinstance(rate, RunLimit):
-            self._set(rate.name, rate.for_privileged, rate.room() > 0)
-            self._set(rate.name, rate.for_all, is_open)
-            self._set("", rate.for_keepers, not rate.closed_until)
+            self._set_barrier(rate.name, rate.for_privileged, is_open=rate.room() > 0)
+            self._set_barrier(rate.name, rate.for_all, is_open)
+            self._set_barrier("", rate.for_keepers, is_open=not rate.closed_until)
         elif isinstance(rate, LaneRate):
             self.lane_of(rate).rerank()
-            self.readied.add(rate.name[0])
+            queue, _, _ = rate.name
+            self.readied.add(queue)
         due = 0 if is_open else rate.due()
-        rank = due << NUMBER_BITS | rate.number if due else OUT
+        rank = OUT
+        if due:
+            rank = (due << NUMBER_BITS) | rate.number
         if rank != rate.rank:
             self.rates_due.move(rate, rate.rank, rank)
             rate.rank = rank
 
     def lane_of(self, rate: LaneRate) -> Lane:
-        """The lane of a rate that is held."""
-        return self.lanes[rate.name[1]][rate.name[0]]
+        """Returns the lane that a rate belongs to. The rate must be in use by a line."""
+        queue, lane, _ = rate.name
+        return self.lanes[lane][queue]
 
-    def _set(self, limit: str, barrier: Barrier, is_open: bool) -> None:
+    def _set_barrier(self, limit: str, barrier: Barrier, is_open: bool) -> None:
+        """Opens or closes a barrier. On opening, adds the waiting queues to `opened[limit]`."""
         if is_open and not barrier.is_open:
             self.opened.setdefault(limit, []).extend(barrier.open())
         elif barrier.is_open and not is_open:
             barrier.close()
 
     def forget_if_unused(self, limit: RunLimit) -> None:
-        """A deleted limit is forgotten when no task names it."""
+        """Removes a deleted limit from memory, unless tasks still name it."""
         if not limit.number and not limit.kind_count:
             del self.limits[limit.name]
 
     def follow_name(self, name: str, queue: str = "") -> list[KindsOfName]:
-        """A task name may have been blocked or unblocked, or its new workflows held or let go.
-        Returns its kinds that this concerns; with `queue` only the held ones of that queue."""
-        is_open, held = (name, "") not in self.blocks, self.held_names.get(name, {})
-        followed = []
+        """Opens or closes the barriers of a task name, and returns the affected groups of kinds.
+
+        Call this when the name is blocked or unblocked, or when the result of `holds` may have
+        changed. If `queue` is given, only the held workflows of that queue are affected.
+        """
+        is_open = (name, "") not in self.blocks
+        affected = []
         if name in self.task_names and not queue:
-            followed.append(self.task_names[name])
-            self._set("", followed[-1].barrier, is_open)
-        for one in [queue] if queue else sorted(held):
-            if one in held:
-                followed.append(held[one])
-                self._set("", held[one].barrier, is_open and not self.holds(one, name))
-        return followed
+            kinds = self.task_names[name]
+            affected.append(kinds)
+            self._set_barrier("", kinds.barrier, is_open)
+        held_by_queue = self.held_names.get(name, {})
+        queue_names = [queue] if queue else sorted(held_by_queue)
+        for queue_name in queue_names:
+            if queue_name in held_by_queue:
+                kinds = held_by_queue[queue_name]
+                affected.append(kinds)
+                self._set_barrier("", kinds.barrier, is_open and not self.holds(queue_name, name))
+        return affected
 
     def blocks_lane(self, name: str, lane: str) -> bool:
-        """Whether a block that names a lane holds back tasks of this name and lane."""
+        """Returns whether a lane is blocked, either entirely or for the task name `name`."""
         return bool(lane) and (("", lane) in self.blocks or (name, lane) in self.blocks)
 
-    # --- held workflows ---------------------------------------------------------------------------
-
     def holds(self, queue: str, name: str) -> bool:
-        """Whether new workflows of a name have to wait. They begin if their name takes little room:
-        those that take much may be waiting for their signals."""
+        """Returns whether new workflows with this queue and name must wait.
+
+        A name is exempt while its workflows use few bytes. The large workflows that fill the
+        cluster may be waiting for a signal from such a small workflow.
+        """
         return self.name_share > 0 and name_size(self.records.view, queue, name) >= self.name_share
 
     def count_held(self, line: Line, sign: int, size: int) -> None:
-        """A task of this size has entered (`sign` 1) or left (-1) the ready ones of a held line."""
-        # A debounce may have changed the size of a task meanwhile.
-        growth = max(sign * size, -line.held_size) if line.ready else -line.held_size
+        """Counts a ready task of `size` bytes that entered (`sign` 1) or left (-1) a held line."""
+        # A debounce may have resized the task while it waited. The line's total must nevertheless
+        # never be negative, and must be 0 when the line is empty.
+        growth = -line.held_size
+        if line.ready:
+            growth = max(sign * size, -line.held_size)
         line.held_size += growth
         self._count_held(line.name.queue, sign, growth)
 
     def _count_held(self, queue: str, count: int, size: int) -> None:
         self.held_size += size
-        for one in ("", queue):
-            if total := self.held_counts.pop(one, 0) + count:
-                self.held_counts[one] = total
-
-    # --- reservations -----------------------------------------------------------------------------
+        for key in ("", queue):
+            total = self.held_counts.pop(key, 0) + count
+            if total:
+                self.held_counts[key] = total
 
     def set_reservation(self, line: Line, until: int) -> None:
-        """Gives a line that has none a reservation until a time; 0 ends the one that it has."""
-        rank = (until or line.reserved_until) << NUMBER_BITS | line.number
-        self.reservations.move(line, OUT if until else rank, rank if until else OUT)
+        """Gives a line a new reservation that expires at `until`, or ends it if `until` is 0."""
+        if until:
+            rank = (until << NUMBER_BITS) | line.number
+            self.reservations.move(line, OUT, rank)
+            line.kind.named.reserved.add(line)
+        else:
+            rank = (line.reserved_until << NUMBER_BITS) | line.number
+            self.reservations.move(line, rank, OUT)
+            line.kind.named.reserved.remove(line)
         line.reserved_until = until
         for rate in line.rates():
             rate.reserved_by = line.number if until else 0
         if line.concurrency:
             line.lane.reserved_by = line if until else None
-        if until:
-            line.kind.named.reserved.add(line)
-        else:
-            line.kind.named.reserved.remove(line)
         self.follow_privilege(line)
         self.withhold(line)
 
     def end_reservations_in(self, queue: str) -> None:
-        """The queue is paused."""
-        for line in [one for one in self.reservations.at.values() if one.name.queue == queue]:
+        """Ends all reservations in a queue. Called when the queue is paused."""
+        reserved = [line for line in self.reservations.at.values() if line.name.queue == queue]
+        for line in reserved:
             self.end_reservation(line)
 
     def end_reservation(self, line: Line) -> None:
-        """What was kept free for a line is free for all again."""
+        """Ends the line's reservation, if it has one, and releases the withheld capacity."""
         if line.reserved_until:
-            self.set_reservation(line, 0)
+            self.set_reservation(line, until=0)
             self.records.changed[line.key] = line.encode
 
     def withhold(self, line: Line) -> None:
-        """Keeps room free for a reserved line: in its rates, the longest period first, and then in
-        the rest. While it has to wait for one rate, nothing behind that rate is kept free."""
+        """Updates which capacity is kept free for the line's reservation.
+
+        Capacity is withheld in this order: rates from the longest period to the shortest, limits
+        without a rate, and finally the lane. Withholding stops after the first rate that is used
+        up, because the line cannot start before that rate reopens.
+        """
         limits = line.kind.limits
-        goes_on = bool(line.reserved_until) and not any(one.closed_until for one in limits)
-        for rate in sorted(line.rates(), key=_shorter_period):
-            rate.is_withheld = goes_on
-            goes_on = goes_on and not 0 < rate.rate <= rate.started
-            self._follow(rate)
-        if line.concurrency and line.lane.is_withheld != goes_on:
-            line.lane.is_withheld = goes_on
+        withholds = bool(line.reserved_until) and not any(limit.closed_until for limit in limits)
+        for rate in sorted(line.rates(), key=_longest_period_first):
+            rate.is_withheld = withholds
+            if 0 < rate.rate <= rate.started:
+                withholds = False
+            self._update_rate(rate)
+        if line.concurrency and line.lane.is_withheld != withholds:
+            line.lane.is_withheld = withholds
             line.lane.rerank()
             self.readied.add(line.name.queue)
 
     def follow_privilege(self, line: Line) -> None:
-        """A line may use what is withheld if it has a reservation, or if a run waits for it."""
-        old, is_privileged = line.kind, bool(line.reserved_until or line.wait_count)
+        """Moves a line to a privileged kind or back, as necessary.
+
+        A privileged line may use withheld capacity. A line is privileged while it has a
+        reservation, or while a running task waits for one of its tasks.
+        """
+        old = line.kind
+        is_privileged = bool(line.reserved_until or line.wait_count)
         if old.name.is_privileged != is_privileged:
             line.change_kind(self._enter_kind(line.band, line.name, is_privileged))
             self._leave_kind(line.band, old)
             self.readied.add(line.name.queue)
 
-    # --- lines ------------------------------------------------------------------------------------
-
     def add_line(self, name: LineName, token: int, now: int, *, keeps_sums: bool) -> Line:
-        """A new line, with what it needs. `token`: the last that was given out. `keeps_sums`:
-        whether the rules of feature level 3 hold (`shares.py`)."""
+        """Creates and stores a line, along with any missing band, shares and lane rate.
+
+        - `token`: the latest lease token that was issued.
+        - `now`: the cluster time.
+        - `keeps_sums`: whether idle lanes keep their shares, as they do from feature level 3 on.
+        """
         bands = self.bands.setdefault(name.queue, {})
         band = bands.get(name.priority)
         if band is None:
-            band = bands[name.priority] = Band(name.queue, name.priority, token)
+            band = Band(name.queue, name.priority, token)
+            bands[name.priority] = band
             self.records.add(band.clock.key, band.clock.encode)
-        for lane in ("", name.lane):
+        for lane in ("", name.lane):  # Every band also has a share for the tasks without a lane.
             share = band.shares.get(lane)
             if share is None:
                 share = Share(name.queue, name.priority, lane, band.clock.admit(now))
@@ -300,67 +362,78 @@ class Flow:
                 share.is_new = keeps_sums and bool(lane)
                 band.shares[lane] = share
                 self.records.add(share.key, share.encode)
-            elif share.kept_until:
-                idle = share.kept_until, name.queue, name.priority, lane
+            elif share.kept_until:  # An idle lane has tasks again.
+                idle = (share.kept_until, name.queue, name.priority, lane)
                 del self.idle[bisect_left(self.idle, idle)]
                 share.kept_until = 0
                 band.clock.catch_up(share)
                 self.records.changed[share.key] = share.encode
         if name.rate and (name.queue, name.lane, name.rate) not in self.lane_rates.held:
             self.lane_rates.take_up((name.queue, name.lane, name.rate), now)
-        line = self._hold(self.records.next_number(), name)
+        line = self._build_line(self.records.next_number(), name)
         self.records.add(line.key, line.encode)
         if line.rate is not None:
             self.review(line.rate)
         return line
 
-    def _hold(self, number: int, name: LineName) -> Line:
+    def _build_line(self, number: int, name: LineName) -> Line:
+        """Builds the object for a new or loaded line, and adds it to all indexes."""
         band = self.bands[name.queue][name.priority]
         lane = self.find_lane(name.queue, name.lane)
         if lane is None:
-            # A line without a lane gets one that no other line knows.
+            # A line without a lane gets a private `Lane` object, which is not indexed.
             lane = Lane(self.weights.get(name.lane, 1))
             if name.lane:
                 self.lanes.setdefault(name.lane, {})[name.queue] = lane
                 insort(self.lane_names, (name.queue, name.lane))
-        line = Line(number, name, band, self._enter_kind(band, name, False), lane)
+        kind = self._enter_kind(band, name, is_privileged=False)
+        line = Line(number, name, band, kind, lane)
         line.is_blocked = self.blocks_lane(name.name, name.lane)
         if name.rate:
             line.rate = self.lane_rates.held[name.queue, name.lane, name.rate]
             line.rate.line_count += 1
         lane.lines.append(line)
-        self.lines[number] = self.line_by_name[name] = line
+        self.lines[number] = line
+        self.line_by_name[name] = line
         self.lines_of.setdefault(name.queue, {})[number] = line
-        self._share_fronts()
+        self._update_front_max()
         return line
 
     def find_lane(self, queue: str, name: str) -> Lane | None:
-        """The lane, if it has tasks in this queue."""
+        """Returns the lane with this name, or None if it has no tasks in the queue."""
         queues = self.lanes.get(name)
         return None if queues is None else queues.get(queue)
 
     def _enter_kind(self, band: Band, line: LineName, is_privileged: bool) -> Kind:
-        keeps = line.until_end == KEEPS
-        name = KindName(line.name, line.limits, bool(line.lane), is_privileged, line.is_held, keeps)
+        """Returns the kind for a line, creating it if necessary, and counts the line in it."""
+        has_lane = bool(line.lane)
+        keeps_slots = line.until_end == KEEPS
+        name = KindName(line.name, line.limits, has_lane, is_privileged, line.is_held, keeps_slots)
         kind = band.kinds.get(name)
         if kind is None:
-            limits = [self.limit(one) for one in limit_names(name.limits)]
-            kind = band.kinds[name] = Kind(band, name, self._named(line), limits)
+            limits = [self.limit(limit_name) for limit_name in limit_names(name.limits)]
+            kind = Kind(band, name, self._kinds_of_name(line), limits)
+            band.kinds[name] = kind
             for limit in limits:
                 limit.kind_count += 1
         kind.line_count += 1
         return kind
 
-    def _named(self, line: LineName) -> KindsOfName:
-        names, key = self.task_names, line.name
+    def _kinds_of_name(self, line: LineName) -> KindsOfName:
+        """Returns the `KindsOfName` that a line belongs to, creating it if necessary."""
         if line.is_held:
-            names, key = self.held_names.setdefault(line.name, {}), line.queue
-        if key not in names:
-            names[key] = KindsOfName()
-            self.follow_name(line.name, line.queue if line.is_held else "")
-        return names[key]
+            held_by_queue = self.held_names.setdefault(line.name, {})
+            if line.queue not in held_by_queue:
+                held_by_queue[line.queue] = KindsOfName()
+                self.follow_name(line.name, line.queue)
+            return held_by_queue[line.queue]
+        if line.name not in self.task_names:
+            self.task_names[line.name] = KindsOfName()
+            self.follow_name(line.name)
+        return self.task_names[line.name]
 
     def _leave_kind(self, band: Band, kind: Kind) -> None:
+        """Decrements a kind's line count, and deletes the kind if no line is left."""
         kind.line_count -= 1
         if kind.line_count:
             return
@@ -379,14 +452,16 @@ class Flow:
             self.forget_if_unused(limit)
 
     def remove_line(self, line: Line, now: int, *, keeps_sums: bool) -> None:
-        """All its tasks have ended. What only it has needed goes with it."""
-        name, band, lane = line.name, line.band, line.lane
+        """Deletes an empty line, and all objects that no other line needs."""
+        name = line.name
+        band = line.band
+        lane = line.lane
         del self.lines[line.number]
         del self.line_by_name[name]
         del self.lines_of[name.queue][line.number]
         if not self.lines_of[name.queue]:
             del self.lines_of[name.queue]
-        self._share_fronts()
+        self._update_front_max()
         self.records.remove(line.key)
         lane.lines.remove(line)
         self._leave_kind(band, line.kind)
@@ -405,12 +480,14 @@ class Flow:
             self._drop_share(band, name.lane)
 
     def _leave_rate(self, rate: LaneRate, now: int) -> None:
+        """Decrements a lane rate's line count, and unloads the rate if no line is left."""
         rate.line_count -= 1
         if not rate.line_count:
             self.rates_due.move(rate, rate.rank, OUT)
             self.lane_rates.put_away(rate, now)
 
     def _keep_idle(self, band: Band, lane: str, now: int) -> None:
+        """Schedules the deletion of the share of a lane that has no more tasks."""
         share = band.shares[lane]
         band.clock.go_idle(share, now)
         if not share.kept_until:
@@ -420,25 +497,29 @@ class Flow:
         self.records.changed[band.clock.key] = band.clock.encode
         insort(self.idle, (share.kept_until, band.queue, band.priority, lane))
         if len(self.idle) > IDLE_COUNT_MAX:
-            self.forget_idle(NEVER, 1)
+            self.forget_idle(NEVER, count_max=1)
 
     def idle_due(self) -> int:
-        """Cluster time at which an idle lane is forgotten next."""
+        """Returns the cluster time at which the next share of an idle lane expires, or `NEVER`."""
         return self.idle[0][0] if self.idle else NEVER
 
     def forget_idle(self, now: int, count_max: int) -> int:
-        """Forgets the sums of lanes that have been idle for long enough; returns how many."""
-        over = [one for one in self.idle[:count_max] if one[0] <= now]
-        del self.idle[: len(over)]
-        for _, queue, priority, lane in over:
+        """Deletes up to `count_max` expired shares of idle lanes, and returns their number."""
+        count = 0
+        for kept_until, queue, priority, lane in self.idle[:count_max]:
+            if kept_until > now:
+                break
             self._drop_share(self.bands[queue][priority], lane)
-        return len(over)
+            count += 1
+        del self.idle[:count]
+        return count
 
     def _drop_share(self, band: Band, lane: str) -> None:
         self.records.remove(band.shares.pop(lane).key)
         self._drop_if_unused(band)
 
     def _drop_if_unused(self, band: Band) -> None:
+        """Deletes a band if it has no lines, and no share except that for tasks without a lane."""
         if band.kinds or len(band.shares) > 1:
             return
         self.records.remove(band.shares[""].key)
@@ -447,14 +528,16 @@ class Flow:
         if not self.bands[band.queue]:
             del self.bands[band.queue]
 
-    def _share_fronts(self) -> None:
-        self.front_max = max(2, min(FRONT_MAX, FRONT_TOTAL // (len(self.lines) + 1)))
+    def _update_front_max(self) -> None:
+        """Divides `FRONT_TOTAL` evenly among the lines."""
+        self.front_max = max(_FRONT_MIN, min(FRONT_MAX, FRONT_TOTAL // (len(self.lines) + 1)))
 
 
 def asks(line: Line) -> bool:
-    """Whether a line was overtaken in two places, and so asks for a reservation."""
+    """Returns whether a line asks for a reservation, because two bits of `overtaken` are set."""
+    # `bits & (bits - 1)` clears the lowest set bit.
     return bool(line.overtaken & (line.overtaken - 1))
 
 
-def _shorter_period(rate: Rate) -> int:
+def _longest_period_first(rate: Rate) -> int:
     return -rate.period_ms if rate.rate else 0

@@ -1,21 +1,22 @@
-"""Rates and limits. A rate says how many runs may start in any period. A limit is a rate with a
-name and a concurrency. A lane may have several rates.
+"""Counts task starts against rate limits, using a sliding window.
 
-To remember every start would cost as much as the rate is high. So starts are counted in 64 slots a
-period, and a slot counts whole until its last start has left the period. No window ever has a start
-too many, and at most 1/64 of the rate is lost.
+A `Rate` bounds how many tasks may start in any period. It has two subclasses:
 
-Example: at 3 starts a second, a slot has 16 ms. Starts at 0, 10 and 500 ms give `times` [10, 500]
-and `counts` [2, 1], and the rate is used up. It is `due` at 1,011 ms, and then has room for two.
+- `RunLimit` is a limit that users create by name. It can also bound concurrency, and be paused.
+- `LaneRate` implements the option `lane_rate` for one lane, which is a tenant of a queue.
 
-`room` never looks at the time. Only `catch_up`, in an entry, lets time count: so a node that has
-restarted finds a rate as open or closed as the others do.
+Remembering every start would take memory in proportion to the rate. A period is therefore divided
+into 64 slots. All starts of a slot count until the slot's last start has left the window. The rate
+is never exceeded, and at most 1/64 of it is lost.
 
-The tasks of a lane that have the same `lane_rate` share a `LaneRate`:
+Example: at 3 starts per second, a slot lasts 16 ms. Starts at 0, 10 and 500 ms use up the rate.
+They give `times` [10, 500] and `counts` [2, 1]. At 1,011 ms, two more tasks may start.
 
-    unknown --a task comes--> in memory --its last task ends--> on disk only --a period--> unknown
-                                  ^                                  |
-                                  +----------- a task comes ---------+
+Old starts are dropped only by `catch_up`, which is called while a log entry is applied. All nodes
+therefore agree on whether a rate is used up, even after a restart.
+
+The comments also mention *lines* and *kinds*, which are groups of waiting tasks (`line.py`). A
+*reservation* keeps the capacity for one start free for a starved line (`reservations.py`).
 """
 
 from __future__ import annotations
@@ -30,51 +31,51 @@ from taskq.machine.records.record import pack, unpack
 from taskq.text.rate import parse_rate
 
 SLOT_COUNT: Final = 64
-# More room than any claim can use.
+# Stands for unlimited capacity. It is more than any claim can use.
 PLENTY: Final = 1 << 40
-# The starts of idle lanes are deleted at multiples of this time, so that one entry deletes many.
+# The rates of idle lanes expire at multiples of this time, so that one log entry deletes many.
 _FORGET_MS: Final = 1_000
 
-# Queue, lane and `lane_rate`.
+# Identifies a lane rate by its queue, its lane and the text of the option `lane_rate`.
 RateName = tuple[str, str, str]
 
 
 class Rate:
-    """Counts starts against `rate` in each `period_ms`. Times are cluster time."""
+    """Allows `rate` starts in any window of `period_ms`. All times are cluster time."""
 
     def __init__(self, key: bytes) -> None:
-        self.key = key  # of its record
-        self.number = 0  # orders rates that are due at the same time
-        self.rate = 0  # 0: any number of starts
+        self.key = key  # The key of the rate's record.
+        self.number = 0  # A unique number, which orders rates that reopen at the same time.
+        self.rate = 0  # 0 means no bound.
         self.period_ms = 1_000
-        self.times: list[int] = []  # of each slot its last start, oldest first
-        self.counts: list[int] = []  # and how many starts it has
-        # The rest is not stored.
-        self.started = 0  # the sum of `counts`
-        self.reserved_by = 0  # the number of the line that has a reservation on it; 0: none
-        self.is_withheld = False  # room for a run of that line is kept free
-        self.rank = OUT  # in `Flow.rates_due`
+        self.times: list[int] = []  # The time of the last start in each slot, oldest first.
+        self.counts: list[int] = []  # The number of starts in each slot.
+        # The remaining attributes are not stored.
+        self.started = 0  # The sum of `counts`.
+        self.reserved_by = 0  # The number of the line that has a reservation here, or 0.
+        self.is_withheld = False  # Whether one start is being kept free for that line.
+        self.rank = OUT  # The rate's sort key in `Flow.rates_due`.
 
     def encode(self) -> bytes:
-        """Its record."""
+        """Returns the rate's record."""
         return pack(self.number, self.times, self.counts)
 
     def decode(self, fields: list[Any]) -> None:
-        """Takes over the fields of its record."""
+        """Restores the rate from the fields that `encode` wrote."""
         self.number, self.times, self.counts = fields
         self.started = sum(self.counts)
 
     def room(self) -> int:
-        """How many runs may start; below 0 if the rate was lowered below what it counts."""
+        """Returns how many tasks may start now. This can be negative after the rate was lowered."""
         return self.rate - self.started if self.rate else PLENTY
 
     def room_for_all(self) -> int:
-        """As `room`, without what is kept free for a reservation."""
+        """Returns `room()` minus the capacity that is kept free for a reservation."""
         return self.room() - 1 if self.is_withheld else self.room()
 
     def count_start(self, now: int) -> None:
         """Counts a start against the rate."""
-        slot_ms = -(-self.period_ms // SLOT_COUNT)
+        slot_ms = (self.period_ms + SLOT_COUNT - 1) // SLOT_COUNT  # Rounded up.
         if self.times and self.times[-1] // slot_ms == now // slot_ms:
             self.times[-1] = now
             self.counts[-1] += 1
@@ -85,147 +86,167 @@ class Rate:
         self.started += 1
 
     def take_back(self, started: int, now: int) -> None:
-        """A start that was counted at the time `started` has not happened."""
+        """Reverses a start that was counted at the time `started`, because the task never ran."""
         slot = bisect_left(self.times, started)
         if started + self.period_ms >= now and slot < len(self.times):
             self.started -= 1
             self.counts[slot] -= 1
             if not self.counts[slot]:
-                del self.times[slot], self.counts[slot]
+                del self.times[slot]
+                del self.counts[slot]
 
     def catch_up(self, now: int) -> None:
-        """Forgets starts that have left the period."""
+        """Drops the slots that have left the window."""
         while self.times and self.times[0] + self.period_ms < now:
             del self.times[0]
             self.started -= self.counts.pop(0)
 
     def due(self) -> int:
-        """When `catch_up` may open it; 0 if it waits for no time."""
-        if self.times and 0 < self.rate <= self.started + int(self.is_withheld):
+        """Returns the time at which a used-up rate may reopen, or 0 if it is not used up."""
+        used = self.started
+        if self.is_withheld:
+            used += 1
+        if self.times and 0 < self.rate <= used:
             return self.times[0] + self.period_ms + 1
         return 0
 
     def started_by(self, now: int) -> int:
-        """The starts of the period that ends now. For questions."""
+        """Returns the number of starts in the window that ends at `now`, without changing state."""
         slots = zip(self.times, self.counts, strict=True)
         return sum([count for time, count in slots if time + self.period_ms >= now])
 
 
 class RunLimit(Rate):
-    """A limit: how many runs may start in any period, how many may run, and until when none may.
+    """A named limit on the rate and concurrency of tasks, which can also be paused.
 
-    Its `number` is 0 if it was deleted, and is only known because tasks name it. It then holds
-    nothing back, but goes on counting runs, in case it is put again.
+    A deleted limit stays in memory while tasks name it, with `number` set to 0. It holds nothing
+    back, but continues to count running tasks in case it is created again.
     """
 
     def __init__(self, name: str) -> None:
         super().__init__(key_of(LIMIT, name))
         self.name = name
-        self.concurrency = 0  # 0: any number of runs
-        self.closed_until = 0  # the end of a pause; 0: it has none
-        self.note = ""  # why it is paused
-        # Runs with this token or a lower one may not be among the starts that it has counted.
+        self.concurrency = 0  # 0 means no bound.
+        self.closed_until = 0  # The time at which a pause ends, or 0 if the limit is not paused.
+        self.note = ""  # The reason for the pause.
+        # The latest lease token when the limit got its rate or period. The starts of runs up to
+        # this token might not have been counted.
         self.since_token = 0
-        # The rest is not stored.
-        self.running = 0  # runs that need it, in all queues, and slots that are kept between runs
-        self.kept = 0  # the part of that which lines of keepers have; see `slots.py`
-        self.slot_lines: set[int] = set()  # the numbers of its lines with `until_end` and slots
-        self.ready = 0  # ready tasks that need it
-        self.kind_count = 0  # kinds that name it
-        self.for_all = Barrier()  # open while `room_for_all` is positive
-        self.for_privileged = Barrier()  # for lines that may use what a reservation withholds
-        self.for_keepers = Barrier()  # closed only by a pause
-        # The numbers of its lines with ready tasks, sorted; and of those that need more than it.
-        self.waiting: list[int] = []
+
+        # The remaining attributes are not stored.
+        # The concurrency in use. This includes *keepers*: tasks with the option `until_end`, which
+        # continue to count after their first run (`slots.py`).
+        self.running = 0
+        self.kept = 0  # The number of keepers in `running`.
+        self.slot_lines: set[int] = set()  # The lines with `until_end` that count in `running`.
+        self.ready = 0  # The number of ready tasks that need this limit.
+        self.kind_count = 0  # The number of kinds that need this limit.
+        # Each kind depends on one of these barriers, and may start tasks only while it is open.
+        self.for_all = Barrier()  # Open while `room_for_all()` is positive.
+        self.for_privileged = Barrier()  # Open while `room()` is positive.
+        self.for_keepers = Barrier()  # Open unless the limit is paused.
+        self.waiting: list[int] = []  # The sorted numbers of the lines that have ready tasks.
+        # The lines in `waiting` that also have another limit or a `lane_concurrency`.
         self.contenders: list[int] = []
-        self.waiting_runs: set[int] = set()  # tokens; see `waits.py`
+        self.waiting_runs: set[int] = set()  # The lease tokens of runs that wait for other tasks.
 
     def encode(self) -> bytes:
-        """Its record."""
+        """Returns the limit's record."""
         rule = (self.number, self.rate, self.period_ms, self.concurrency)
-        since = [self.since_token] if self.since_token else []
-        return pack(*rule, self.closed_until, self.note, self.times, self.counts, *since)
+        optional = [self.since_token] if self.since_token else []
+        return pack(*rule, self.closed_until, self.note, self.times, self.counts, *optional)
 
     def decode(self, fields: list[Any]) -> None:
-        """Takes over the fields of its record."""
+        """Restores the limit from the fields that `encode` wrote."""
         self.number, self.rate, self.period_ms, self.concurrency = fields[:4]
         self.closed_until, self.note, self.times, self.counts = fields[4:8]
         self.since_token = fields[8] if len(fields) > 8 else 0
         self.started = sum(self.counts)
 
     def room(self) -> int:
-        """How many runs may start; below 0 if the limit was lowered below what it counts."""
+        """Returns how many tasks may start now. This can be negative after a bound was lowered."""
         if self.closed_until:
             return 0
         room = self.concurrency - self.running if self.concurrency else PLENTY
         return min(room, super().room())
 
     def catch_up(self, now: int) -> None:
-        """Forgets starts that have left the period, and a pause that is over."""
+        """Drops the slots that have left the window, and ends the pause if its time is over."""
         super().catch_up(now)
         if self.closed_until <= now:
-            self.closed_until, self.note = 0, ""
+            self.closed_until = 0
+            self.note = ""
 
     def due(self) -> int:
-        """When `catch_up` may open it; 0 if it waits for no time."""
+        """Returns the time at which the pause ends or the used-up rate may reopen, or else 0."""
         return self.closed_until or super().due()
 
 
 class LaneRate(Rate):
-    """The starts of those tasks of a lane that have the same `lane_rate`."""
+    """Counts the starts of all tasks that have the same queue, lane and `lane_rate`."""
 
     def __init__(self, name: RateName) -> None:
         super().__init__(key_of(RATE, *name))
         self.name = name
-        self.rate, self.period_ms = parse_rate(name[2])
-        self.line_count = 0  # it is put away with its last line
+        _, _, rate_text = name
+        self.rate, self.period_ms = parse_rate(rate_text)
+        self.line_count = 0  # The number of lines that use this rate.
 
     def recovered_at(self) -> int:
-        """A time at which its last start has left the period."""
+        """Returns when the last start leaves the window, rounded up to `_FORGET_MS`."""
         until = self.times[-1] + self.period_ms + 1
-        return until + -until % _FORGET_MS
+        return (until + _FORGET_MS - 1) // _FORGET_MS * _FORGET_MS
 
 
 class LaneRates:
-    """The rates of lanes. `held`: those that have lines.
+    """Keeps lane rates in memory while they have tasks, and unloads them when they are idle.
 
-    The others are kept as the unique keys of completed tasks are: in a record that is read only if
-    a task needs it, and that `drop_kept_keys` deletes when its deadline in `kept` has come."""
+    The record of an idle rate is read again when its next task arrives. If no task arrives within
+    one period, `unique.drop_kept_keys` deletes the record.
+    """
 
     def __init__(self, records: Records, kept: DueIndex) -> None:
         self._records = records
-        self._kept = kept
-        self.held: dict[RateName, LaneRate] = {}
+        self._kept = kept  # The expiry times of the idle rates.
+        self.held: dict[RateName, LaneRate] = {}  # The rates that are in memory.
         for (queue, lane, text), fields in records.load(RATE):
-            rate = self.held[queue, lane, text] = LaneRate((queue, lane, text))
+            rate = LaneRate((queue, lane, text))
+            self.held[rate.name] = rate
             rate.decode(fields)
 
     def take_up(self, name: RateName, now: int) -> None:
-        """Holds a rate that is not held, with the starts that were kept of it."""
-        records, idle = self._records, _idle_name(name)
-        rate = self.held[name] = LaneRate(name)
-        record = records.view.get(KEY + idle)
+        """Adds a rate to memory, and restores its recent starts if it has an idle record."""
+        records = self._records
+        idle_name = _idle_name(name)
+        rate = LaneRate(name)
+        self.held[name] = rate
+        record = records.view.get(KEY + idle_name)
         if record is not None:
             rate.decode(unpack(record))
-            records.view.delete(KEY + idle)
-            self._kept.remove(rate.recovered_at(), idle)
-            records.count -= 2
+            records.view.delete(KEY + idle_name)
+            self._kept.remove(rate.recovered_at(), idle_name)
+            records.count -= 2  # The record and its expiry time.
             rate.catch_up(now)
         rate.number = records.next_number()
         records.add(rate.key, rate.encode)
 
     def put_away(self, rate: LaneRate, now: int) -> None:
-        """A rate has no line any more. Its starts are kept while they count."""
-        records, idle = self._records, _idle_name(rate.name)
+        """Removes an unused rate from memory. Its recent starts, if any, move to an idle record."""
+        records = self._records
+        idle_name = _idle_name(rate.name)
         del self.held[rate.name]
         records.remove(rate.key)
         rate.catch_up(now)
         if rate.times:
-            records.view.create(KEY + idle, rate.encode())
-            self._kept.add(rate.recovered_at(), idle)
-            records.count += 2
+            records.view.create(KEY + idle_name, rate.encode())
+            self._kept.add(rate.recovered_at(), idle_name)
+            records.count += 2  # The record and its expiry time.
 
 
 def _idle_name(name: RateName) -> bytes:
-    """Unlike that of a unique key, it does not begin with the name of a queue."""
+    """Returns the key of an idle rate's record, without the prefix `KEY`.
+
+    The unique keys of tasks have the same prefix, followed by a queue name. The zero byte keeps the
+    two apart.
+    """
     return key_of(b"\0", *name)

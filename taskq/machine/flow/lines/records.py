@@ -1,16 +1,24 @@
-"""The records of flow control. Those of family F are read at a start, and written once per entry.
+"""The stored records of flow control: their keys, a write buffer, and a consistency check.
 
-F                              head: numbers given out, how many records there are
-F b <name, lane>               block              F c <name>    limit      F w <lane>  weight
-F p <queue, priority>          band               F s <queue, priority, lane>          share
-F l <number>                   line; its ready tasks are `r <queue>/<number> 00 <place>`
-F h                            `steps_max_bytes` is passed: the share of each name of workflows
-F a <token, task id>           a run waits for a task
-F r <queue, lane, rate>        the recent starts of a lane's tasks with that `lane_rate`
-F e <line> <task id>           a task with `until_end` has a slot; not read at a start
-K <queue> 00 <key>             who has a unique key
-K 00 <queue, lane, rate>       as `F r`, while the lane has no such task
-J <due 8> <rest of a K>        when a completed task gives its key up, or those starts are forgotten
+A *lane* is one tenant of a queue. A *line* is a group of tasks with the same queue, priority, lane,
+name and limits. These keys are used:
+
+    F                             the head, which has the counters of `Records`
+    F b <name, lane>              a block, which stops tasks from starting
+    F c <name>                    a limit
+    F w <lane>                    the weight of a lane
+    F p <queue, priority>         the state of fair queueing between lanes
+    F s <queue, priority, lane>   the working time that a lane has used
+    F l <number>                  a line, whose ready tasks are under `r <queue>/<number> 00`
+    F h                           `Flow.name_share`, while `steps_max_bytes` is exceeded
+    F a <token, task id>          a running task waits for another task
+    F r <queue, lane, rate>       the recent starts of a lane's tasks with that `lane_rate`
+    F e <line> <task id>          a task with `until_end` occupies capacity
+    K <queue> 00 <key>            the holder of a unique key
+    K 00 <queue, lane, rate>      the same as `F r`, while the lane has no such task
+    J <time> <key without K>      the expiry time of a K record
+
+The F records, except `F e`, are loaded at startup and written at the end of each log entry.
 """
 
 from __future__ import annotations
@@ -23,55 +31,70 @@ from taskq.machine.records.view import View, pairs_of
 from taskq.machine.store.task import Task
 
 HEAD = b"F"
-BLOCK, LIMIT, WEIGHT, BAND, SHARE, LINE = b"Fb", b"Fc", b"Fw", b"Fp", b"Fs", b"Fl"
-WAIT, RATE, HOLDS, SLOT = b"Fa", b"Fr", b"Fh", b"Fe"
-KEY, KEY_DUE = b"K", b"J"
+BLOCK = b"Fb"
+LIMIT = b"Fc"
+WEIGHT = b"Fw"
+BAND = b"Fp"
+SHARE = b"Fs"
+LINE = b"Fl"
+WAIT = b"Fa"
+RATE = b"Fr"
+HOLDS = b"Fh"
+SLOT = b"Fe"
+KEY = b"K"
+KEY_DUE = b"J"
 
+# The number of records that `load` reads at a time.
 _SCAN_COUNT = 2_000
 
 
 def key_of(prefix: bytes, *names: str | int | bytes) -> bytes:
-    """The key of a record of family F. Names may have any characters."""
+    """Returns the key for a prefix and names. The names may contain any characters."""
     return prefix + pack(*names)
 
 
 class Records:
-    """Notes what has changed during an entry."""
+    """Collects the records that change during a log entry, so that each is written only once."""
 
     def __init__(self, view: View) -> None:
         self.view = view
         head = view.get(HEAD)
         self._head: list[int] = [0, 0, 0] if head is None else unpack(head)
-        self.number = self._head[0]  # the last that a line, limit or rate got
-        self.count = self._head[1]  # records of all three families, without the head
-        self.keys_low = self._head[2]  # `low` of the deadlines in family J
-        # Ids of submits that joined a task, and are known for longer than the repeat window.
+        self.number = self._head[0]  # The last result of `next_number`.
+        self.count = self._head[1]  # The number of F, K and J records, excluding the head.
+        self.keys_low = self._head[2]  # Where scans of the J records begin (`DueIndex.low`).
+        # The number of submit ids whose lifetime `repeats.keep_longer` has extended.
         self.joined_count = self._head[3] if len(self._head) > 3 else 0
-        # Key -> what makes its record; None: it is to be deleted.
+        # For each changed key, the function that encodes its record, or None to delete it.
         self.changed: dict[bytes, Callable[[], bytes] | None] = {}
 
     def load(self, prefix: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
-        """Of each record with this prefix the names in its key, and its fields."""
-        for key, record in pairs_of(self.view, prefix, None, _SCAN_COUNT) if self.count else ():
+        """Yields (names in the key, fields of the record) for each record with this prefix."""
+        if not self.count:
+            return
+        for key, record in pairs_of(self.view, prefix, None, _SCAN_COUNT):
             yield unpack(key[len(prefix) :]), unpack(record)
 
     def next_number(self) -> int:
-        """A number that no line, limit or rate ever had."""
+        """Returns a new unique number for a line, limit or rate."""
         self.number += 1
         return self.number
 
     def add(self, key: bytes, encode: Callable[[], bytes]) -> None:
-        """A record that is not there yet."""
+        """Marks a new record to be written."""
         self.count += 1
         self.changed[key] = encode
 
     def remove(self, key: bytes) -> None:
-        """A record that is there goes."""
+        """Marks an existing record to be deleted."""
         self.count -= 1
         self.changed[key] = None
 
     def save(self) -> None:
-        """Writes in the order of the keys: the order of changes may differ after a restart."""
+        """Writes the changed records, and then the head if it has changed.
+
+        The keys are sorted, because a node that has restarted may collect them in another order.
+        """
         if self.changed:
             for key in sorted(self.changed):
                 encode = self.changed[key]
@@ -89,31 +112,36 @@ class Records:
 
 
 class FlowTally:
-    """Counts the records against the head, and the lines against their tasks."""
+    """Checks that the head counts all records, and that each line counts all its tasks."""
 
     def __init__(self) -> None:
-        self._counted = 0
-        self._found = 0
-        self._lines_left = 0  # what tasks ask for, less what is there
+        self._expected_count = 0
+        self._found_count = 0
+        # Each task adds the hash of its line's key. Each line subtracts that hash once for every
+        # task that it counts. The total is 0 if they agree.
+        self._line_checksum = 0
 
     def take(self, key: bytes, record: bytes) -> None:
-        """The next record."""
+        """Counts one stored record."""
         if key == HEAD:
-            self._counted = unpack(record)[1]
+            self._expected_count = unpack(record)[1]
         else:
-            self._found += 1
+            self._found_count += 1
         if key.startswith(LINE):
-            self._lines_left -= hash(key) * unpack(record)[1]
+            task_count = unpack(record)[1]
+            self._line_checksum -= hash(key) * task_count
 
     def take_task(self, task: Task) -> None:
-        """A task asks for its line."""
+        """Counts one stored task."""
         if task.line:
-            self._lines_left += hash(key_of(LINE, task.line))
+            self._line_checksum += hash(key_of(LINE, task.line))
 
     def mistakes(self) -> Iterator[str]:
-        """What does not add up."""
-        if self._lines_left:
+        """Yields a message for each inconsistency."""
+        if self._line_checksum:
             yield "the lines of lanes and limits do not match its tasks"
-        if self._counted != self._found:
-            counted, found = self._counted, self._found
-            yield f"the state counts {counted} flow control records, but contains {found}"
+        if self._expected_count != self._found_count:
+            yield (
+                f"the state counts {self._expected_count} flow control records,"
+                f" but contains {self._found_count}"
+            )

@@ -1,28 +1,32 @@
-"""A task that needs several limits, or more of its lane than others do, is not overtaken for ever.
+"""Prevents starvation of tasks that need free capacity in several places at once.
 
-    waits --overtaken in two places--> asks --a claim of its queue--> reserved --starts--> done
-      ^                                                                  |
-      +------------------------------ its time is over -----------------+
+Example: the limits `db` and `api` each allow one running task. A report needs both limits, and
+other tasks need only one. Whenever one limit is free, the other is taken, so the report would never
+start. After it has been overtaken in both limits, it gets a *reservation*. No other task may then
+start in either limit, and the report starts when both running tasks have ended.
 
-Example: the limits `db` and `api` each allow one run. A report needs both, and other tasks need
-only one. Whenever `db` is free, `api` is taken, so a later task gets `db`; and the other way round.
-The report would never start. But after it was overtaken once in each limit, it gets a reservation.
-Now no other task starts in either limit, and the report starts when both runs have ended.
+Reservations belong to *lines*. A line is a group of waiting tasks with the same queue, priority,
+name, limits and *lane* (tenant). A line asks for a reservation in these cases:
 
-A line is overtaken if a task that is not before it takes room in one of its limits or in its lane,
-while it waits for room elsewhere. A reservation keeps room for one run free in all of them
-(`Flow.withhold`). Each limit and lane has at most one; the line that is first in order gets it.
+- It was overtaken in two places. A line is overtaken when a later task takes capacity in its lane
+  or in one of its limits, while the line waits for capacity elsewhere.
+- It needs a lower `lane_concurrency` than the later tasks that keep its lane busy.
+- It keeps losing the last capacity of a limit, and fair queueing cannot correct that. Either the
+  winners are in another queue, or the line's lane uses up its turns on work outside the limit.
+- A later task took the last start of its `lane_rate` while the line had no capacity elsewhere. The
+  line asks only when the rate reopens, so that it does not hold up other lanes meanwhile.
 
-A line with one limit asks, too, if it keeps missing room that it cannot win by its rank: because
-the others are of another queue, or because its lane is ahead through work outside of that limit.
+The next claim on the line's queue grants the reservation, if it is the line's turn. A queue without
+workers therefore reserves nothing. The reservation keeps capacity for one task free in the line's
+lane and limits (`Flow.withhold`). Each lane and limit can have only one reservation.
 
-A line also asks if a later task with the same `lane_rate` took the last start of that rate while
-the line had no room elsewhere. It asks when the rate opens again: while its rate is used up, a line
-is neither marked nor given a reservation, so it keeps no room from other lanes.
+An unused reservation expires, and the line's next reservation lasts twice as long. The number of
+tries therefore grows only logarithmically with the duration of the longest task.
 
-Only a claim makes a reservation, and only for a line whose turn it is. So a queue without workers
-holds nothing up. One that is not used in time ends, and the next lasts twice as long: the overtakes
-grow with the logarithm of the longest run. All this came with feature level 3.
+The lines of one queue and priority form a *band*. Within a band, each lane's *share* records its
+working time, and the lane that has worked least goes next.
+
+Reservations exist from feature level 3 on.
 """
 
 from __future__ import annotations
@@ -43,23 +47,25 @@ from taskq.machine.store.task import Task
 
 Item = TypeVar("Item")
 
-# How long a first reservation lasts, and how often that time doubles: up to 34 hours.
+# The duration of a line's first reservation.
 FIRST_MS: Final = 30_000
+# How often that duration may double. The longest reservation lasts 34 hours.
 _DOUBLINGS_MAX: Final = 12
-# Of the lines that wait for a limit, a start looks at so many. Which ones changes with each start.
+# Each start examines a sample of this many of the lines that wait for a limit.
 _SEEN_COUNT: Final = 4
-# So many times a line misses the last room of a limit before it asks.
+# A line asks for a reservation after losing the last capacity of a limit this many times.
 MISSED_COUNT: Final = 4
-# Lines that get or are refused a reservation before a claim takes its next task.
+# The number of requests for a reservation that a claim decides before it takes its next task.
 _ASKING_COUNT: Final = 8
-# In `Line.overtaken`. The bits below stand for its limits.
+
+# The bits of `Line.overtaken`. Each lower bit stands for one of the line's limits.
 _IN_LANE: Final = 1 << LIMITS_PER_TASK_MAX
-_EVERYWHERE: Final = _IN_LANE | _IN_LANE << 1
+_EVERYWHERE: Final = _IN_LANE | (_IN_LANE << 1)  # Two bits, so the line asks at once.
 _IN_RATE: Final = _IN_LANE << 2
 
 
 def note_overtakes(state: State, line: Line, task: Task) -> None:
-    """A task of `line` is about to start. Marks the lines that it overtakes."""
+    """Marks the lines that `task` overtakes. The task belongs to `line`, and is about to start."""
     if len(line.lane.lines) > 1:
         _note_in_lane(state, line, task)
     for limit in line.kind.limits:
@@ -67,7 +73,7 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
             other = state.memory(Flow).lines[number]
             if _is_before(other, line, task) and _waits_elsewhere(other, line):
                 _mark(state, other, 1 << other.kind.limits.index(limit))
-        if limit.room() == 1:
+        if limit.room() == 1:  # The task takes the limit's last capacity.
             for number in sample(limit.waiting, _SEEN_COUNT, task.token):
                 _note_missed(state, state.memory(Flow).lines[number], line, limit)
     rate = line.rate
@@ -76,23 +82,26 @@ def note_overtakes(state: State, line: Line, task: Task) -> None:
 
 
 def _note_in_rate(state: State, line: Line, task: Task) -> None:
-    """A task of `line` takes the last start of its `lane_rate`."""
+    """Marks the lines that `task` overtakes by taking the last start of its `lane_rate`."""
     for other in line.lane.lines:
         is_rival = other.rate is line.rate and other.ready > 0 and not other.reserved_until
-        if is_rival and _is_before(other, line, task) and not (other.free and _is_open(other)):
+        if not is_rival or not _is_before(other, line, task):
+            continue
+        could_start = other.free > 0 and _is_open(other)
+        if not could_start:
             _unmark(state.memory(Flow), other)
             other.overtaken = _IN_RATE
 
 
 def ask_in_rate(state: State, rate: LaneRate) -> None:
-    """The rate of a lane has opened. Lines that were overtaken in it ask for a reservation."""
+    """Requests reservations for the lines that were overtaken in a lane rate that has reopened."""
     for line in state.memory(Flow).lane_of(rate).lines:
         if line.rate is rate and line.overtaken & _IN_RATE:
             _mark(state, line, _EVERYWHERE)
 
 
 def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None:
-    """A task of `line` takes the last room of a limit that `other` waits for."""
+    """Records that `other` loses the last capacity of `limit` to `line`, if that is unfair."""
     if other is line or not other.free or other.running or _is_blocked(other):
         return
     if other.name.priority < line.name.priority or other.reserved_until or asks(other):
@@ -106,32 +115,36 @@ def _note_missed(state: State, other: Line, line: Line, limit: RunLimit) -> None
 
 
 def _works_elsewhere(state: State, other: Line, line: Line, limit: RunLimit) -> bool:
-    """Whether the lane of `other` is ahead of that of `line`, with work outside of a limit."""
+    """Returns whether `other` ranks after `line` while its lane has work outside `limit`."""
     if other.band is not line.band or other.share.worked <= line.share.worked:
         return False
     if not other.has_lane:
         ready: int = state.queues.by_name[other.name.queue].ready
         return other.share.running > 0 or ready > other.band.ready
-    inside = [one for one in other.lane.lines if limit in one.kind.limits]
-    return len(inside) < len(other.lane.lines) and not any(one.running for one in inside)
+    limited = [sibling for sibling in other.lane.lines if limit in sibling.kind.limits]
+    has_other_work = len(limited) < len(other.lane.lines)
+    return has_other_work and not any(sibling.running for sibling in limited)
 
 
 def _note_in_lane(state: State, line: Line, task: Task) -> None:
+    """Marks the lines that `task` overtakes in its own lane."""
     lane = line.lane
-    # A task that waits for a run with its own `lane_concurrency` is not delayed by others yet.
-    narrowest = min(
-        [PLENTY, *[one.concurrency for one in lane.lines if one.slots * one.concurrency]]
-    )
+    # Find the lowest `lane_concurrency` among the running tasks. A line with a lower bound than all
+    # of them could wait forever, because such tasks can keep the lane too busy for it.
+    strictest = PLENTY
+    for other in lane.lines:
+        if other.slots and other.concurrency:
+            strictest = min(strictest, other.concurrency)
     for other in lane.lines:
         if other.concurrency > lane.kept and other.ready and _is_before(other, line, task):
-            if other.concurrency <= lane.running and other.concurrency < narrowest:
+            if other.concurrency <= lane.running and other.concurrency < strictest:
                 _mark(state, other, _EVERYWHERE)
             elif _waits_elsewhere(other, line):
                 _mark(state, other, _IN_LANE)
 
 
 def sample(items: list[Item], count: int, token: int) -> list[Item]:
-    """At most `count` of the items. The token of a run selects them, alike on every node."""
+    """Returns up to `count` items. A lease token seeds the choice, so all nodes choose alike."""
     if len(items) <= count:
         return items
     first: int = crc32(keys.u64(token))
@@ -139,7 +152,7 @@ def sample(items: list[Item], count: int, token: int) -> list[Item]:
 
 
 def _is_before(other: Line, line: Line, task: Task) -> bool:
-    """Whether the first task of `other` has at least the right of `task`, which is of `line`."""
+    """Returns whether `other` deserves to start no later than `task`, which belongs to `line`."""
     if other is line or _is_blocked(other) or other.is_throttled or other.keeps_slots:
         return False
     if other.lane is line.lane and other.is_ordered and line.is_ordered:
@@ -152,20 +165,26 @@ def _is_before(other: Line, line: Line, task: Task) -> bool:
 
 
 def _is_blocked(line: Line) -> bool:
+    """Returns whether a line cannot start a task for a reason other than capacity."""
     return line.is_blocked or line.is_out_of_turn or not line.kind.barrier.is_open
 
 
 def _waits_elsewhere(other: Line, line: Line) -> bool:
-    """Whether `other` lacks room in a lane or limit that `line` does not need. The end of one
-    of its own runs gives it room everywhere."""
-    if other.lane is not line.lane and not (other.running or other.lane_room()):
+    """Returns whether `other` lacks capacity in a lane or limit that `line` does not need.
+
+    A full lane does not count while `other` has a running task. The end of that task frees capacity
+    in the lane and in all its limits at once.
+    """
+    if other.lane is not line.lane and not other.running and other.lane_room() == 0:
         return True
     limits = line.kind.limits
-    return any(not one.for_all.is_open and one not in limits for one in other.kind.limits)
+    return any(not limit.for_all.is_open and limit not in limits for limit in other.kind.limits)
 
 
 def _mark(state: State, line: Line, bits: int) -> None:
-    if line.reserved_until or asks(line) or line.overtaken & bits == bits:
+    """Sets bits in `line.overtaken`, and requests a reservation once two bits are set."""
+    already_set = (line.overtaken & bits) == bits
+    if line.reserved_until or asks(line) or already_set:
         return
     flow = state.memory(Flow)
     line.overtaken |= bits
@@ -176,8 +195,10 @@ def _mark(state: State, line: Line, bits: int) -> None:
 
 
 def reserve_for(state: State, queue: str, plain: Task | None) -> None:
-    """A worker claims from a queue in which lines ask for a reservation. `plain`: the first ready
-    task outside of lines."""
+    """Grants or denies the pending requests for reservations in a queue. Called during a claim.
+
+    `plain` is the queue's first ready task that is in no line.
+    """
     flow = state.memory(Flow)
     for number in flow.asking[queue][:_ASKING_COUNT]:
         line = flow.lines[number]
@@ -189,66 +210,90 @@ def reserve_for(state: State, queue: str, plain: Task | None) -> None:
         if all(_order(line) < _order(rival) for rival in rivals):
             for rival in rivals:
                 flow.end_reservation(rival)
-            opens = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
-            flow.set_reservation(line, opens + (FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)))
+            opens_at = max([state.elapsed, *[limit.due() for limit in line.kind.limits]])
+            duration_ms = FIRST_MS << min(line.lapses, _DOUBLINGS_MAX)
+            flow.set_reservation(line, opens_at + duration_ms)
 
 
 def _waits_for_keepers(line: Line) -> bool:
-    """Whether kept slots fill its lane or some limits, and it was overtaken in none of these. The
-    keepers may sleep for weeks, or wait for children that need what it would reserve."""
-    filled = _IN_LANE if 0 < line.concurrency <= line.lane.kept else 0
-    for at, limit in enumerate(line.kind.limits):
+    """Returns whether a line is waiting for keepers to end, rather than being starved.
+
+    Keepers are tasks with `until_end`, which occupy capacity between their runs. A reservation
+    would do harm here: the keepers may sleep for weeks, or wait for children that need the reserved
+    capacity.
+    """
+    filled_bits = _IN_LANE if 0 < line.concurrency <= line.lane.kept else 0
+    for index, limit in enumerate(line.kind.limits):
         if 0 < limit.concurrency <= limit.kept:
-            filled |= 1 << at
-    return filled > 0 and not line.overtaken & filled and line.missed < MISSED_COUNT
+            filled_bits |= 1 << index
+    was_overtaken_there = bool(line.overtaken & filled_bits)
+    return filled_bits > 0 and not was_overtaken_there and line.missed < MISSED_COUNT
 
 
 def _is_behind(flow: Flow, line: Line, plain: Task | None) -> bool:
-    """Whether a task that could start is before the line's first: by priority, or in its lane."""
-    first, band = line.front[0], line.band
+    """Returns whether a task that could start now comes before the line's first task.
+
+    Other lanes of the same priority do not count, because they take turns with the line's lane.
+    """
+    first = line.front[0]
+    band = line.band
     takes_turns = line.has_lane and plain is not None and plain.priority == band.priority
     if plain is not None and plain.place < first and not takes_turns:
         return True
-    before = [one for one in line.lane.lines if one.band is band and one.free and _is_open(one)]
-    for other in flow.bands[band.queue].values():
-        roots = [other.with_lane, other.without_lane]
-        if other is band:
-            roots = [] if line.has_lane else [band.without_lane]
-        before += filter(None, map(first_line, roots))
-    return any(one.front[0] < first for one in before)
+    startable = [
+        other for other in line.lane.lines if other.band is band and other.free and _is_open(other)
+    ]
+    for other_band in flow.bands[band.queue].values():
+        if other_band is not band:
+            roots = [other_band.with_lane, other_band.without_lane]
+        elif not line.has_lane:
+            roots = [band.without_lane]
+        else:
+            continue
+        for root in roots:
+            candidate = first_line(root)
+            if candidate is not None:
+                startable.append(candidate)
+    return any(other.front[0] < first for other in startable)
 
 
 def _is_open(line: Line) -> bool:
+    """Returns whether the line's task name is not blocked, and all its limits have capacity."""
     kind = line.kind
     return kind.barrier.is_open and all(kind.room_of(limit) > 0 for limit in kind.limits)
 
 
 def _rivals(flow: Flow, line: Line) -> list[Line]:
-    """Lines that have reserved a limit, the rate or the lane of `line`."""
+    """Returns the lines that have reserved a limit, rate or lane that `line` needs."""
     numbers = {rate.reserved_by for rate in line.rates() if rate.reserved_by}
-    in_lane = line.lane.reserved_by
-    if line.concurrency and in_lane is not None:
-        numbers.add(in_lane.number)
+    lane_reserver = line.lane.reserved_by
+    if line.concurrency and lane_reserver is not None:
+        numbers.add(lane_reserver.number)
     return [flow.lines[number] for number in sorted(numbers)]
 
 
 def _order(line: Line) -> tuple[int, int]:
-    """Higher priority first, then the line whose first task became ready first."""
+    """Returns the sort key for competing reservations: highest priority, then longest wait."""
     return -line.name.priority, ready_since(line)
 
 
 def _unmark(flow: Flow, line: Line) -> None:
+    """Forgets that a line was overtaken, and withdraws its request for a reservation."""
     if asks(line):
         numbers = flow.asking[line.name.queue]
         del numbers[bisect_left(numbers, line.number)]
         if not numbers:
             del flow.asking[line.name.queue]
-    line.overtaken = line.missed = 0
+    line.overtaken = 0
+    line.missed = 0
     flow.records.changed[line.key] = line.encode
 
 
 def start_anew(flow: Flow, line: Line) -> None:
-    """A task of the line has started, or none is ready any more."""
+    """Ends the line's reservation, and clears all signs of starvation.
+
+    Called when the line starts a task, is blocked, or has no ready task left.
+    """
     if line.is_marked:
         flow.end_reservation(line)
         _unmark(flow, line)
@@ -256,14 +301,15 @@ def start_anew(flow: Flow, line: Line) -> None:
 
 
 def reservations_due(flow: Flow) -> int:
-    """Cluster time at which a reservation ends next."""
+    """Returns the cluster time at which the next reservation expires, or `NEVER`."""
     rank = flow.reservations.first()
     return NEVER if rank == OUT else rank >> NUMBER_BITS
 
 
 def end_overdue(state: State, count_max: int) -> int:
-    """Ends reservations whose time is over; returns how many."""
-    flow, count = state.memory(Flow), 0
+    """Ends up to `count_max` expired reservations, and returns their number."""
+    flow = state.memory(Flow)
+    count = 0
     while count < count_max and reservations_due(flow) <= state.elapsed:
         line = flow.reservations.at[flow.reservations.first()]
         line.lapses += 1

@@ -1,28 +1,34 @@
-"""The time that lanes have worked in one priority of one queue: start-time fair queueing.
+"""Shares workers fairly between lanes, using start-time fair queueing.
 
-The lane with the lowest sum goes next. A lane earns nothing while it cannot be served: it starts no
-lower than the lane that was served last (`Clock.served`). Otherwise a tenant that was quiet for an
-hour would have all workers for an hour.
+A *lane* is one tenant of a queue. Lanes compete within a *band*, which is one priority of one
+queue. Each lane has a *sum*: the time that its tasks have run, divided by its weight. The lane with
+the lowest sum starts the next task.
 
-Example, with one worker and tasks of 100 ms. Only `acme` has tasks at first.
+A lane cannot save up credit while it has nothing to start. Its sum is raised to `Clock.served`,
+the highest sum at which any task has started. Otherwise, a tenant that was quiet for an hour would
+get all workers for an hour.
+
+This example has one worker and tasks of 100 ms. Only `acme` has tasks at first.
 
     what happens                       acme   globex   served
     acme has run three tasks            300        -      200
     globex submits, and is next         300      200      200
     its task has run                    300      300      200
 
-From here on they take turns. With the weight 2, a task would add only 50 to the sum of `globex`.
+From here on, the lanes take turns. If `globex` had weight 2, each task would add 50 to its sum.
 
-That alone is unfair to lanes that come and go. Feature level 3 adds three rules:
+This basic algorithm is unfair when lanes come and go. Feature level 3 adds three rules:
 
-- A lane that runs out of tasks keeps its sum for a while, and goes on from there if it comes back.
-- An unknown lane starts where the last short-lived lane has ended, if that was a moment ago. So a
-  row of lanes with one task each counts like one lane. Many rows at once count like eight.
-- If others were served because a lane's only task was running, the lane may catch up with them, by
-  at most the length of one long run.
+- A lane that runs out of tasks keeps its sum for a while, and continues from it if it returns.
+- A new lane starts at the final sum of the last short-lived lane, if that lane ended recently. A
+  sequence of one-task lanes thus gets the share of one lane. Many such sequences in parallel get
+  the share of eight lanes.
+- A lane may fall behind because its only task is running while other lanes are served. It may then
+  catch up, by at most the duration of one long run.
 
-A worker that claims ahead has many leases for each slot. From feature level 4 on, the time of the
-band then passes more slowly by that factor, so that lanes are not charged for waiting tasks.
+A worker that prefetches tasks holds several leases for each task that it can run. From feature
+level 4 on, the band's clock then slows down by that factor, so that lanes are not charged for tasks
+that only wait in the worker.
 """
 
 from __future__ import annotations
@@ -32,72 +38,78 @@ from typing import Any, Final
 from taskq.machine.flow.lines.records import BAND, SHARE, key_of
 from taskq.machine.records.record import pack
 
-# Units of `Share.worked` in a millisecond: fine enough to be divided by the highest weight.
+# Sums have this many units per millisecond. That is fine enough to divide by the highest weight.
 UNITS: Final = 10_000
-# What a start is charged by itself: lanes take turns inside one claim, where no time passes.
+# The fixed charge for a start. It makes lanes take turns within one claim, where no time passes.
 START_UNITS: Final = UNITS // 10
-_WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years; compiled code is slow with greater numbers
+_WORKED_MAX: Final = (1 << 62) - 1  # 14,000 years. Compiled code is slow with larger numbers.
 
-# An idle lane keeps its sum for as long as it is ahead of the others, within these bounds. The
-# times are multiples of the lower bound, so that one entry forgets many lanes.
+# The bounds on how long an idle lane keeps its sum. A lane that is 30 s ahead keeps it for 30 s.
+# Expiry times are multiples of the lower bound, so that one log entry deletes many sums.
 KEPT_MS_MIN: Final = 10_000
 KEPT_MS_MAX: Final = 3_600_000
-# A short-lived lane moves the start of unknown lanes by at most so many times the usual step. So
-# one long task does not make the next tenant wait.
+# A *step* is the amount by which a short-lived lane raises the initial sum of new lanes. It is at
+# most this multiple of the usual step, so that one long task does not delay the next tenant.
 _STEP_GROWTH: Final = 4
+# In that bound, the usual step counts as at least this much.
 _STEP_MIN: Final = 25 * UNITS
-# New lanes that keep coming count together like at most so many lanes.
+# A steady stream of new lanes gets the share of at most this many lanes.
 _CROWD_COUNT: Final = 8
-# That start holds for twice as long as a step is, and at least for this time.
+# A raised initial sum applies for twice the duration of a step, and at least for this time.
 _ENTRY_MS_MIN: Final = 1_000
-# A long run is forgotten when all lanes have worked so many times as long.
+# A long run is forgotten once `Clock.served` has advanced by this multiple of its duration.
 _STRIDE_DECAY: Final = 8
-# Time passes more slowly by a factor within these bounds. Any worker may have two leases for a
-# slot, because its next claim can overtake an outcome.
+# The bounds of the factor by which the clock slows down. A factor of 2 is normal even without
+# prefetching, because a worker's next claim can arrive before its last result.
 _SLOWER_MIN: Final = 3
 _SLOWER_MAX: Final = 128
-# It does so for this long after a claim: until the worker has run or returned those tasks.
+# How long the clock stays slow after a claim. By then, the worker has run or returned the tasks.
 _SLOWER_MS: Final = 400
 
 
 class Share:
-    """The time that a lane has worked in a band. All tasks without a lane have one together."""
+    """The account of one lane in one band. All tasks without a lane use one common account."""
 
     def __init__(self, queue: str, priority: int, lane: str, worked: int) -> None:
         self.key = key_of(SHARE, queue, priority, lane)
-        self.worked = worked  # in `UNITS`, divided by the lane's weight
-        self.running = 0  # its runs in this band, each of which adds to `worked` as time passes
-        self.charged = 0  # `Clock.time` up to which its runs are in `worked`
-        self.first_worked = -1  # `worked` at its first start; -1 if it has been idle since
-        self.is_new = False  # it has not been idle yet
-        self.kept_until = 0  # cluster time at which an idle lane is forgotten; 0: it has tasks
-        self.owed = 0  # how far it may start below the lane that was served last
-        self.rival_at = ""  # the limits at which it is a rival; see `traffic._by_weight`
-        self.rival_worked = 0  # as `worked`, among these rivals
+        self.worked = worked  # The lane's sum.
+        self.running = 0  # The number of running tasks. Each adds to the sum as time passes.
+        self.charged = 0  # The `Clock.time` up to which the sum includes the running tasks.
+        self.first_worked = -1  # The sum at a new lane's first start. Otherwise -1.
+        self.is_new = False  # Whether the lane has never been idle.
+        self.kept_until = 0  # The cluster time at which an idle lane's sum expires. 0 if not idle.
+        self.owed = 0  # How far the sum may stay below `Clock.served`, so the lane can catch up.
+        # Lanes that compete for the same full limits are *rivals* (see `traffic._by_weight`).
+        self.rival_at = ""  # The names of those limits, or "" if the lane is no rival.
+        self.rival_worked = 0  # A second sum, which is compared only among rivals.
 
     def encode(self) -> bytes:
-        """Its record."""
-        ms, rest = self.charged // UNITS, self.charged % UNITS
-        charged = [ms, rest] if rest else ms
+        """Returns the share's record. Unused fields at the end are omitted."""
+        ms = self.charged // UNITS
+        remainder = self.charged % UNITS
+        charged = [ms, remainder] if remainder else ms
         if self.is_new or self.kept_until or self.owed or self.rival_at:
-            more = (self.first_worked, self.is_new, self.kept_until, self.owed)
+            optional = (self.first_worked, self.is_new, self.kept_until, self.owed)
             rival = (self.rival_at, self.rival_worked) if self.rival_at else ()
-            return pack(self.worked, self.running, charged, *more, *rival)
+            return pack(self.worked, self.running, charged, *optional, *rival)
         return pack(self.worked, self.running, charged)
 
     def decode(self, fields: list[Any]) -> None:
-        """Takes over the fields of its record."""
+        """Restores the share from the fields that `encode` wrote."""
         self.worked, self.running, charged = fields[:3]
-        ms, rest = (charged, 0) if isinstance(charged, int) else charged
-        self.charged = ms * UNITS + rest
+        if isinstance(charged, int):
+            self.charged = charged * UNITS
+        else:
+            ms, remainder = charged
+            self.charged = ms * UNITS + remainder
         if len(fields) > 3:
             self.first_worked, self.is_new, self.kept_until, self.owed = fields[3:7]
         if len(fields) > 7:
             self.rival_at, self.rival_worked = fields[7:]
 
-    def charge(self, time: int, weight: int, more: int = 0) -> None:
-        """Adds what its runs have worked until this `Clock.time`, and `more` units."""
-        worked = self.running * (time - self.charged) + more
+    def charge(self, time: int, weight: int, extra_units: int = 0) -> None:
+        """Charges the lane for its running tasks up to the clock's `time`, plus `extra_units`."""
+        worked = self.running * (time - self.charged) + extra_units
         self.worked = min(self.worked + worked // weight, _WORKED_MAX)
         if self.rival_at:
             self.rival_worked = min(self.rival_worked + worked // weight, _WORKED_MAX)
@@ -105,32 +117,32 @@ class Share:
 
 
 class Clock:
-    """How far the lanes of a band have come, and where new ones start. Sums are in `UNITS`."""
+    """The virtual clock of a band. It measures running time, and sets the sums of new lanes."""
 
     def __init__(self, queue: str, priority: int, since_token: int) -> None:
         self.key = key_of(BAND, queue, priority)
-        self.served = 0  # the highest sum with which a run has started
-        # Runs with this token or a lower one began before there was a band, and are not charged.
+        self.served = 0  # The highest sum at which a task has started.
+        # Runs up to this lease token began before the band existed, and are not charged.
         self.since_token = since_token
-        self._entry = 0  # the sum with which unknown lanes start
-        self._entry_until = 0  # cluster time up to which they do
-        self._usual_step = 0  # about what short-lived lanes work
-        self._crowd = 0  # as `_entry`, but it grows with each unknown lane that comes
-        self._stride = 0  # about how far a long run takes its lane ahead of the others
-        self._slower = 1  # the factor by which time passes more slowly
-        self._slowed_at = 0  # cluster time from which it does
-        self._skipped = 0  # the units that it had lost until then
+        self._entry = 0  # The initial sum of new lanes, as raised by short-lived lanes.
+        self._entry_until = 0  # The cluster time until which `_entry` applies.
+        self._usual_step = 0  # A moving average of the work of short-lived lanes.
+        self._crowd = 0  # A lower bound for the initial sum, which rises with each new lane.
+        self._stride = 0  # An estimate of how far one long run takes a sum beyond `served`.
+        self._slower = 1  # The factor of the latest slowdown.
+        self._slowed_at = 0  # The cluster time at which the latest slowdown began.
+        self._skipped = 0  # The units that the clock lost in all earlier slowdowns.
 
     def encode(self) -> bytes:
-        """Its record."""
+        """Returns the clock's record. Unused fields at the end are omitted."""
         if self._entry_until or self._stride or self._slower > 1:
-            more = (self._entry, self._entry_until, self._usual_step, self._stride, self._crowd)
-            slow = [self._slower, self._slowed_at, self._skipped] if self._slower > 1 else []
-            return pack(self.served, self.since_token, *more, *slow)
+            optional = (self._entry, self._entry_until, self._usual_step, self._stride, self._crowd)
+            slowdown = [self._slower, self._slowed_at, self._skipped] if self._slower > 1 else []
+            return pack(self.served, self.since_token, *optional, *slowdown)
         return pack(self.served, self.since_token)
 
     def decode(self, fields: list[Any]) -> None:
-        """Takes over the fields of its record."""
+        """Restores the clock from the fields that `encode` wrote."""
         self.served, self.since_token = fields[:2]
         if len(fields) > 2:
             self._entry, self._entry_until, self._usual_step = fields[2:5]
@@ -139,28 +151,31 @@ class Clock:
             self._slower, self._slowed_at, self._skipped = fields[7:]
 
     def time(self, now: int) -> int:
-        """The time by which runs are charged, in `UNITS`."""
+        """Converts the cluster time `now` to units, minus the time lost in slowdowns."""
         slow_ms = min(now - self._slowed_at, _SLOWER_MS)
-        return now * UNITS - self._skipped - slow_ms * (UNITS - UNITS // self._slower)
+        lost_per_ms = UNITS - UNITS // self._slower
+        return now * UNITS - self._skipped - slow_ms * lost_per_ms
 
     def slow_down(self, now: int, factor: int) -> None:
-        """A worker with `factor` leases for each slot claims. A far higher factor stays."""
+        """Slows the clock down by `factor`, unless a much stronger slowdown is in effect."""
         if factor >= max(_SLOWER_MIN, self._factor(now) // 2):
             self._skipped = now * UNITS - self.time(now)
-            self._slower, self._slowed_at = min(factor, _SLOWER_MAX), now
+            self._slower = min(factor, _SLOWER_MAX)
+            self._slowed_at = now
 
     def _factor(self, now: int) -> int:
+        """Returns the factor of the current slowdown, or 1 if there is none."""
         return self._slower if now < self._slowed_at + _SLOWER_MS else 1
 
     def take_back(self, share: Share, weight: int, started: int, now: int) -> None:
-        """A task that was claimed at the time `started` has not run. Its lane gets back about what
-        that has cost it."""
+        """Refunds the estimated charge for a task that was claimed at `started`, but never ran."""
         share.charge(self.time(now), weight)
         cost = START_UNITS + (now - started) * UNITS // self._factor(now)
-        share.worked = max(share.worked - cost // weight, min(share.worked, self.served))
+        lowest = min(share.worked, self.served)
+        share.worked = max(share.worked - cost // weight, lowest)
 
     def admit(self, now: int) -> int:
-        """An unknown lane comes. Returns the sum with which it starts."""
+        """Counts the arrival of a new lane, and returns its initial sum."""
         if now >= self._entry_until:
             return self.served
         lowest = self.served - self._stride
@@ -168,34 +183,45 @@ class Clock:
         return max(self._entry, self._crowd)
 
     def catch_up(self, share: Share) -> None:
-        """A lane may be served again after a time in which it could not."""
+        """Raises the sum of a lane that has fallen behind, so that it has no saved-up credit."""
         share.worked = max(share.worked, self.served - share.owed)
 
     def end(self, share: Share) -> None:
-        """A run of a lane has ended, and is charged. From feature level 3 on."""
+        """Updates how far a lane may catch up, after one of its runs has ended and been charged.
+
+        This is called only from feature level 3 on.
+        """
         self._stride = max(self._stride, share.worked - self.served)
         share.owed = max(0, min(self.served - share.worked, self._stride))
 
     def start(self, share: Share) -> None:
-        """A run of a lane starts."""
+        """Advances `served` when a lane starts a task."""
         self.catch_up(share)
-        self._stride = max(0, self._stride - max(0, share.worked - self.served) // _STRIDE_DECAY)
+        advance = max(0, share.worked - self.served)
+        self._stride = max(0, self._stride - advance // _STRIDE_DECAY)
         self.served = max(self.served, share.worked)
         if share.is_new and share.first_worked < 0:
             share.first_worked = share.worked
 
     def go_idle(self, share: Share, now: int) -> None:
-        """A lane has no tasks any more. Sets the time until which it is kept, if it is."""
+        """Handles a lane that has run out of tasks, and sets the time until which its sum is kept.
+
+        A new lane that has run tasks raises the initial sum of the next new lanes. A new lane that
+        has never started a task is not kept.
+        """
         if share.first_worked >= 0:
             step_max = _STEP_GROWTH * max(self._usual_step, _STEP_MIN)
             step = min(share.worked - share.first_worked, step_max)
             self._usual_step = (self._usual_step + step) // 2
             if now >= self._entry_until:
-                self._entry = self._crowd = 0
+                self._entry = 0
+                self._crowd = 0
             self._entry = max(self._entry, share.first_worked + step)
-            self._entry_until = now + max(2 * max(step, self._usual_step) // UNITS, _ENTRY_MS_MIN)
+            step_twice_ms = 2 * max(step, self._usual_step) // UNITS
+            self._entry_until = now + max(step_twice_ms, _ENTRY_MS_MIN)
         if share.first_worked >= 0 or not share.is_new:
             ahead_ms = (share.worked - self.served) // UNITS
             until = now + min(max(ahead_ms, KEPT_MS_MIN), KEPT_MS_MAX)
-            share.kept_until = until + -until % KEPT_MS_MIN
-        share.first_worked, share.is_new = -1, False
+            share.kept_until = (until + KEPT_MS_MIN - 1) // KEPT_MS_MIN * KEPT_MS_MIN  # Rounded up.
+        share.first_worked = -1
+        share.is_new = False

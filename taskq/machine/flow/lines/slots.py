@@ -1,16 +1,23 @@
-"""A task with `until_end` keeps its *slot*, the room for one run in its lane and limits.
+"""Supports the option `until_end`, with which a task keeps its slot between its runs.
+
+A *slot* is the capacity for one running task in the task's lane (its tenant) and in its limits. A
+task that keeps a slot is a *keeper*. Slots are counted per *line*, which is a group of tasks with
+the same queue, priority, lane, name and limits.
 
     waits in a line --claim--> first run --stops--> in a line of keepers --ends--> the slot is free
           ^                        |
           +--returned unstarted----+
 
-The first run counts like any other. If it stops before the end of its task, the task moves to a
-line that differs only in `LineName.until_end`. There each task takes a slot, whatever its state,
-and so a start needs no room and counts against no rate. Only a block or a closed limit holds it
-back. Every end takes a task out of its line, and so frees the slot.
+The first run is counted like any other. If the run stops without ending the task, for example
+before a retry, the task moves to a line of keepers. Every task in such a line occupies a slot,
+whatever its state. Its later runs therefore need no free capacity, and count against no rate. Only
+a block or a paused limit holds them back. When the task ends, it leaves the line and frees the
+slot.
 
-The move waits for the end of the run because a claim writes no head. Most tasks never make it.
-`chaos/models/until_end.py` has the rule, and what goes wrong with simpler ones.
+The move waits until the run stops, because a claim does not rewrite the task's record.
+Most tasks end in their first run, and never move.
+
+`chaos/models/until_end.py` models this rule, and shows how simpler rules fail.
 """
 
 from __future__ import annotations
@@ -28,12 +35,15 @@ from taskq.messages.terms import NO_TERMS, Terms, limit_names
 
 
 def keeps_slot(state: State, task: Task) -> bool:
-    """Whether a task has a slot from an earlier run."""
+    """Returns whether a task occupies a slot from an earlier run."""
     return task.line > 0 and state.memory(Flow).lines[task.line].keeps_slots
 
 
 def note_slot(state: State, line: Line, task: Task, step: int) -> None:
-    """A task with `until_end` takes (`step` 1) or frees (-1) a slot. Only questions read this."""
+    """Records that a task takes (`step` 1) or frees (`step` -1) a slot.
+
+    Only `slot_owners` reads these records, to answer queries.
+    """
     key = key_of(SLOT, line.number) + task.id
     if step > 0:
         state.view.create(key, b"")
@@ -43,7 +53,7 @@ def note_slot(state: State, line: Line, task: Task, step: int) -> None:
 
 
 def slot_owners(state: State, lines: Iterable[Line], count_max: int) -> list[bytes]:
-    """The ids of at most so many tasks with `until_end` that have slots in these lines."""
+    """Returns the ids of up to `count_max` tasks with `until_end` that occupy slots in `lines`."""
     ids: list[bytes] = []
     for line in lines:
         if line.name.until_end and line.slots:
@@ -56,36 +66,49 @@ def slot_owners(state: State, lines: Iterable[Line], count_max: int) -> list[byt
 
 
 def keepers_from(state: State, task_id: bytes) -> list[Task]:
-    """Those among a task and its ancestors that have `until_end`. They are read once in an entry,
-    however many children the task makes."""
-    known = state.memory(Flow).keepers_from
-    if task_id not in known:
+    """Returns the tasks with `until_end` among a task and its ancestors.
+
+    The result is cached during the current log entry, in which the task may submit many children.
+    """
+    cache = state.memory(Flow).keepers_from
+    if task_id not in cache:
         family: list[Task] = []
         next_id = task_id
-        # The id of a deleted ancestor can be used again, even by its descendant.
-        while next_id and len(family) <= DEPTH_MAX and (task := state.tasks.load(next_id)):
+        # The depth is bounded because the chain can be a cycle: a descendant may reuse the id of a
+        # deleted ancestor.
+        while next_id and len(family) <= DEPTH_MAX:
+            task = state.tasks.load(next_id)
+            if task is None:
+                break
             family.append(task)
             next_id = task.parent
-        known[task_id] = [one for one in family if one.terms and one.terms.until_end]
-    return known[task_id]
+        cache[task_id] = [member for member in family if member.terms and member.terms.until_end]
+    return cache[task_id]
 
 
 def why_no_slot(state: State, parent: bytes, queue: str, terms: Terms) -> Refusal | None:
-    """Refuses a child that needs room where an ancestor keeps a slot. Even if there is room now,
-    enough such ancestors would fill it, and wait for their children for ever."""
+    """Returns a refusal if a child needs a lane or limit in which an ancestor keeps a slot.
+
+    The child is refused even if there is capacity now. Enough such ancestors would take all slots,
+    and would then wait for their children forever. `terms` are the child's options.
+    """
     if not (terms.lane_concurrency or terms.limits):
         return None
     for keeper in keepers_from(state, parent):
-        kept = keeper.terms or NO_TERMS
-        shared = [one for one in limit_names(terms.limits) if one in limit_names(kept.limits)]
+        keeper_terms = keeper.terms or NO_TERMS
+        shared = [
+            name for name in limit_names(terms.limits) if name in limit_names(keeper_terms.limits)
+        ]
         if shared:
-            where, advice = f"limit {shared[0]}", "give the child another limit, or none"
-        elif terms.lane_concurrency and (queue, terms.lane) == (keeper.queue, kept.lane):
-            where, advice = f"lane {kept.lane}", "give the child another lane, or none"
+            resource = f"limit {shared[0]}"
+            advice = "give the child another limit, or none"
+        elif terms.lane_concurrency and (queue, terms.lane) == (keeper.queue, keeper_terms.lane):
+            resource = f"lane {keeper_terms.lane}"
+            advice = "give the child another lane, or none"
         else:
             continue
         text = (
-            f"the child could wait for ever for {where}, where its ancestor {shown(keeper.id)}"
+            f"the child could wait for ever for {resource}, where its ancestor {shown(keeper.id)}"
             f" keeps a slot (until_end); {advice}"
         )
         return refuse(ErrorCode.INVALID_REQUEST, text)
@@ -95,14 +118,17 @@ def why_no_slot(state: State, parent: bytes, queue: str, terms: Terms) -> Refusa
 def within_kept_slots(
     state: State, parent: bytes, queue: str, terms: dict[str, str]
 ) -> dict[str, str]:
-    """Returns the written terms of a child that runs in the slots of its ancestors. They lack the
-    limits and the lane's concurrency for which `why_no_slot` would refuse it."""
+    """Returns a copy of a child's options that lets it run within the slots of its ancestors.
+
+    The copy omits the limits and the `lane_concurrency` for which `why_no_slot` would refuse the
+    child.
+    """
     terms = dict(terms)
     limits = limit_names(terms.pop("limits", ""))
     for keeper in keepers_from(state, parent):
-        kept = keeper.terms or NO_TERMS
-        limits = [name for name in limits if name not in limit_names(kept.limits)]
-        if (queue, terms.get("lane")) == (keeper.queue, kept.lane):
+        keeper_terms = keeper.terms or NO_TERMS
+        limits = [name for name in limits if name not in limit_names(keeper_terms.limits)]
+        if (queue, terms.get("lane")) == (keeper.queue, keeper_terms.lane):
             terms.pop("lane_concurrency", None)
     if limits:
         terms["limits"] = ",".join(limits)

@@ -1,18 +1,24 @@
-"""Keeps lines, lanes and limits true while tasks come, start and end; and says whose turn it is.
+"""Updates flow control as tasks change state, and chooses the next task for a claim.
 
-    the task is              its line
-    submitted or resumed     `join_line`    counts it in `tasks`, and so goes on existing
-    ready                    `line_up`      has its place, and may get a rank
-    claimed                  `step_out`     loses its place
-                             `count_run`    counts the run against its lane and limits
-    no longer running        `count_run`    gives that room back
-                             `keep_slot`    with `until_end`, is replaced by one that keeps it
-    ended or suspended       `quit_line`    is removed if this was its last task
+A *lane* is one tenant of a queue. A *line* holds the tasks that have the same queue, priority,
+lane, name and limits, sorted by their *places* in the queue. The lines of one queue and priority
+form a *band*. A *plain* task is in no line.
 
-Inside a priority the lane that has worked least goes next (`next_in_turn`). A run is charged while
-it lasts, so a lane with long tasks cannot take all workers before the first of them ends. To charge
-all lanes at each claim would cost too much. But sums only grow, so it is enough to charge the lane
-at the front, and to look again, until the one at the front is up to date.
+    when a task is           this function
+    submitted or resumed     `join_line` makes it a member of its line
+    ready                    `line_up` adds it to the line's ready tasks
+    claimed                  `step_out` removes it from the ready tasks, and
+                             `count_run` counts it against its lane and limits
+    no longer running        `count_run` frees that capacity, and
+                             `keep_slot` takes it again if the task has `until_end`
+    ended or suspended       `quit_line` ends its membership
+
+Within a band, `next_in_turn` chooses the lane with the lowest *sum* of working time (`shares.py`).
+A lane is charged while its tasks are still running. Otherwise, a lane with long tasks could take
+all workers before its first task ends.
+
+Charging every lane at each claim would be too slow. Charging only raises a sum, so it is enough to
+charge the first lane, sort again, and repeat until the first lane is up to date.
 """
 
 from __future__ import annotations
@@ -31,37 +37,54 @@ from taskq.machine.records import keys
 from taskq.machine.store.task import BEGUN, DID_COMPLETE, READY, Task
 from taskq.messages.terms import NO_TERMS
 
-# Kinds of a ranking that `startable_count` looks at.
+# The number of nodes that `startable_count` examines in each search tree.
 _KINDS_SEEN = 16
 
-# The number of rivals that a start examines. The selection changes with each start.
+# The size of the sample of lanes that `_by_weight` examines. The sample changes with each start.
 _RIVALS_SEEN: Final = 16
 
 
 def line_name(task: Task, is_held: bool = False) -> Any:
-    """The line in which a task waits, as a plain tuple. That finds a `LineName` in a dictionary,
-    and is made in a fraction of the time."""
+    """Returns the fields of the `LineName` for a task, as a plain tuple.
+
+    A plain tuple works equally well as a dictionary key, and is much faster to create.
+    """
     terms = task.terms or NO_TERMS
-    lane, concurrency, rate = terms.lane, terms.lane_concurrency, terms.lane_rate
-    limits, until_end = terms.limits, WILL_KEEP if terms.until_end else 0
-    return task.queue, task.priority, lane, concurrency, task.name, limits, rate, is_held, until_end
+    until_end = WILL_KEEP if terms.until_end else 0
+    return (
+        task.queue,
+        task.priority,
+        terms.lane,
+        terms.lane_concurrency,
+        task.name,
+        terms.limits,
+        terms.lane_rate,
+        is_held,
+        until_end,
+    )
 
 
 def join_line(state: State, task: Task, is_held: bool = False) -> None:
-    """The task belongs to a line from now on, in place of any other. The caller saves it."""
+    """Makes a task a member of the line for its options. The caller must save the task."""
     _join(state, task, line_name(task, is_held))
 
 
 def keep_slot(state: State, task: Task) -> None:
-    """A run of a task with `until_end` has stopped. The caller saves the task."""
+    """Moves a task with `until_end` to a line in which it occupies capacity between runs.
+
+    Called when a run stops. A task that has completed or was returned unstarted does not move. The
+    caller must save the task.
+    """
     flow = state.memory(Flow)
     line = flow.lines[task.line]
-    if not (line.keeps_slots or task.outcome == DID_COMPLETE or task.token == flow.returned_token):
-        _join(state, task, line.name._replace(rate="", is_held=False, until_end=KEEPS))
-        _count_slot(state, flow.lines[task.line], task, 1)
+    if line.keeps_slots or task.outcome == DID_COMPLETE or task.token == flow.returned_token:
+        return
+    _join(state, task, line.name._replace(rate="", is_held=False, until_end=KEEPS))
+    _count_slot(state, flow.lines[task.line], task, step=1)
 
 
 def _join(state: State, task: Task, name: Any) -> None:
+    """Moves a task to the line with this name, creating the line if necessary."""
     flow = state.memory(Flow)
     line = flow.line_by_name.get(name)
     if line is None:
@@ -75,12 +98,12 @@ def _join(state: State, task: Task, name: Any) -> None:
 
 
 def quit_line(state: State, task: Task) -> None:
-    """The task no longer belongs to its line. The caller saves it."""
+    """Removes a task from its line, and deletes the line if empty. The caller saves the task."""
     line = state.memory(Flow).lines[task.line]
     task.line = 0
     line.tasks -= 1
     if line.keeps_slots:
-        _count_slot(state, line, task, -1)
+        _count_slot(state, line, task, step=-1)
     if line.tasks:
         state.memory(Flow).records.changed[line.key] = line.encode
     else:
@@ -89,57 +112,60 @@ def quit_line(state: State, task: Task) -> None:
 
 
 def is_blocked(state: State, task: Task) -> bool:
-    """Whether a task is blocked by its name."""
+    """Returns whether an operator has blocked the task's name in all lanes."""
     return (task.name, "") in state.memory(Flow).blocks
 
 
 def must_step_aside(state: State, task: Task) -> bool:
-    """Whether a ready task must wait in a line, because its name is blocked or it is held."""
+    """Returns whether a ready task is blocked or held, and so must be moved out of claims' way."""
     return is_blocked(state, task) or is_held(state, task)
 
 
 def is_held(state: State, task: Task) -> bool:
-    """Whether a task is a new workflow that has to wait for room under `steps_max_bytes`."""
+    """Returns whether a task is a new workflow that must wait because of `steps_max_bytes`."""
     flow = state.memory(Flow)
     if not flow.holds(task.queue, task.name) or task.id in flow.waits.for_task:
         return False
     terms = task.terms or NO_TERMS
     if terms.until_end and (terms.lane_concurrency == 1 or keeps_slot(state, task)):
-        return False  # work that has begun may need a task that waits behind it
+        return False  # A workflow in progress may need a task that waits behind this task.
     return state.steps.can_wait(state, task)
 
 
 def is_kept_back(state: State, task: Task) -> bool:
-    """Whether a pause, a block, its lane or a limit keeps a ready task from starting now."""
+    """Returns whether a pause, block, lane or limit prevents a ready task from starting now."""
     if state.queues.of(task).paused:
         return True
-    line = state.memory(Flow).lines[task.line] if task.line else None
-    if line is None:
+    if not task.line:
         return False
+    line = state.memory(Flow).lines[task.line]
     kind = line.kind
-    has_room = line.lane_room() > 0 and all(kind.room_of(one) > 0 for one in kind.limits)
+    has_room = line.lane_room() > 0 and all(kind.room_of(limit) > 0 for limit in kind.limits)
     return line.is_blocked or is_blocked(state, task) or not has_room
 
 
 def let_go(state: State, task: Task) -> None:
-    """Work that has begun needs a task, so that is no longer held. Saves it."""
+    """Releases and saves a held workflow (see `is_held`), because work in progress needs it."""
     if task.line and state.memory(Flow).lines[task.line].name.is_held and task.state == READY:
         step_out(state, task).rerank()
-        _line_up(state, task, False)
+        _line_up(state, task, held=False)
         state.tasks.save(task)
         state.readied.add(task.queue)
 
 
 def held_totals(state: State, queue: str) -> tuple[int, int]:
-    """How many workflows of a queue are held, and the bytes of all held ones. Once new workflows
-    are accepted again, those that were held count as waiting.
+    """Returns the number of held workflows in a queue, and the bytes of those in all queues.
+
+    Both are 0 once new workflows may start again. The workflows then count as waiting tasks.
     """
     flow = state.memory(Flow)
-    return (flow.held_counts.get(queue, 0), flow.held_size) if flow.name_share else (0, 0)
+    if not flow.name_share:
+        return 0, 0
+    return flow.held_counts.get(queue, 0), flow.held_size
 
 
 def line_up(state: State, task: Task) -> None:
-    """A ready task takes its place in its line."""
+    """Adds a task to the ready tasks of its line."""
     _line_up(state, task, is_held(state, task))
 
 
@@ -153,15 +179,15 @@ def _line_up(state: State, task: Task, held: bool) -> None:
     state.tasks.add_place(task, line.prefix, line.ready)
     line.push(task.place, task.id, flow.front_max)
     if held:
-        flow.count_held(line, 1, task.size)
+        flow.count_held(line, sign=1, size=task.size)
     if line.is_ordered:
-        _follow_order(state, line)
+        _update_lane_order(state, line)
     line.rerank()
     flow.records.changed[line.key] = line.encode
 
 
 def step_out(state: State, task: Task) -> Line:
-    """A task of a line is no longer ready. The caller reranks the line."""
+    """Removes a task from its line's ready tasks. Returns the line, which the caller reranks."""
     flow = state.memory(Flow)
     line = flow.lines[task.line]
     if line.woken and task.steps & BEGUN:
@@ -169,9 +195,9 @@ def step_out(state: State, task: Task) -> Line:
     state.tasks.delete_place(task, line.prefix)
     line.remove(state.view, task.place, flow.front_max)
     if line.name.is_held:
-        flow.count_held(line, -1, task.size)
+        flow.count_held(line, sign=-1, size=task.size)
     if line.is_ordered:
-        _follow_order(state, line)
+        _update_lane_order(state, line)
     flow.records.changed[line.key] = line.encode
     if not line.ready:
         start_anew(flow, line)
@@ -181,31 +207,34 @@ def step_out(state: State, task: Task) -> Line:
     return line
 
 
-def _follow_order(state: State, line: Line) -> None:
-    """The first task of an ordered line may have changed."""
-    lane, before = line.lane, line.lane.first
+def _update_lane_order(state: State, line: Line) -> None:
+    """Updates which line goes next in a lane whose tasks must start strictly in order."""
+    lane = line.lane
+    previous = line.lane.first
     lane.find_first()
-    if lane.first is not before:
+    if lane.first is not previous:
         lane.rerank()
         state.readied.add(line.name.queue)
-        if before is not None:
-            start_anew(state.memory(Flow), before)  # its reservation would hold up the first
+        if previous is not None:
+            # A reservation of the previous line would hold up the line that is now first.
+            start_anew(state.memory(Flow), previous)
 
 
 def leave_line(state: State, task: Task) -> None:
-    """A task of a line is no longer ready, and not because of a claim."""
+    """Removes a task from its line's ready tasks for a reason other than a claim."""
     step_out(state, task).rerank()
 
 
 def count_run(state: State, task: Task, step: int) -> None:
-    """A run starts (`step` 1) or ends (-1). The task has the token of that run."""
-    flow, now = state.memory(Flow), state.elapsed
+    """Counts the start (`step` 1) or end (`step` -1) of the run with the lease `task.token`."""
+    flow = state.memory(Flow)
+    now = state.elapsed
     changed = flow.records.changed
     if not task.line:
         bands = flow.bands.get(task.queue)
         band = None if bands is None else bands.get(task.priority)
         if band is not None and task.token > band.clock.since_token:
-            _charge(state, band, band.shares[""], 1, step)
+            _charge(state, band, band.shares[""], weight=1, step=step)
         return
     line = flow.lines[task.line]
     if step > 0 and not line.keeps_slots and state.runs(levels.RESERVATIONS):
@@ -213,7 +242,7 @@ def count_run(state: State, task: Task, step: int) -> None:
         note_overtakes(state, line, task)
         if line.share.rival_at or (line.has_lane and line.kind.limits):
             line.share.charge(line.band.clock.time(now), line.lane.weight)
-            _note_start(state, line)
+            _update_rivalry(state, line)
     _charge(state, line.band, line.share, line.lane.weight, step)
     line.running += step
     changed[line.key] = line.encode
@@ -224,8 +253,9 @@ def count_run(state: State, task: Task, step: int) -> None:
 
 
 def _count_slot(state: State, line: Line, task: Task, step: int) -> None:
-    """A task has taken (`step` 1) or freed (-1) room in the lane and limits of its line."""
-    flow, now = state.memory(Flow), state.elapsed
+    """Takes (`step` 1) or frees (`step` -1) one task's capacity in the line's lane and limits."""
+    flow = state.memory(Flow)
+    now = state.elapsed
     changed = flow.records.changed
     line.count_slots(step)
     if line.name.until_end:
@@ -234,7 +264,7 @@ def _count_slot(state: State, line: Line, task: Task, step: int) -> None:
     if step > 0 and rate is not None:
         rate.count_start(now)
         changed[rate.key] = rate.encode
-        flow.review(rate)  # reranks the lane
+        flow.review(rate)  # This also reranks the lane.
     else:
         line.lane.rerank()
     for limit in line.kind.limits:
@@ -242,17 +272,18 @@ def _count_slot(state: State, line: Line, task: Task, step: int) -> None:
             limit.count_start(now)
             changed[limit.key] = limit.encode
         flow.review(limit)
-    state.readied.add(task.queue)  # claims that wait should look again
+    state.readied.add(task.queue)  # Makes the leader retry the claims that wait on this queue.
 
 
 def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> None:
-    """Brings the sum of a lane up to date. `step`: 1 if a run starts, -1 if one ends, else 0."""
+    """Brings a lane's sum up to date. `step` is 1 if a run starts, -1 if a run ends, or 0."""
     changed = state.memory(Flow).records.changed
     time = band.clock.time(state.elapsed)
     share.charge(time, weight)
     if step > 0:
         claim = state.leases.by_token[state.token].claim
         if claim.worker.registered and state.runs(levels.CLAIMS_AHEAD):
+            # If the worker prefetches tasks, their time in its buffer must not be charged in full.
             leased = claim.worker.leased + len(claim.leases)
             band.clock.slow_down(state.elapsed, leased // claim.worker.concurrency)
         band.clock.start(share)
@@ -266,110 +297,134 @@ def _charge(state: State, band: Band, share: Share, weight: int, step: int) -> N
 
 
 def concerns(state: State, queue: str) -> bool:
-    """Whether a claim from a queue may meet lines, or tasks that must step aside into one."""
+    """Returns whether a claim on this queue has to consult flow control."""
     flow = state.memory(Flow)
     return bool(flow.blocks or flow.name_share) or queue in flow.bands
 
 
 def next_in_turn(state: State, queue: str, plain: Task | None) -> bytes:
-    """The id of the next task of a queue, if that is in a line; else empty. `plain`: the first
-    ready task outside of lines. First makes the reservations that lines ask for.
+    """Returns the id of the queue's next task if that task is in a line, or else empty bytes.
+
+    `plain` is the queue's first ready plain task. Before choosing, this grants the reservations
+    that starved lines have requested (`reservations.py`).
     """
     flow = state.memory(Flow)
     if queue in flow.asking:
         reserve_for(state, queue, plain)
-    line = _next_line(state, flow.bands[queue], plain) if queue in flow.bands else None
+    if queue not in flow.bands:
+        return b""
+    line = _next_line(state, flow.bands[queue], plain)
     return b"" if line is None else line.front[0][keys.PLACE_SIZE :]
 
 
 def _next_line(state: State, bands: dict[int, Band], plain: Task | None) -> Line | None:
-    """The line whose first task is next in a queue. None: `plain` is next, the first ready task
-    outside of lines; or, without that, no task may start."""
-    best, best_place = None, b""
+    """Returns the next line of a queue. None means that `plain`, if it exists, goes next."""
+    best: Line | None = None
+    best_place = b""
     if plain is not None and plain.priority not in bands:
         best_place = plain.place
     for priority, band in bands.items():
-        own = plain.place if plain is not None and plain.priority == priority else b""
-        line = _next_in(state, band, own)
-        place = own if line is None else line.front[0]
+        plain_place = b""
+        if plain is not None and plain.priority == priority:
+            plain_place = plain.place
+        line = _next_in_band(state, band, plain_place)
+        place = plain_place if line is None else line.front[0]
         if place and (not best_place or place < best_place):
-            best, best_place = line, place
+            best = line
+            best_place = place
     if best is not None and best.share.rival_at and best.share.rival_at == best.name.limits:
         return _by_weight(state, best)
     return best
 
 
-def _next_in(state: State, band: Band, plain_place: bytes) -> Line | None:
-    """Tasks without a lane keep their order, and take turns with the lanes as one more lane."""
-    bare = first_line(band.without_lane)
-    if bare is not None and plain_place and plain_place < bare.front[0]:
-        bare = None
-    bare_place = plain_place if bare is None else bare.front[0]
-    line, time = first_line(band.with_lane), band.clock.time(state.elapsed)
+def _next_in_band(state: State, band: Band, plain_place: bytes) -> Line | None:
+    """Returns the next line of a band. None means that the plain task, if any, goes next.
+
+    All tasks without a lane, plain or not, stay in order and take their turns as a single lane.
+    """
+    laneless = first_line(band.without_lane)
+    if laneless is not None and plain_place and plain_place < laneless.front[0]:
+        laneless = None
+    laneless_place = plain_place if laneless is None else laneless.front[0]
+    line = first_line(band.with_lane)
+    time = band.clock.time(state.elapsed)
     while line is not None and line.share.running and line.share.charged < time:
-        _charge(state, band, line.share, line.lane.weight, 0)
+        _charge(state, band, line.share, line.lane.weight, step=0)
         line.lane.rerank()
         line = first_line(band.with_lane)
-    if line is None or not bare_place:
-        return line or bare
-    bare_share = band.shares[""]
-    _charge(state, band, bare_share, 1, 0)
-    return line if line.share.worked <= bare_share.worked else bare
+    if line is None or not laneless_place:
+        return line or laneless
+    laneless_share = band.shares[""]
+    _charge(state, band, laneless_share, weight=1, step=0)
+    return line if line.share.worked <= laneless_share.worked else laneless
 
 
 def _by_weight(state: State, first: Line) -> Line:
-    """The line that starts when it is the turn of `first`, whose lane is a rival.
+    """Returns the line that takes the turn of `first`, among lanes that wait for the same limits.
 
-    Lanes that wait for a full limit fall behind those that run without it, and each start lifts
-    their sums (`shares.py`). By those sums alone they would take equal turns, whatever their
-    weights. So they are *rivals* with a second sum, `Share.rival_worked`, which is not lifted. When
-    it is the turn of a rival, the one with the lowest second sum starts instead.
+    Lanes that wait for a full limit fall behind the lanes that do not need it. Each start then
+    raises their sums to the band's current level. These lanes would therefore take equal turns,
+    whatever their weights.
 
-    A lane is a rival from a start for which it was held back, for as long as it has ready tasks,
-    all of its tasks have these limits, and it is held back at each start.
+    To prevent that, such lanes become *rivals*. A rival has a second sum, `Share.rival_worked`,
+    which a start does not raise in this way. When any rival has its turn, the rival with the lowest
+    second sum starts a task.
     """
-    band, own = first.band, first.share
-    if first.keeps_slots or first.kind.name.is_privileged or own.worked > band.clock.served:
+    band = first.band
+    first_share = first.share
+    if first.keeps_slots or first.kind.name.is_privileged or first_share.worked > band.clock.served:
         return first
-    best, unable = first, []
-    for lane in _some_rivals(state, band, own.rival_at):
+    best = first
+    stalled_shares = []
+    for lane in _some_rivals(state, band, first_share.rival_at):
         share = band.shares[lane]
         if share.rival_worked >= best.share.rival_worked:
             continue
         line = _startable(state, band, lane)
         if line is None:
-            unable.append(share)
-        elif share.rival_worked < best.share.rival_worked and _is_due(band, share):
+            stalled_shares.append(share)
+        # Compare again, because `_startable` may have charged the lane.
+        elif share.rival_worked < best.share.rival_worked and not _is_ahead(band, share):
             best = line
-    for share in unable:  # a lane earns nothing while it cannot be served
+    for share in stalled_shares:  # A lane saves up no credit while it cannot start a task.
         share.rival_worked = max(share.rival_worked, best.share.rival_worked)
         _save_share(state, share)
     if best is not first:
-        band.clock.catch_up(own)  # it has had its turn, and must not hold up new lanes
-        _save_share(state, own)
+        # The lane of `first` has used its turn, and must not hold up new lanes.
+        band.clock.catch_up(first_share)
+        _save_share(state, first_share)
         first.lane.rerank()
     return best
 
 
-def _note_start(state: State, line: Line) -> None:
-    """A task of a line with a lane starts. Its lane is charged, but not lifted yet."""
-    band, share, limits = line.band, line.share, line.name.limits
+def _update_rivalry(state: State, line: Line) -> None:
+    """Updates whether a lane is a rival, just before it starts a task of `line`.
+
+    A lane becomes a rival if it has fallen behind, has more ready tasks, and all its tasks have the
+    same limits. It stops being a rival when it gets ahead, or starts a task with other limits. The
+    lane's sum must already be charged, but not yet raised by `Clock.start`.
+    """
+    band = line.band
+    share = line.share
+    limits = line.name.limits
     if share.rival_at:
-        if share.rival_at != limits or not _is_due(band, share):
+        if share.rival_at != limits or _is_ahead(band, share):
             band.drop_rival(line.name.lane)
     elif line.ready and share.worked + START_UNITS < band.clock.served and _has_only(line, limits):
-        turns = [band.shares[lane].rival_worked for lane in _some_rivals(state, band, limits)]
-        share.rival_worked, share.rival_at = min(turns, default=0), limits
+        sums = [band.shares[lane].rival_worked for lane in _some_rivals(state, band, limits)]
+        share.rival_worked = min(sums, default=0)
+        share.rival_at = limits
         band.add_rival(line.name.lane)
 
 
 def _has_only(line: Line, limits: str) -> bool:
-    return all(one.name.limits == limits for one in line.lane.lines)
+    """Returns whether all lines in the lane of `line` have exactly these limits."""
+    return all(sibling.name.limits == limits for sibling in line.lane.lines)
 
 
-def _is_due(band: Band, share: Share) -> bool:
-    """Whether a lane is not ahead of the others, but for a start in this very moment."""
-    return share.worked <= band.clock.served + START_UNITS
+def _is_ahead(band: Band, share: Share) -> bool:
+    """Returns whether a lane is ahead of its band by more than the charge for one start."""
+    return share.worked > band.clock.served + START_UNITS
 
 
 def _some_rivals(state: State, band: Band, limits: str) -> list[str]:
@@ -377,8 +432,12 @@ def _some_rivals(state: State, band: Band, limits: str) -> list[str]:
 
 
 def _startable(state: State, band: Band, name: str) -> Line | None:
-    """The first line of a rival that may start, if its limits have room. Charges its lane."""
-    lane, share = state.memory(Flow).lanes[name][band.queue], band.shares[name]
+    """Charges the rival lane `name`, and returns its first line that can start a task, or None.
+
+    The caller has already found that the limits have capacity.
+    """
+    lane = state.memory(Flow).lanes[name][band.queue]
+    share = band.shares[name]
     time = band.clock.time(state.elapsed)
     if share.running and share.charged < time:
         share.charge(time, lane.weight)
@@ -398,10 +457,14 @@ def _save_share(state: State, share: Share) -> None:
 
 
 def startable_count(state: State, queue: Queue) -> int:
-    """About how many of the ready tasks of a queue claims could take; 0 only if none. For waking
-    claims, never for an entry: it may differ between nodes."""
+    """Estimates how many tasks of a queue could start now. Returns 0 only if none could.
+
+    The leader uses this to decide which waiting claims to retry. The estimate may differ between
+    nodes, so it must never affect the replicated state.
+    """
     ready = queue.ready
     for band in state.memory(Flow).bands.get(queue.name, {}).values():
+        # Replace the band's ready tasks by the number of them that can start.
         ready -= band.ready
         kinds: list[Kind] = band.with_lane.some(_KINDS_SEEN) + band.without_lane.some(_KINDS_SEEN)
         for kind in kinds:
@@ -410,7 +473,7 @@ def startable_count(state: State, queue: Queue) -> int:
 
 
 def lined_up(state: State, queue: str, count_max: int) -> list[bytes]:
-    """Ids of at most so many ready tasks in the lines of a queue, alike on every node."""
+    """Returns the ids of up to `count_max` ready tasks in a queue's lines, deterministically."""
     ids: list[bytes] = []
     for line in state.memory(Flow).lines_of.get(queue, {}).values():
         if len(ids) >= count_max:
